@@ -9,9 +9,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use k8s_openapi::api::core::v1::Pod;
+use kube::api::ListParams;
 use parking_lot::RwLock;
 use tokio::sync::watch;
+
+use crate::CachedPod;
+use crate::shared::Watched;
 
 /// Namespace (empty for cluster-scoped objects) and name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -74,6 +77,16 @@ impl Written {
     /// The write, just made, that was answered with `object`.
     pub fn of<K: kube::Resource>(object: &K) -> Self {
         Self { revision: revision_of(object), at: Instant::now() }
+    }
+
+    /// The newest write among the objects that `api` lists now; `None` if there are none. A client that got no
+    /// answer to a write waits until its cache shows this one: then the cache also shows whether its own was made.
+    ///
+    /// # Errors
+    /// The API does not list the objects.
+    pub async fn newest<K: Watched>(api: &kube::Api<K>) -> Result<Option<Self>, kube::Error> {
+        let listed = api.list(&ListParams::default()).await?;
+        Ok(listed.iter().map(Self::of).reduce(Self::later))
     }
 
     /// The later of two writes.
@@ -173,7 +186,7 @@ fn namespace_of<K: kube::Resource>(object: &K) -> &str {
 }
 
 fn node_of(object: &dyn Any) -> Option<&str> {
-    let pod = object.downcast_ref::<Pod>()?;
+    let pod = object.downcast_ref::<CachedPod>()?;
     pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
 
@@ -275,7 +288,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(name: &str, controller: Option<&str>, node: Option<&str>) -> Arc<Pod> {
+    fn pod(name: &str, controller: Option<&str>, node: Option<&str>) -> Arc<CachedPod> {
         let owners: Vec<_> = controller
             .map(|uid| json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": uid, "uid": uid, "controller": true}))
             .into_iter()
@@ -288,11 +301,11 @@ mod tests {
         Arc::new(serde_json::from_value(pod).unwrap())
     }
 
-    fn reader() -> Reader<Pod> {
+    fn reader() -> Reader<CachedPod> {
         Reader { cache: Arc::default(), synced: watch::Sender::new(false).subscribe() }
     }
 
-    fn names(mut pods: Vec<Arc<Pod>>) -> Vec<String> {
+    fn names(mut pods: Vec<Arc<CachedPod>>) -> Vec<String> {
         pods.sort_by_key(|pod| pod.metadata.name.clone());
         pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect()
     }
@@ -319,7 +332,7 @@ mod tests {
     fn a_write_shows_once_a_later_change_or_list_is_in() {
         let reader = reader();
         let at = |revision: &str| {
-            let mut object = Pod::default();
+            let mut object = CachedPod::default();
             object.metadata.resource_version = Some(revision.to_owned());
             object
         };
@@ -340,7 +353,7 @@ mod tests {
     fn a_namespace_is_listed_alone() {
         let reader = reader();
         for (namespace, name) in [("a", "z"), ("b", "1"), ("b", "2"), ("b-c", "3"), ("c", "0")] {
-            let mut object = Pod::default();
+            let mut object = CachedPod::default();
             object.metadata.namespace = Some(namespace.to_owned());
             object.metadata.name = Some(name.to_owned());
             reader.cache.write().insert(Arc::new(object));

@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
@@ -11,7 +10,6 @@ use parking_lot::Mutex;
 use sampan_client::shared::Watched;
 use sampan_client::{EventType, ObjectKey, Reader, Recorder, Written};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::slow_start::slow_start;
 use crate::{ControllerError, is_namespace_ending, pods, why};
@@ -27,7 +25,7 @@ pub(crate) struct Changed {
     pub(crate) deleted: Vec<(ObjectKey, Option<String>)>,
     /// What the API refused.
     pub(crate) refused: Option<Refused>,
-    /// Whether a pod may have been made although the API did not say so.
+    /// Whether a pod may have been made or deleted although the API did not say so.
     pub(crate) is_unsure: bool,
 }
 
@@ -152,6 +150,7 @@ impl<K: Owner> PodControl<'_, K> {
                     changed.deleted.push((key, uid));
                 }
                 Err(error) => {
+                    changed.is_unsure |= !is_refusal(&error);
                     let message = why(&error);
                     self.event(
                         EventType::Warning,
@@ -172,20 +171,19 @@ fn is_refusal(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code))
 }
 
-/// After a write whose answer was lost: how long until the caches surely show whether it was done.
-const SETTLED: Duration = Duration::from_secs(1);
-
 /// What was written for one owner and may not be in the caches yet.
 #[derive(Clone, Debug, Default)]
 struct Pending {
     pods: Option<Written>,
     owner: Option<Written>,
-    unsure_until: Option<Instant>,
+    /// Whether the answer to a creation or deletion was lost.
+    is_unsure: bool,
     deleted: Vec<(ObjectKey, Option<String>)>,
 }
 
 /// What a controller did lately, by the owner that it did it for. A controller that decides only once
-/// the caches show all of it never makes or deletes a pod too many.
+/// the caches show all of it never makes or deletes a pod too many. It must ask here first and read the
+/// caches afterwards: they may catch up between the two steps.
 #[derive(Debug, Default)]
 pub(crate) struct Expectations(Mutex<HashMap<ObjectKey, Pending>>);
 
@@ -202,9 +200,7 @@ impl Expectations {
             let pending = all.entry(owner.clone()).or_default();
             pending.pods = later(pending.pods, changed.written);
             pending.deleted.extend(changed.deleted.iter().cloned());
-            if changed.is_unsure {
-                pending.unsure_until = Some(Instant::now() + SETTLED);
-            }
+            pending.is_unsure |= changed.is_unsure;
         }
     }
 
@@ -226,15 +222,28 @@ impl Expectations {
         written.is_none_or(|written| owners.reflects(&written))
     }
 
-    /// Whether the cache shows everything that was done about the owner's pods.
-    pub(crate) fn pods_are_current(&self, owner: &ObjectKey, pods: &Reader<Pod>) -> bool {
+    /// Whether the cache shows everything that was done about the owner's pods. After a lost answer, the API is
+    /// asked how far the cache must have come.
+    pub(crate) async fn pods_are_current(
+        &self,
+        client: &kube::Client,
+        owner: &ObjectKey,
+        pods: &Reader<Pod>,
+    ) -> Result<bool, ControllerError> {
+        let is_unsure = self.0.lock().get(owner).is_some_and(|pending| pending.is_unsure);
+        let newest = match is_unsure {
+            true => Written::newest(&Api::<Pod>::namespaced(client.clone(), &owner.namespace)).await,
+            false => Ok(None),
+        };
+        let newest = newest.map_err(ControllerError::api("listing pods"))?;
         let mut all = self.0.lock();
-        let Some(pending) = all.get_mut(owner) else { return true };
+        let Some(pending) = all.get_mut(owner) else { return Ok(true) };
+        pending.is_unsure = false;
+        pending.pods = later(pending.pods, newest);
         pending.deleted.retain(|(key, uid)| {
             pods.get(key).is_some_and(|pod| pod.metadata.uid == *uid && pods::is_active(&pod))
         });
-        let is_sure = pending.unsure_until.is_none_or(|until| until <= Instant::now());
-        is_sure && pending.deleted.is_empty() && pending.pods.is_none_or(|written| pods.reflects(&written))
+        Ok(pending.deleted.is_empty() && pending.pods.is_none_or(|written| pods.reflects(&written)))
     }
 }
 

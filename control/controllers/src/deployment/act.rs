@@ -5,7 +5,6 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{
     Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet, ReplicaSetSpec,
 };
-use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use sampan_client::{EventType, ObjectKey, Written};
@@ -16,6 +15,7 @@ use super::plan::Plan;
 use super::sets::{REVISION, Set};
 use super::template;
 use crate::ownership::{controller_of, controller_reference};
+use crate::pod_control::reference;
 use crate::{ControllerError, is_namespace_ending, why};
 
 impl Controller {
@@ -171,17 +171,7 @@ impl Controller {
     }
 
     pub(super) fn event(&self, deployment: &Deployment, kind: EventType, reason: &str, message: String) {
-        let meta = &deployment.metadata;
-        let object = ObjectReference {
-            api_version: Some("apps/v1".to_owned()),
-            kind: Some("Deployment".to_owned()),
-            namespace: meta.namespace.clone(),
-            name: meta.name.clone(),
-            uid: meta.uid.clone(),
-            resource_version: meta.resource_version.clone(),
-            field_path: None,
-        };
-        self.recorder.event(&object, kind, reason, message);
+        self.recorder.event(&reference(deployment), kind, reason, message);
     }
 }
 

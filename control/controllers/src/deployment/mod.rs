@@ -42,6 +42,8 @@ const UNSEEN: Duration = Duration::from_secs(1);
 struct Pending {
     sets: Option<Written>,
     deployment: Option<Written>,
+    /// Whether a write failed, which the API may have made all the same.
+    is_unsure: bool,
 }
 
 struct Controller {
@@ -116,11 +118,12 @@ fn is_end(change: &Change<Pod>) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let current = self.is_current(&key).await?;
         let Some(deployment) = self.deployments.get(&key) else {
             self.pending.lock().remove(&key);
             return Ok(Next::Wait);
         };
-        if !self.is_current(&key) {
+        if !current {
             return Ok(Next::After(UNSEEN));
         }
         let Some(spec) = &deployment.spec else { return Ok(Next::Wait) };
@@ -140,14 +143,22 @@ impl Controller {
         let running: HashSet<String> = running.collect();
         let plan = plan(Observed { deployment: &deployment, sets, running, now: Timestamp::now() });
         let again = plan.again;
-        self.act(&key, &deployment, plan).await?;
+        let acted = self.act(&key, &deployment, plan).await;
+        acted.inspect_err(|_| self.note(&key, |pending| pending.is_unsure = true))?;
         Ok(again.map_or(Next::Wait, Next::After))
     }
 
-    fn is_current(&self, key: &ObjectKey) -> bool {
-        let pending = self.pending.lock().get(key).copied().unwrap_or_default();
-        pending.sets.is_none_or(|written| self.sets.reflects(&written))
-            && pending.deployment.is_none_or(|written| self.deployments.reflects(&written))
+    /// Whether the caches show all that was written for a deployment.
+    async fn is_current(&self, key: &ObjectKey) -> Result<bool, ControllerError> {
+        let mut pending = self.pending.lock().get(key).copied().unwrap_or_default();
+        if pending.is_unsure {
+            let api = kube::Api::<ReplicaSet>::namespaced(self.client.clone(), &key.namespace);
+            let sets = Written::newest(&api).await.map_err(ControllerError::api("listing replica sets"))?;
+            pending = Pending { sets, is_unsure: false, ..pending };
+            self.note(key, |held| *held = pending);
+        }
+        Ok(pending.sets.is_none_or(|written| self.sets.reflects(&written))
+            && pending.deployment.is_none_or(|written| self.deployments.reflects(&written)))
     }
 
     fn note(&self, key: &ObjectKey, note: impl FnOnce(&mut Pending)) {

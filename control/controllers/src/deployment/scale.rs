@@ -9,7 +9,12 @@ use super::sets::Set;
 /// as far as enough pods stay available.
 pub(super) fn roll(newest: &mut Set, old: &mut [Set], limits: &Limits) {
     let total = |newest: &Set, old: &[Set]| newest.replicas + old.iter().map(|set| set.replicas).sum::<i32>();
-    let room = (limits.replicas + limits.surge - total(newest, old)).max(0);
+    // A set that was scaled down has made room only when it has deleted its pods.
+    let old_pods: i32 = old.iter().map(|set| set.replicas.max(set.actual())).sum();
+    let room = match old.iter().all(Set::is_observed) {
+        true => (limits.replicas + limits.surge - newest.replicas - old_pods).max(0),
+        false => 0,
+    };
     let grown = limits.replicas.min(newest.replicas + room);
     if grown != newest.replicas {
         newest.resize(grown, limits.replicas, limits.surge);
@@ -46,7 +51,7 @@ pub(super) fn stop(old: &mut [Set], running: &HashSet<String>, limits: &Limits) 
     }
     old.iter().all(|set| {
         let uid = set.original.as_ref().and_then(|set| set.metadata.uid.as_deref()).unwrap_or_default();
-        set.actual() == 0 && !running.contains(uid)
+        set.actual() == 0 && set.is_observed() && !running.contains(uid)
     })
 }
 

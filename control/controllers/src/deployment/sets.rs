@@ -107,14 +107,19 @@ impl Set {
         self.available().min(self.replicas)
     }
 
+    /// Whether its status refers to its present spec.
+    pub(super) fn is_observed(&self) -> bool {
+        self.original.as_ref().is_some_and(|set| {
+            set.status.as_ref().and_then(|status| status.observed_generation) >= set.metadata.generation
+        })
+    }
+
     /// Whether it has no pods left, and its status shows that.
     pub(super) fn is_spent(&self) -> bool {
         self.replicas == 0
             && self.actual() == 0
-            && self.original.as_ref().is_some_and(|set| {
-                let observed = set.status.as_ref().and_then(|status| status.observed_generation);
-                set.metadata.deletion_timestamp.is_none() && observed >= set.metadata.generation
-            })
+            && self.is_observed()
+            && self.original.as_ref().is_some_and(|set| set.metadata.deletion_timestamp.is_none())
     }
 
     pub(super) fn revision(&self) -> i64 {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
+use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, Preconditions, PropagationPolicy};
 use kube::core::ApiResource;
 use sampan_client::EventType;
 use sampan_client::workqueue::Next;
@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::Collector;
 use super::graph::{FOREGROUND, ORPHAN, Object, Reference};
+use super::kinds::uid_of;
 use super::plan::{Action, Policy};
 use crate::ControllerError;
 
@@ -56,11 +57,30 @@ impl Collector {
                 for dependent in &dependents {
                     self.edit(dependent, |meta| drop_owners(meta, |uid| *uid == *object.uid)).await?;
                 }
+                self.release_unseen(&object).await?;
                 self.edit(&object, |meta| drop_finalizer(meta, ORPHAN)).await?;
             }
             Action::Finish(object) => self.edit(&object, |meta| drop_finalizer(meta, FOREGROUND)).await?,
         }
         Ok(Then::Rest(Next::Wait))
+    }
+
+    /// Releases dependents that are so new that no watch has shown them yet: they would be deleted after their owner.
+    async fn release_unseen(&self, owner: &Object) -> Result<(), ControllerError> {
+        for kind in self.kinds.ownable(&owner.namespace) {
+            let listed = match self.api(&kind, &owner.namespace).list_metadata(&ListParams::default()).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => continue,
+                listed => listed.map_err(ControllerError::api(format!("listing {}", kind.plural)))?,
+            };
+            for meta in listed.iter().map(|object| &object.metadata) {
+                if meta.owner_references.iter().flatten().any(|named| named.uid == *owner.uid) {
+                    let namespace = meta.namespace.as_deref().unwrap_or_default().into();
+                    let dependent = Object::new(kind.clone(), namespace, uid_of(meta).into(), meta);
+                    self.edit(&dependent, |meta| drop_owners(meta, |uid| *uid == *owner.uid)).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn look_up(&self, object: &Object, owner: &Reference) -> Result<Then, ControllerError> {

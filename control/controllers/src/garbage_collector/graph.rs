@@ -26,6 +26,14 @@ pub(super) struct Object {
     pub(super) revision: Box<str>,
 }
 
+impl Object {
+    /// The object with this metadata; the caller has its namespace and UID in memory already.
+    pub(super) fn new(kind: Arc<ApiResource>, namespace: Arc<str>, uid: Uid, meta: &ObjectMeta) -> Self {
+        let name = meta.name.as_deref().unwrap_or_default().into();
+        Self { kind, namespace, name, uid, revision: meta.resource_version.as_deref().unwrap_or_default().into() }
+    }
+}
+
 /// Where an owner reference points.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
@@ -126,13 +134,7 @@ impl Graph {
         let before = self.nodes.entry(uid.clone()).or_default().seen.take();
         let owners = self.owners(references, before.as_ref());
         let namespace = self.namespace(meta.namespace.as_deref().unwrap_or_default());
-        let object = Object {
-            kind: kind.clone(),
-            namespace,
-            name: meta.name.as_deref().unwrap_or_default().into(),
-            uid: uid.clone(),
-            revision: meta.resource_version.as_deref().unwrap_or_default().into(),
-        };
+        let object = Object::new(kind.clone(), namespace, uid.clone(), meta);
         let now = Seen { object, owners, deleting, finalizer };
         let todo = self.relink(&uid, before.as_ref(), &now);
         if let Some(node) = self.nodes.get_mut(&uid) {

@@ -54,6 +54,13 @@ impl Kinds {
         state.served.values().find(|(served, _)| served.kind == kind && served.group == group).cloned()
     }
 
+    /// The kinds whose objects an owner in `namespace` can own; an owner without a namespace can own all.
+    pub(super) fn ownable(&self, namespace: &str) -> Vec<Arc<ApiResource>> {
+        let state = self.state.lock();
+        let ownable = state.served.values().filter(|(_, namespaced)| *namespaced || namespace.is_empty());
+        ownable.map(|(kind, _)| kind.clone()).collect()
+    }
+
     /// Whether the API was asked for its kinds, and every one of them has been listed.
     pub(super) fn is_complete(&self) -> bool {
         let state = self.state.lock();

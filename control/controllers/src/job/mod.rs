@@ -136,6 +136,7 @@ fn is_managed_elsewhere(job: &Job) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let current = self.expectations.owner_is_current(&key, &self.jobs) && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
         let Some(job) = self.jobs.get(&key) else {
             self.expectations.forget(&key);
             return Ok(Next::Wait);
@@ -143,8 +144,6 @@ impl Controller {
         if is_managed_elsewhere(&job) {
             return Ok(Next::Wait);
         }
-        let current = self.expectations.owner_is_current(&key, &self.jobs)
-            && self.expectations.pods_are_current(&key, &self.pods);
         if !current {
             return Ok(Next::After(UNSEEN));
         }

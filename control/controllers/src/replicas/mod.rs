@@ -146,6 +146,8 @@ fn makes_room(change: &Change<ResourceQuota>) -> bool {
 
 impl<K: Replicated> Controller<K> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let current = self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
+        let has_last_status = self.expectations.owner_is_current(&key, &self.sets);
         let Some(set) = self.sets.get(&key) else {
             self.expectations.forget(&key);
             self.lacking.lock().remove(&key);
@@ -155,7 +157,6 @@ impl<K: Replicated> Controller<K> {
         let uid = set.meta().uid.as_deref().unwrap_or_default();
         let mut seen = self.pods.owned_by(uid);
         seen.extend(self.pods.without_controller(&key.namespace));
-        let current = self.expectations.pods_are_current(&key, &self.pods);
         let on_node = if seen.len() > spec.replicas { self.on_node(&set) } else { HashMap::new() };
         let plan = plan(Observed {
             uid,
@@ -177,11 +178,16 @@ impl<K: Replicated> Controller<K> {
             self.lacking.lock().remove(&key);
         }
         let (mut new, next) = status(&set.status(), &spec, &plan.replicas, &done.outcome, now);
-        new.observed_generation = set.meta().generation.unwrap_or_default();
+        // A deployment relies on the count of pods once the generation is reported as observed.
+        new.observed_generation =
+            if current { set.meta().generation.unwrap_or_default() } else { set.status().observed_generation };
         if let Some(terminating) = &mut new.terminating {
             *terminating = i32::try_from(plan.terminating).unwrap_or(i32::MAX);
         }
-        self.write_status(&key, &set, &new).await?;
+        // When the cache shows the last status, this runs again.
+        if has_last_status && new != set.status() {
+            self.write_status(&key, &set, &new).await?;
+        }
         match done.error {
             Some(error) => Err(error),
             // The awaited change queues the set again; this is for the case that it never comes.
@@ -212,10 +218,6 @@ impl<K: Replicated> Controller<K> {
     }
 
     async fn write_status(&self, key: &ObjectKey, set: &K, new: &Status) -> Result<(), ControllerError> {
-        // The cache may not show the last one yet; when it does, this runs again.
-        if !self.expectations.owner_is_current(key, &self.sets) || *new == set.status() {
-            return Ok(());
-        }
         let patch = serde_json::json!({"metadata": {"uid": set.meta().uid}, "status": new.to_patch()});
         let api = Api::<K>::namespaced(self.client.clone(), &key.namespace);
         match api.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await {

@@ -106,6 +106,7 @@ pub(crate) fn run(
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let current = self.is_current(&key).await?;
         let Some(set) = self.sets.get(&key) else {
             self.expectations.forget(&key);
             self.written_claims.lock().remove(&key);
@@ -113,7 +114,7 @@ impl Controller {
         };
         let Some(spec) = &set.spec else { return Ok(Next::Wait) };
         let has_claims = spec.volume_claim_templates.as_ref().is_some_and(|all| !all.is_empty());
-        if !self.is_current(&key) || (has_claims && !self.claims.is_synced()) {
+        if !current || (has_claims && !self.claims.is_synced()) {
             return Ok(Next::After(UNSEEN));
         }
         let labels = selector(&spec.selector);
@@ -142,11 +143,11 @@ impl Controller {
     }
 
     /// Whether the caches show all that was done for a set.
-    fn is_current(&self, key: &ObjectKey) -> bool {
+    async fn is_current(&self, key: &ObjectKey) -> Result<bool, ControllerError> {
         let written = self.written_claims.lock().get(key).copied();
-        self.expectations.owner_is_current(key, &self.sets)
-            && self.expectations.pods_are_current(key, &self.pods)
-            && written.is_none_or(|written| self.claims.reflects(&written))
+        Ok(self.expectations.owner_is_current(key, &self.sets)
+            && self.expectations.pods_are_current(&self.client, key, &self.pods).await?
+            && written.is_none_or(|written| self.claims.reflects(&written)))
     }
 
     /// The claims of a namespace.

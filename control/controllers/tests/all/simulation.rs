@@ -14,7 +14,7 @@ use futures::StreamExt;
 use http::{Method, Request, Response};
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, Pod, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, ServiceAccount};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::watcher::{self, watcher};
 use kube::{Client, ResourceExt};
@@ -30,6 +30,8 @@ use crate::cluster::{Cluster, controllers, node, server};
 
 /// How many seeds are run by default.
 const SEEDS: u64 = 3;
+/// How many owners are deleted without their dependents.
+const ORPHANS: usize = 2;
 /// How long things go wrong.
 const STORM: Duration = Duration::from_secs(15);
 
@@ -159,8 +161,8 @@ impl Oracle {
         let active = self.there.values().filter(|pod| pod.labels().get("app") == Some(&app));
         let active = active.filter(|pod| pod.metadata.deletion_timestamp.is_none()).count();
         // At most five pods, and one more while a new template is rolled out; a job's pods remain after they have
-        // ended. About one of 45 runs has seven for a moment, perhaps after a lost response to a creation: not proven.
-        assert!(active <= 8, "{active} pods of {app}");
+        // ended.
+        assert!(active <= 6, "{active} pods of {app}");
     }
 }
 
@@ -188,6 +190,22 @@ async fn people(cluster: &Cluster, faults: &Faults) {
             "template": {"spec": {"containers": [{"name": "c", "image": image}]}}}}));
         cluster.api::<Deployment>().patch("web", &PatchParams::default(), &patch).await.unwrap();
         cluster.api::<StatefulSet>().patch("db", &PatchParams::default(), &patch).await.unwrap();
+    }
+}
+
+/// Deletes owners, but not their dependents, while the watch of the dependents' kind is still behind.
+async fn leave_orphans(cluster: &Cluster, faults: &Faults) {
+    for number in 0..ORPHANS {
+        let name = format!("orphan-{number}");
+        let owner = cluster.create::<ConfigMap>(json!({"metadata": {"name": name}})).await;
+        sleep(faults.within(5000)).await;
+        for _ in 0..20 {
+            cluster.create::<Secret>(json!({"metadata": {"generateName": "earlier-"}})).await;
+            sleep(Duration::from_millis(1)).await;
+        }
+        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": owner.uid()});
+        cluster.create::<Secret>(json!({"metadata": {"name": name, "ownerReferences": [owner]}})).await;
+        cluster.api::<ConfigMap>().delete(&name, &DeleteParams::orphan()).await.unwrap();
     }
 }
 
@@ -242,7 +260,7 @@ async fn run(seed: u64) {
     until("a service account", async || cluster.api::<ServiceAccount>().get_opt("default").await.unwrap())
         .await;
     let begun = Instant::now();
-    people(&cluster, &faults).await;
+    tokio::join!(people(&cluster, &faults), leave_orphans(&cluster, &faults));
     sleep(STORM.saturating_sub(begun.elapsed())).await;
     faults.is_calm.store(true, Ordering::SeqCst);
 
@@ -266,6 +284,14 @@ async fn run(seed: u64) {
     .await;
     assert_eq!((status.succeeded, status.failed), (Some(6), None));
     assert_eq!(oracle.lock().of_job.len(), 6, "each pod of the job ran for a purpose");
+
+    for number in 0..ORPHANS {
+        let released = async || {
+            let orphan = cluster.api::<Secret>().get(&format!("orphan-{number}")).await.unwrap();
+            orphan.owner_references().is_empty().then_some(())
+        };
+        until("an orphan to be released", released).await;
+    }
 
     let params = DeleteParams::background();
     cluster.api::<Deployment>().delete("web", &params).await.unwrap();
