@@ -4,14 +4,15 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Taint};
 
 use crate::images::Images;
 use crate::matcher::{Namespaces, PodMatcher};
 use crate::platforms::{Need, Platforms, runs_linux, unsupported};
 use crate::pod::{HostPort, PodInfo, host_ports};
 use crate::resources::Amounts;
-use crate::tallies::{PlacedTerm, PodsByNode, Tallies};
+use crate::tallies::{PlacedTerm, Tallies};
+use crate::topology::{PodsByNode, Topologies, Topology};
 
 /// A pod on a node.
 #[derive(Debug)]
@@ -29,6 +30,15 @@ pub struct NodeInfo {
     pub node: Arc<Node>,
     /// Its name.
     pub name: Arc<str>,
+    /// Its index in [`Cache::nodes`]; it changes when another node is removed.
+    pub position: usize,
+    /// Whether it is cordoned. This and the next two fields repeat what every decision reads of hundreds of nodes,
+    /// whose objects are scattered over memory.
+    pub is_cordoned: bool,
+    /// Its taints.
+    pub taints: Box<[Taint]>,
+    /// How many pods it takes.
+    pub max_pods: i64,
     /// What it offers.
     pub allocatable: Amounts,
     /// The sum of its pods' requests.
@@ -46,8 +56,13 @@ impl NodeInfo {
     pub fn new(node: Arc<Node>) -> Self {
         let status = node.status.as_ref();
         let offered = status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()));
+        let (spec, allocatable) = (node.spec.as_ref(), Amounts::of(offered));
         Self {
-            allocatable: Amounts::of(offered),
+            position: 0,
+            is_cordoned: spec.and_then(|spec| spec.unschedulable) == Some(true),
+            taints: spec.and_then(|spec| spec.taints.as_deref()).unwrap_or_default().into(),
+            max_pods: allocatable.get("pods"),
+            allocatable,
             name: node.metadata.name.as_deref().unwrap_or_default().into(),
             node,
             requested: Amounts::default(),
@@ -92,7 +107,9 @@ pub struct Cache {
     placed: HashMap<Box<str>, (Arc<str>, Arc<PlacedPod>)>,
     /// Pods placed here whose binding the API has not shown yet.
     assumed: HashSet<Box<str>>,
+    /// Of the pods on known nodes.
     tallies: Tallies,
+    topologies: Topologies,
     namespaces: Namespaces,
     images: Images,
     platforms: Platforms,
@@ -146,8 +163,13 @@ impl Cache {
 
     /// How many pods that a matcher picks are on each node.
     pub fn matched(&self, matcher: &PodMatcher) -> Arc<PodsByNode> {
-        let placed = self.placed.values().map(|(node, placed)| (node, &*placed.pod));
+        let placed = self.nodes.iter().flat_map(|node| node.pods.iter().map(|placed| (node.position, &*placed.pod)));
         self.tallies.matched(matcher, &self.namespaces, placed)
+    }
+
+    /// The domains into which a label divides the nodes.
+    pub fn topology(&self, key: &str) -> Arc<Topology> {
+        self.topologies.get(key, &self.nodes)
     }
 
     /// The affinity terms of placed pods, and where these pods are.
@@ -162,6 +184,10 @@ impl Cache {
             Some(old) => {
                 self.images.replace(&info.name, Some(&old.node), Some(&info.node));
                 self.platforms.replace(Some(&old.node), Some(&info.node));
+                if old.node.metadata.labels != info.node.metadata.labels {
+                    self.topologies.invalidate();
+                }
+                info.position = old.position;
                 info.name = Arc::clone(&old.name);
                 info.requested = std::mem::take(&mut old.requested);
                 info.requested_for_scoring = std::mem::take(&mut old.requested_for_scoring);
@@ -172,9 +198,12 @@ impl Cache {
             None => {
                 self.images.replace(&info.name, None, Some(&info.node));
                 self.platforms.replace(None, Some(&info.node));
+                self.topologies.invalidate();
+                info.position = self.nodes.len();
                 for (on, placed) in self.placed.values() {
                     if *on == info.name {
                         info.take(placed);
+                        self.tallies.count(&placed.pod, info.position, 1, &self.namespaces);
                     }
                 }
                 self.positions.insert(Arc::clone(&info.name), self.nodes.len());
@@ -189,7 +218,16 @@ impl Cache {
         let removed = self.nodes.swap_remove(at);
         self.images.replace(&removed.name, Some(&removed.node), None);
         self.platforms.replace(Some(&removed.node), None);
-        if let Some(moved) = self.nodes.get(at) {
+        self.topologies.invalidate();
+        for placed in &removed.pods {
+            self.tallies.count(&placed.pod, at, -1, &self.namespaces);
+        }
+        if let Some(moved) = self.nodes.get_mut(at) {
+            for placed in &moved.pods {
+                self.tallies.count(&placed.pod, moved.position, -1, &self.namespaces);
+                self.tallies.count(&placed.pod, at, 1, &self.namespaces);
+            }
+            moved.position = at;
             self.positions.insert(Arc::clone(&moved.name), at);
         }
     }
@@ -269,8 +307,8 @@ impl Cache {
         let name = info.as_ref().map_or_else(|| node.into(), |info| Arc::clone(&info.name));
         if let Some(info) = info {
             info.take(&placed);
-        }
-        self.tallies.add(&placed.pod, &name, &self.namespaces);
+self.tallies.count(&placed.pod, info.position, 1, &self.namespaces);
+}
         self.placed.insert(uid.into(), (name, placed));
     }
 
@@ -278,8 +316,8 @@ impl Cache {
         let (node, placed) = self.placed.remove(uid)?;
         if let Some(info) = self.positions.get(&node).and_then(|at| self.nodes.get_mut(*at)) {
             info.give_back(&placed);
-        }
-        self.tallies.remove(&placed.pod, &node, &self.namespaces);
+self.tallies.count(&placed.pod, info.position, -1, &self.namespaces);
+}
         Some((node, placed))
     }
 }
@@ -348,13 +386,40 @@ mod tests {
     }
 
     #[test]
+    fn pods_are_counted_by_zone_while_nodes_come_change_and_go() {
+        let in_zone = |name: &str, zone: &str| {
+            Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "labels": {"zone": zone}}})).unwrap())
+        };
+        let selector = serde_json::from_value(json!({"matchLabels": {"app": "web"}})).unwrap();
+        let matcher = PodMatcher::of_spread(&pod("x"), Some(&selector), &[]);
+        let counts = |cache: &Cache| {
+            let pods = cache.topology("zone").count(cache.matched(&matcher).iter());
+            ["l", "m", "n"].map(|name| pods.around(cache.node(name)?))
+        };
+        let mut cache = Cache::default();
+        for (uid, node) in [("a", "l"), ("b", "n"), ("c", "n")] {
+            cache.set_pod(&pod(uid), node);
+        }
+        cache.set_node(in_zone("l", "east"));
+        cache.set_node(in_zone("m", "east"));
+        assert_eq!(counts(&cache), [Some(1), Some(1), None]);
+        cache.set_node(in_zone("n", "west"));
+        assert_eq!(counts(&cache), [Some(1), Some(1), Some(2)]);
+        cache.remove_node("l");
+        assert_eq!(counts(&cache), [None, Some(0), Some(2)]);
+        cache.set_node(in_zone("m", "west"));
+        cache.remove_pod("b");
+        assert_eq!(counts(&cache), [None, Some(1), Some(1)]);
+    }
+
+    #[test]
     fn pods_of_a_kind_are_counted_as_they_come_and_go() {
         let mut cache = Cache::default();
         cache.set_node(node("n"));
         cache.set_pod(&pod("a"), "n");
         let selector = serde_json::from_value(json!({"matchLabels": {"app": "web"}})).unwrap();
         let matcher = PodMatcher::of_spread(&pod("x"), Some(&selector), &[]);
-        let count = |cache: &Cache| cache.matched(&matcher).get("n").copied();
+        let count = |cache: &Cache| cache.matched(&matcher).iter().next().map(|(_, count)| count);
         assert_eq!(count(&cache), Some(1));
         cache.set_pod(&pod("b"), "n");
         assert_eq!(count(&cache), Some(2));

@@ -22,6 +22,7 @@ pub mod schedule;
 pub mod scheduler;
 pub mod storage;
 pub mod tallies;
+pub mod topology;
 
 pub use look_up::LookUp;
 pub use profile::Profiles;

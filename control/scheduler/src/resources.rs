@@ -33,6 +33,7 @@ impl Amounts {
     }
 
     /// The amount of one resource.
+    #[inline]
     pub fn get(&self, name: &str) -> i64 {
         match name {
             "cpu" => self.cpu,

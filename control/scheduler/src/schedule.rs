@@ -1,5 +1,6 @@
 //! One scheduling decision, pure: which node a pod goes to, or why none will do.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ pub struct FitError {
     /// How many nodes there are.
     pub nodes: usize,
     /// Each reason, and how many nodes gave it.
-    pub reasons: BTreeMap<String, usize>,
+    pub reasons: BTreeMap<Cow<'static, str>, usize>,
     /// The plugins that refused.
     pub plugins: BTreeSet<&'static str>,
     /// A reason that holds for every node.
@@ -43,7 +44,7 @@ impl fmt::Display for FitError {
 impl FitError {
     fn count(&mut self, node: &NodeInfo, plugin: &'static str, refusal: Refusal) {
         for reason in refusal.reasons {
-            *self.reasons.entry(reason.into_owned()).or_default() += 1;
+            *self.reasons.entry(reason).or_default() += 1;
         }
         self.plugins.insert(plugin);
         if refusal.preemption_helps {

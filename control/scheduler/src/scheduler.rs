@@ -163,6 +163,8 @@ impl Scheduler {
             }
             if let Some(queued) = self.queue.pop(Instant::now()) {
                 self.schedule_one(queued);
+                // A long queue must not keep this thread from the tasks that bind the pods.
+                tokio::task::coop::consume_budget().await;
                 continue;
             }
             let timer = async {

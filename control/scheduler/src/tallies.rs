@@ -8,12 +8,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 
 use crate::matcher::{Namespaces, PodMatcher};
+use crate::topology::PodsByNode;
 
 /// So many matchers are kept up to date; the one that was not used for longest is dropped first.
 const KEPT: usize = 512;
-
-/// Pods by node name.
-pub type PodsByNode = HashMap<Arc<str>, u32>;
 
 /// The kind of a placed pod's affinity term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -57,13 +55,13 @@ impl std::fmt::Debug for Tallies {
 }
 
 impl Tallies {
-    /// How many of the pods that `matcher` picks are on each node; `placed` lists all pods, in case
-    /// that it is new.
+    /// How many of the pods that `matcher` picks are on each node; `placed` lists all pods with their
+    /// nodes' positions, in case that the matcher is new.
     pub fn matched<'a>(
         &self,
         matcher: &PodMatcher,
         namespaces: &Namespaces,
-        placed: impl Iterator<Item = (&'a Arc<str>, &'a Pod)>,
+        placed: impl Iterator<Item = (usize, &'a Pod)>,
     ) -> Arc<PodsByNode> {
         let mut asked = self.asked.borrow_mut();
         *asked += 1;
@@ -72,10 +70,10 @@ impl Tallies {
             kept.asked = *asked;
             return Arc::clone(&kept.pods);
         }
-        let mut pods = PodsByNode::new();
+        let mut pods = PodsByNode::default();
         for (node, pod) in placed {
             if matcher.matches(pod, namespaces) {
-                *pods.entry(Arc::clone(node)).or_default() += 1;
+                pods.add(node, 1);
             }
         }
         if matched.len() >= KEPT {
@@ -93,31 +91,18 @@ impl Tallies {
         self.terms.iter()
     }
 
-    /// Counts a pod that was placed on a node.
-    pub fn add(&mut self, pod: &Pod, node: &Arc<str>, namespaces: &Namespaces) {
+    /// Counts a pod that was placed on the node at `position` (`change` is 1), or that has left it (-1).
+    pub fn count(&mut self, pod: &Pod, position: usize, change: i32, namespaces: &Namespaces) {
         for (matcher, kept) in self.matched.get_mut() {
             if matcher.matches(pod, namespaces) {
-                *Arc::make_mut(&mut kept.pods).entry(Arc::clone(node)).or_default() += 1;
+                Arc::make_mut(&mut kept.pods).add(position, change);
             }
         }
         for term in terms_of(pod) {
-            *self.terms.entry(term).or_default().entry(Arc::clone(node)).or_default() += 1;
-        }
-    }
-
-    /// Removes a pod that has left its node.
-    pub fn remove(&mut self, pod: &Pod, node: &str, namespaces: &Namespaces) {
-        for (matcher, kept) in self.matched.get_mut() {
-            if matcher.matches(pod, namespaces) {
-                take_one(Arc::make_mut(&mut kept.pods), node);
-            }
-        }
-        for term in terms_of(pod) {
-            if let Some(pods) = self.terms.get_mut(&term) {
-                take_one(pods, node);
-                if pods.is_empty() {
-                    self.terms.remove(&term);
-                }
+            let mut pods = self.terms.remove(&term).unwrap_or_default();
+            pods.add(position, change);
+            if !pods.is_empty() {
+                self.terms.insert(term, pods);
             }
         }
     }
@@ -125,15 +110,6 @@ impl Tallies {
     /// Labels of a namespace have changed.
     pub fn forget_selected_namespaces(&mut self) {
         self.matched.get_mut().retain(|matcher, _| !matcher.selects_namespaces());
-    }
-}
-
-fn take_one(pods: &mut PodsByNode, node: &str) {
-    if let Some(count) = pods.get_mut(node) {
-        *count -= 1;
-        if *count == 0 {
-            pods.remove(node);
-        }
     }
 }
 

@@ -1,15 +1,14 @@
 //! InterPodAffinity: pods that want to be near others, or away from them; and placed pods whose terms
 //! concern the new pod.
 
-use std::collections::{HashMap, HashSet};
-
 use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
 
 use crate::cache::{Cache, NodeInfo};
 use crate::framework::{ClusterEvent, FilterPlugin, MAX_SCORE, NodeFilter, Refusal, ScorePlugin};
 use crate::matcher::PodMatcher;
 use crate::pod::PodInfo;
-use crate::tallies::{PodsByNode, TermKind};
+use crate::tallies::TermKind;
+use crate::topology::PodsByDomain;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
@@ -24,20 +23,14 @@ impl Default for InterPodAffinity {
     }
 }
 
-/// Places, as a label and its value.
-type Places<'a> = HashSet<(&'a str, &'a str)>;
-
-/// The places in which these pods are.
-fn places<'a>(
-    cluster: &'a Cache,
-    key: &'a str,
-    pods: &PodsByNode,
-) -> impl Iterator<Item = (&'a str, &'a str)> {
-    pods.keys().filter_map(move |node| Some((key, cluster.node(node)?.label(key)?)))
+/// Where the pods are that a term of the new pod is about.
+fn matched(pod: &PodInfo, term: &PodAffinityTerm, cluster: &Cache) -> PodsByDomain {
+    cluster.topology(&term.topology_key).count(cluster.matched(&PodMatcher::of_term(&pod.pod, term)).iter())
 }
 
-fn is_in(places: &Places<'_>, keys: &[&str], node: &NodeInfo) -> bool {
-    keys.iter().any(|key| node.label(key).is_some_and(|value| places.contains(&(key, value))))
+/// Whether any of these pods is in the node's domain.
+fn is_near(pods: &[PodsByDomain], node: &NodeInfo) -> bool {
+    pods.iter().any(|pods| pods.around(node) > Some(0))
 }
 
 fn required(pod: &PodInfo, apart: bool) -> &[PodAffinityTerm] {
@@ -82,35 +75,24 @@ impl FilterPlugin for InterPodAffinity {
         cluster: &'a Cache,
     ) -> Result<Option<NodeFilter<'a>>, Refusal> {
         let (near, apart) = (required(pod, false), required(pod, true));
-        let mut unwelcome = Places::new();
-        let mut unwelcome_keys = Vec::new();
-        for (term, pods) in cluster.terms().filter(|(term, _)| term.term_kind == TermKind::Apart) {
-            if term.matcher.matches(&pod.pod, cluster.namespaces()) {
-                unwelcome.extend(places(cluster, &term.topology_key, pods));
-                unwelcome_keys.push(term.topology_key.as_str());
-            }
-        }
-        unwelcome_keys.sort_unstable();
-        unwelcome_keys.dedup();
+        let unwelcome: Vec<PodsByDomain> = cluster
+            .terms()
+            .filter(|(term, _)| term.term_kind == TermKind::Apart && term.matcher.matches(&pod.pod, cluster.namespaces()))
+            .map(|(term, pods)| cluster.topology(&term.topology_key).count(pods.iter()))
+            .collect();
         if near.is_empty() && apart.is_empty() && unwelcome.is_empty() {
             return Ok(None);
         }
-        let avoided: Vec<(&str, Places<'_>)> = apart
-            .iter()
-            .map(|term| {
-                let pods = cluster.matched(&PodMatcher::of_term(&pod.pod, term));
-                (term.topology_key.as_str(), places(cluster, &term.topology_key, &pods).collect())
-            })
-            .collect();
+        let avoided: Vec<PodsByDomain> = apart.iter().map(|term| matched(pod, term, cluster)).collect();
         let wanted = Wanted::new(pod, cluster, near);
         Ok(Some(Box::new(move |node| {
             if !wanted.is_met(node) {
                 return Err(Refusal::lasting("node(s) didn't match pod affinity rules"));
             }
-            if avoided.iter().any(|(key, places)| is_in(places, &[key], node)) {
+            if is_near(&avoided, node) {
                 return Err(Refusal::until_pods_leave("node(s) didn't match pod anti-affinity rules"));
             }
-            if is_in(&unwelcome, &unwelcome_keys, node) {
+            if is_near(&unwelcome, node) {
                 let reason = "node(s) didn't satisfy existing pods anti-affinity rules";
                 return Err(Refusal::until_pods_leave(reason));
             }
@@ -129,30 +111,28 @@ impl FilterPlugin for InterPodAffinity {
 }
 
 /// Where the pods are that the new pod must be near to.
-struct Wanted<'a> {
-    keys: Vec<&'a str>,
-    places: Places<'a>,
-    /// The pod is the first of its own kind: any place that has the labels will do.
+#[derive(Default)]
+struct Wanted {
+    /// For each term.
+    pods: Vec<PodsByDomain>,
+    /// The pod is the first of its own kind: any node that has the labels will do.
     first: bool,
 }
 
-impl<'a> Wanted<'a> {
-    fn new(pod: &'a PodInfo, cluster: &'a Cache, terms: &'a [PodAffinityTerm]) -> Self {
-        let keys: Vec<&str> = terms.iter().map(|term| term.topology_key.as_str()).collect();
-        if keys.is_empty() {
-            return Self { keys, places: Places::new(), first: false };
+impl Wanted {
+    fn new(pod: &PodInfo, cluster: &Cache, terms: &[PodAffinityTerm]) -> Self {
+        if terms.is_empty() {
+            return Self::default();
         }
         let matcher = PodMatcher::of_terms(&pod.pod, terms);
-        let pods = cluster.matched(&matcher);
-        let places: Places<'_> = keys.iter().flat_map(|key| places(cluster, key, &pods)).collect();
-        let first = places.is_empty() && matcher.matches(&pod.pod, cluster.namespaces());
-        Self { keys, places, first }
+        let matched = cluster.matched(&matcher);
+        let pods: Vec<_> = terms.iter().map(|term| cluster.topology(&term.topology_key).count(matched.iter())).collect();
+        let first = pods.iter().all(PodsByDomain::is_empty) && matcher.matches(&pod.pod, cluster.namespaces());
+        Self { pods, first }
     }
 
     fn is_met(&self, node: &NodeInfo) -> bool {
-        self.keys
-            .iter()
-            .all(|key| node.label(key).is_some_and(|value| self.first || self.places.contains(&(key, value))))
+        self.pods.iter().all(|pods| pods.around(node).is_some_and(|count| self.first || count > 0))
     }
 }
 
@@ -166,26 +146,8 @@ impl ScorePlugin for InterPodAffinity {
     }
 
     fn score(&self, pod: &PodInfo, cluster: &Cache, nodes: &[&NodeInfo]) -> Option<Vec<i64>> {
-        let own = preferred(pod);
-        let own_places: Vec<_> = own
-            .iter()
-            .map(|(term, weight)| {
-                let pods = cluster.matched(&PodMatcher::of_term(&pod.pod, term));
-                (term.topology_key.as_str(), pods, *weight)
-            })
-            .collect();
-        let mut weights: HashMap<(&str, &str), i64> = HashMap::new();
-        let mut add = |key, pods: &PodsByNode, weight: i64| {
-            for (node, count) in pods {
-                let value = cluster.node(node).and_then(|node| node.label(key));
-                if let Some(value) = value {
-                    *weights.entry((key, value)).or_default() += weight * i64::from(*count);
-                }
-            }
-        };
-        for (key, pods, weight) in &own_places {
-            add(key, pods, *weight);
-        }
+        let own = preferred(pod).into_iter();
+        let mut weights: Vec<_> = own.map(|(term, weight)| (matched(pod, term, cluster), weight)).collect();
         for (term, pods) in cluster.terms() {
             let weight = match term.term_kind {
                 TermKind::Apart => continue,
@@ -193,18 +155,14 @@ impl ScorePlugin for InterPodAffinity {
                 TermKind::Preferred(weight) => weight.into(),
             };
             if weight != 0 && term.matcher.matches(&pod.pod, cluster.namespaces()) {
-                add(&term.topology_key, pods, weight);
+                weights.push((cluster.topology(&term.topology_key).count(pods.iter()), weight));
             }
         }
         if weights.is_empty() {
             return None;
         }
-        let mut keys: Vec<&str> = weights.keys().map(|(key, _)| *key).collect();
-        keys.sort_unstable();
-        keys.dedup();
         let sum = |node: &&NodeInfo| -> i64 {
-            let of = |key: &&str| weights.get(&(*key, node.label(key)?)).copied();
-            keys.iter().filter_map(of).sum()
+            weights.iter().filter_map(|(pods, weight)| Some(pods.around(node)? * weight)).sum()
         };
         let scores: Vec<i64> = nodes.iter().map(sum).collect();
         let (least, most) = (scores.iter().min()?, scores.iter().max()?);

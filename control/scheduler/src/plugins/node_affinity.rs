@@ -16,6 +16,13 @@ pub struct NodeAffinity {
     pub added: Option<k8s_openapi::api::core::v1::NodeAffinity>,
 }
 
+/// Whether a pod has a node selector or node affinity.
+pub(super) fn selects_nodes(pod: &PodInfo) -> bool {
+    pod.spec().is_some_and(|spec| {
+        spec.node_selector.is_some() || spec.affinity.as_ref().is_some_and(|affinity| affinity.node_affinity.is_some())
+    })
+}
+
 /// Whether a node has what a pod requires of it.
 pub(super) fn required_matches(pod: &Pod, node: &NodeInfo) -> bool {
     let Some(spec) = &pod.spec else { return true };
@@ -74,11 +81,7 @@ impl FilterPlugin for NodeAffinity {
             .added
             .as_ref()
             .and_then(|added| added.required_during_scheduling_ignored_during_execution.as_ref());
-        let asks = pod.spec().is_some_and(|spec| {
-            spec.node_selector.is_some()
-                || spec.affinity.as_ref().is_some_and(|affinity| affinity.node_affinity.is_some())
-        });
-        if !asks && added.is_none() {
+        if !selects_nodes(pod) && added.is_none() {
             return Ok(None);
         }
         Ok(Some(Box::new(move |node| {

@@ -41,7 +41,7 @@ impl FilterPlugin for NodeResourcesFit {
         Ok(Some(Box::new(|node| {
             let mut refusal = Refusal { reasons: Vec::new(), preemption_helps: true };
             let pods = i64::try_from(node.pods.len()).unwrap_or(i64::MAX);
-            if pods >= node.allocatable.get("pods") {
+            if pods >= node.max_pods {
                 refusal.reasons.push("Too many pods".into());
             }
             for (name, wanted) in pod.requests.iter() {

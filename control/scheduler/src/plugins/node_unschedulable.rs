@@ -25,9 +25,9 @@ impl FilterPlugin for NodeUnschedulable {
         if tolerates(&pod.pod, &taint) {
             return Ok(None);
         }
-        Ok(Some(Box::new(|node| match node.node.spec.as_ref().and_then(|s| s.unschedulable) {
-            Some(true) => Err(Refusal::lasting("node(s) were unschedulable")),
-            _ => Ok(()),
+        Ok(Some(Box::new(|node| match node.is_cordoned {
+            true => Err(Refusal::lasting("node(s) were unschedulable")),
+            false => Ok(()),
         })))
     }
 

@@ -1,18 +1,17 @@
 //! PodTopologySpread: pods of one kind are spread over zones, nodes or whatever a label names.
 //! Pods that say nothing about it are spread over nodes and zones as far as it costs nothing.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 
-use super::node_affinity::required_matches;
+use super::node_affinity::{required_matches, selects_nodes};
 use super::taint_toleration::untolerated;
 use crate::cache::{Cache, NodeInfo};
 use crate::framework::{ClusterEvent, FilterPlugin, MAX_SCORE, NodeFilter, Refusal, ScorePlugin};
 use crate::matcher::PodMatcher;
 use crate::pod::PodInfo;
-use crate::tallies::PodsByNode;
+use crate::topology::{PodsByNode, Topology};
 
 /// The label that every node has for itself.
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -28,9 +27,9 @@ pub struct PodTopologySpread {
 /// A constraint and the pods that it counts.
 struct Constraint {
     max_skew: i64,
-    key: String,
+    topology: Arc<Topology>,
     min_domains: i64,
-    /// Whether nodes count that the pod's affinity excludes.
+    /// Whether nodes count regardless of the pod's node affinity.
     everywhere: bool,
     /// Whether nodes count whose taints the pod does not tolerate.
     tainted: bool,
@@ -45,23 +44,23 @@ impl Constraint {
         let matcher = PodMatcher::of_spread(&pod.pod, constraint.label_selector.as_ref(), keys);
         Self {
             max_skew: constraint.max_skew.into(),
-            key: constraint.topology_key.clone(),
+            topology: cluster.topology(&constraint.topology_key),
             min_domains: constraint.min_domains.unwrap_or(1).into(),
-            everywhere: constraint.node_affinity_policy.as_deref() == Some("Ignore"),
+            everywhere: !selects_nodes(pod) || constraint.node_affinity_policy.as_deref() == Some("Ignore"),
             tainted: constraint.node_taints_policy.as_deref() != Some("Honor"),
             own: matcher.matches(&pod.pod, cluster.namespaces()).into(),
             pods: cluster.matched(&matcher),
         }
     }
 
-    /// Whether a node belongs to the places over which pods are spread.
-    fn counts(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
-        (self.everywhere || required_matches(&pod.pod, node))
-            && (self.tainted || untolerated(&pod.pod, node).is_none())
-    }
-
-    fn on(&self, node: &NodeInfo) -> i64 {
-        self.pods.get(&node.name).copied().unwrap_or(0).into()
+    /// Whether the node at `position` belongs to those over which pods are spread.
+    #[inline]
+    fn counts(&self, pod: &PodInfo, cluster: &Cache, position: usize) -> bool {
+        (self.everywhere && self.tainted)
+            || cluster.nodes().get(position).is_some_and(|node| {
+                (self.everywhere || required_matches(&pod.pod, node))
+                    && (self.tainted || untolerated(&pod.pod, node).is_none())
+            })
     }
 }
 
@@ -79,9 +78,9 @@ impl PodTopologySpread {
         let Some(siblings) = PodMatcher::of_siblings(&pod.pod) else { return Vec::new() };
         let spread = |key: &str, max_skew| Constraint {
             max_skew,
-            key: key.to_owned(),
+            topology: cluster.topology(key),
             min_domains: 1,
-            everywhere: false,
+            everywhere: !selects_nodes(pod),
             tainted: true,
             own: 1,
             pods: cluster.matched(&siblings),
@@ -113,34 +112,25 @@ impl FilterPlugin for PodTopologySpread {
         if constraints.is_empty() {
             return Ok(None);
         }
-        let mut counts: Vec<HashMap<&str, i64>> = constraints.iter().map(|_| HashMap::new()).collect();
-        for node in cluster.nodes() {
-            if constraints.iter().any(|constraint| node.label(&constraint.key).is_none()) {
-                continue;
-            }
-            for (constraint, counts) in constraints.iter().zip(&mut counts) {
-                let place = node.label(&constraint.key).filter(|_| constraint.counts(pod, node));
-                if let Some(place) = place {
-                    *counts.entry(place).or_default() += constraint.on(node);
-                }
-            }
-        }
-        let fewest: Vec<i64> = constraints
-            .iter()
-            .zip(&counts)
-            .map(|(constraint, counts)| {
-                let places = i64::try_from(counts.len()).unwrap_or(i64::MAX);
-                if places < constraint.min_domains { 0 } else { counts.values().copied().min().unwrap_or(0) }
-            })
-            .collect();
+        // The pods of each domain, and those of the emptiest one.
+        let count = |constraint: &Constraint| {
+            let counts = |position: usize| {
+                constraints.iter().all(|each| each.topology.domain(position).is_some())
+                    && constraint.counts(pod, cluster, position)
+            };
+            let pods = constraint.topology.count(constraint.pods.iter().filter(|(node, _)| counts(*node)));
+            let domains = pods.of_domains((0..cluster.nodes().len()).filter(|node| counts(*node)));
+            let enough = i64::try_from(domains.len()).unwrap_or(i64::MAX) >= constraint.min_domains;
+            (pods, domains.into_iter().min().filter(|_| enough).map_or(0, i64::from))
+        };
+        let counted: Vec<_> = constraints.iter().map(count).collect();
         Ok(Some(Box::new(move |node| {
-            for ((constraint, counts), fewest) in constraints.iter().zip(&counts).zip(&fewest) {
-                let Some(place) = node.label(&constraint.key) else {
+            for (constraint, (pods, fewest)) in constraints.iter().zip(&counted) {
+                let Some(there) = pods.around(node) else {
                     let reason =
                         "node(s) didn't match pod topology spread constraints (missing required label)";
                     return Err(Refusal::lasting(reason));
                 };
-                let there = counts.get(place).copied().unwrap_or(0);
                 if there + constraint.own - fewest > constraint.max_skew {
                     let reason = "node(s) didn't match pod topology spread constraints";
                     return Err(Refusal::until_pods_leave(reason));
@@ -195,30 +185,18 @@ fn raw_scores(
         pod.spec().is_some_and(|spec| spec.topology_spread_constraints.iter().flatten().next().is_some());
     let mut scores: Vec<Option<f64>> = vec![Some(0.0); nodes.len()];
     for constraint in constraints {
-        // Each node is a place: nothing to add up.
-        let single = constraint.key == HOSTNAME;
-        let mut places: HashMap<&str, i64> = HashMap::new();
-        if !single {
-            let labels = nodes.iter().filter_map(|node| node.label(&constraint.key));
-            places.extend(labels.map(|place| (place, 0)));
-            for node in cluster.nodes().iter().filter(|node| constraint.pods.contains_key(&node.name)) {
-                let place = node.label(&constraint.key).and_then(|place| places.get_mut(place));
-                if let Some(count) = place.filter(|_| constraint.counts(pod, node)) {
-                    *count += constraint.on(node);
-                }
-            }
-        }
-        let size = if single { nodes.len() } else { places.len() };
+        let counted = constraint.pods.iter().filter(|(node, _)| constraint.counts(pod, cluster, *node));
+        let pods = constraint.topology.count(counted);
+        let size = pods.of_domains(nodes.iter().map(|node| node.position)).len();
         // Among many places the same difference matters more.
         let weight = (size as f64 + 2.0).ln();
         for (score, node) in scores.iter_mut().zip(nodes) {
-            let Some(place) = node.label(&constraint.key) else {
+            let Some(count) = pods.around(node) else {
                 if own {
                     *score = None;
                 }
                 continue;
             };
-            let count = if single { constraint.on(node) } else { places.get(place).copied().unwrap_or(0) };
             if let Some(score) = score {
                 *score += count as f64 * weight + (constraint.max_skew - 1) as f64;
             }

@@ -20,10 +20,6 @@ fn tolerations(pod: &Pod) -> &[Toleration] {
     pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default()
 }
 
-fn taints(node: &NodeInfo) -> &[Taint] {
-    node.node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default()
-}
-
 /// Whether a toleration is for a taint: an empty effect is every effect, an empty key with
 /// `Exists` is every key.
 pub fn tolerates_taint(toleration: &Toleration, taint: &Taint) -> bool {
@@ -54,7 +50,7 @@ fn numbers(taint: &str, toleration: &str) -> Option<(i64, i64)> {
 /// The first taint that keeps the pod away from a node.
 pub(super) fn untolerated<'a>(pod: &Pod, node: &'a NodeInfo) -> Option<&'a Taint> {
     let hard = |taint: &&Taint| taint.effect == "NoSchedule" || taint.effect == "NoExecute";
-    taints(node).iter().filter(hard).find(|taint| !tolerates(pod, taint))
+    node.taints.iter().filter(hard).find(|taint| !tolerates(pod, taint))
 }
 
 impl FilterPlugin for TaintToleration {
@@ -92,7 +88,7 @@ impl ScorePlugin for TaintToleration {
             .filter(|t| matches!(t.effect.as_deref(), None | Some("" | "PreferNoSchedule")))
             .collect();
         let disliked = |node: &&NodeInfo| {
-            let taints = taints(node).iter().filter(|taint| taint.effect == "PreferNoSchedule");
+            let taints = node.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule");
             let count = taints.filter(|taint| !soft.iter().any(|t| tolerates_taint(t, taint))).count();
             i64::try_from(count).unwrap_or(i64::MAX)
         };
