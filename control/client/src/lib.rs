@@ -8,11 +8,13 @@ mod cache;
 pub mod events;
 pub mod informer;
 pub mod link;
+pub mod pod;
 pub mod shared;
 pub mod workqueue;
 
 pub use events::{EventType, Recorder};
 pub use informer::{Change, Informer, ObjectKey, Reader, Written};
 pub use link::ApiLink;
+pub use pod::CachedPod;
 pub use shared::SharedInformers;
 pub use workqueue::WorkQueue;

@@ -10,19 +10,17 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use kube::Api;
 use kube::core::{ApiResource, ObjectMeta};
 use kube::runtime::watcher;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::pod::SharedSpecs;
 use crate::{Change, Informer, Reader};
-
-/// What an object carries only for `kubectl apply`.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// A kind that informers can watch.
 pub trait Watched:
@@ -114,7 +112,7 @@ impl SharedInformers {
             if !fields.is_empty() {
                 config = config.fields(fields);
             }
-            Box::new(Informer::<K>::new(Api::all(client.clone()), config).trim(trim))
+            Box::new(Informer::<K>::new(Api::all(client.clone()), config).trim(trim()))
         });
         let informer: &mut dyn Any = informer.as_mut();
         match informer.downcast_mut() {
@@ -151,69 +149,21 @@ impl SharedInformers {
     }
 }
 
-/// Drops what no controller and no scheduler reads. Pods are by far the most numerous.
-fn trim<K: Watched>(object: &mut K) {
-    object.meta_mut().managed_fields = None;
-    let object: &mut dyn Any = object;
-    if let Some(pod) = object.downcast_mut() {
-        trim_pod(pod);
-    }
-}
-
-fn trim_pod(pod: &mut Pod) {
-    if let Some(annotations) = &mut pod.metadata.annotations {
-        annotations.remove(LAST_APPLIED);
-    }
-    if let Some(spec) = &mut pod.spec {
-        // Which claims a pod uses matters to many; what it is shown of other volumes to its node only.
-        if let Some(volumes) = &mut spec.volumes {
-            volumes.retain(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
-            volumes.shrink_to_fit();
-        }
-        for containers in [Some(&mut spec.containers), spec.init_containers.as_mut()].into_iter().flatten() {
-            containers.iter_mut().for_each(trim_container);
-            containers.shrink_to_fit();
+/// Drops managed fields, which no component reads, and lets pods share equal specs.
+fn trim<K: Watched>() -> impl Fn(&mut K) {
+    let specs = Mutex::new(SharedSpecs::default());
+    move |object| {
+        object.meta_mut().managed_fields = None;
+        if let Some(pod) = (object as &mut dyn Any).downcast_mut() {
+            specs.lock().share(pod);
         }
     }
-    if let Some(status) = &mut pod.status {
-        for statuses in [&mut status.container_statuses, &mut status.init_container_statuses] {
-            statuses.iter_mut().flatten().for_each(trim_status);
-            statuses.iter_mut().for_each(Vec::shrink_to_fit);
-        }
-        status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
-    }
-}
-
-/// Leaves name, image, ports, resources and restart policy.
-fn trim_container(container: &mut Container) {
-    *container = Container {
-        name: std::mem::take(&mut container.name),
-        image: container.image.take(),
-        ports: container.ports.take(),
-        resources: container.resources.take(),
-        restart_policy: container.restart_policy.take(),
-        ..Default::default()
-    };
-}
-
-/// Leaves what happened to the container.
-fn trim_status(status: &mut ContainerStatus) {
-    *status = ContainerStatus {
-        name: std::mem::take(&mut status.name),
-        ready: status.ready,
-        started: status.started,
-        restart_count: status.restart_count,
-        state: status.state.take(),
-        last_state: status.last_state.take(),
-        ..Default::default()
-    };
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::ConfigMap;
-    use serde_json::json;
+    use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 
     fn informers() -> SharedInformers {
         SharedInformers::new(crate::informer::tests::unused_client())
@@ -229,49 +179,5 @@ mod tests {
         assert_eq!(informers.informers.len(), 2);
         let some = informers.informer::<ConfigMap>("metadata.name=a").reader();
         assert!(!std::sync::Arc::ptr_eq(&some.cache, &informers.reader::<ConfigMap>().cache));
-    }
-
-    #[test]
-    fn a_pod_keeps_what_controllers_read() {
-        let mut pod: Pod = serde_json::from_value(json!({
-            "metadata": {
-                "name": "p", "managedFields": [{"manager": "kubectl"}],
-                "annotations": {LAST_APPLIED: "{}", "controller.kubernetes.io/pod-deletion-cost": "5"},
-            },
-            "spec": {
-                "nodeName": "n",
-                "containers": [{
-                    "name": "c", "image": "i", "command": ["a"], "env": [{"name": "A"}],
-                    "ports": [{"containerPort": 80}], "resources": {"requests": {"cpu": "1"}},
-                }],
-                "volumes": [
-                    {"name": "t", "emptyDir": {}},
-                    {"name": "d", "persistentVolumeClaim": {"claimName": "data"}},
-                ],
-            },
-            "status": {"containerStatuses": [{
-                "name": "c", "image": "i", "imageID": "x", "containerID": "y", "ready": true, "restartCount": 3,
-                "state": {"terminated": {"exitCode": 7}},
-            }]},
-        }))
-        .unwrap();
-        trim(&mut pod);
-        let expected: Pod = serde_json::from_value(json!({
-            "metadata": {"name": "p", "annotations": {"controller.kubernetes.io/pod-deletion-cost": "5"}},
-            "spec": {
-                "nodeName": "n",
-                "containers": [{
-                    "name": "c", "image": "i",
-                    "ports": [{"containerPort": 80}], "resources": {"requests": {"cpu": "1"}},
-                }],
-                "volumes": [{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}],
-            },
-            "status": {"containerStatuses": [{
-                "name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 3,
-                "state": {"terminated": {"exitCode": 7}},
-            }]},
-        }))
-        .unwrap();
-        assert_eq!(pod, expected);
     }
 }

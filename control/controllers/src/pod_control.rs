@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use parking_lot::Mutex;
 use sampan_client::shared::Watched;
-use sampan_client::{EventType, ObjectKey, Reader, Recorder, Written};
+use sampan_client::{CachedPod, EventType, ObjectKey, Reader, Recorder, Written};
 use tokio::task::JoinSet;
 
 use crate::slow_start::slow_start;
@@ -127,7 +127,7 @@ impl<K: Owner> PodControl<'_, K> {
     }
 
     /// Deletes pods, all at once.
-    pub(crate) async fn delete(&self, pods: &[Arc<Pod>]) -> Changed {
+    pub(crate) async fn delete(&self, pods: &[Arc<CachedPod>]) -> Changed {
         let mut tasks = JoinSet::new();
         for pod in pods {
             let (api, key, uid) = (self.api(), ObjectKey::of(pod.as_ref()), pod.metadata.uid.clone());
@@ -205,7 +205,7 @@ impl Expectations {
     }
 
     /// Notes a write of one pod.
-    pub(crate) fn wrote_pod(&self, owner: &ObjectKey, pod: &Pod) {
+    pub(crate) fn wrote_pod(&self, owner: &ObjectKey, pod: &CachedPod) {
         let mut all = self.0.lock();
         let pending = all.entry(owner.clone()).or_default();
         pending.pods = later(pending.pods, Some(Written::of(pod)));
@@ -228,11 +228,11 @@ impl Expectations {
         &self,
         client: &kube::Client,
         owner: &ObjectKey,
-        pods: &Reader<Pod>,
+        pods: &Reader<CachedPod>,
     ) -> Result<bool, ControllerError> {
         let is_unsure = self.0.lock().get(owner).is_some_and(|pending| pending.is_unsure);
         let newest = match is_unsure {
-            true => Written::newest(&Api::<Pod>::namespaced(client.clone(), &owner.namespace)).await,
+            true => Written::newest(&Api::<CachedPod>::namespaced(client.clone(), &owner.namespace)).await,
             false => Ok(None),
         };
         let newest = newest.map_err(ControllerError::api("listing pods"))?;

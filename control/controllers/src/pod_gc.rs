@@ -6,10 +6,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, ObjectKey, SharedInformers, WorkQueue};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
@@ -42,12 +42,12 @@ pub enum Action {
 }
 
 /// What to do about a pod whose node was deleted.
-pub fn plan(pod: &Pod) -> Vec<Action> {
+pub fn plan(pod: &CachedPod) -> Vec<Action> {
     if has_ended(pod) { vec![Action::Delete] } else { vec![Action::Fail, Action::Delete] }
 }
 
 /// Of pods that have ended those beyond a limit: evicted ones first, then the oldest.
-fn surplus(mut ended: Vec<Arc<Pod>>, limit: usize) -> Vec<Arc<Pod>> {
+fn surplus(mut ended: Vec<Arc<CachedPod>>, limit: usize) -> Vec<Arc<CachedPod>> {
     let surplus = ended.len().saturating_sub(limit);
     if surplus > 0 {
         ended.sort_by_cached_key(|pod| {
@@ -77,9 +77,9 @@ pub(crate) fn run(
             sender.add_after(Task::Node(change.key().name), QUARANTINE);
         }
     });
-    let (nodes, pods) = (informers.reader::<Node>(), informers.reader::<Pod>());
+    let (nodes, pods) = (informers.reader::<Node>(), informers.reader::<CachedPod>());
     let (sender, known) = (queue.clone(), nodes.clone());
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         if !matches!(change, Change::Deleted(_)) && has_ended(change.object()) {
             sender.add_after(Task::Ended, PAUSE);
         }
@@ -118,14 +118,14 @@ pub(crate) fn run(
     }
 }
 
-fn node_of(pod: &Pod) -> Option<String> {
+fn node_of(pod: &CachedPod) -> Option<String> {
     pod.spec.as_ref()?.node_name.clone().filter(|node| !node.is_empty())
 }
 
-async fn act(action: Action, client: &kube::Client, pod: &Pod) -> Result<(), ControllerError> {
+async fn act(action: Action, client: &kube::Client, pod: &CachedPod) -> Result<(), ControllerError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let name = pod.metadata.name.as_deref().unwrap_or_default();
-    let api = Api::<Pod>::namespaced(client.clone(), namespace);
+    let api = Api::<CachedPod>::namespaced(client.clone(), namespace);
     let result = match action {
         Action::Fail => {
             let patch = Patch::Merge(serde_json::json!({
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_pod_that_had_not_ended_is_marked_failed_first() {
-        let pod = |phase: &str| -> Pod {
+        let pod = |phase: &str| -> CachedPod {
             serde_json::from_value(json!({"metadata": {}, "status": {"phase": phase}})).unwrap()
         };
         assert_eq!(plan(&pod("Running")), [Action::Fail, Action::Delete]);
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn of_many_ended_pods_the_evicted_and_the_oldest_go() {
-        let pod = |name: &str, second: u8, reason: &str| -> Arc<Pod> {
+        let pod = |name: &str, second: u8, reason: &str| -> Arc<CachedPod> {
             let created = format!("2026-01-01T00:00:0{second}Z");
             let pod = json!({"metadata": {"name": name, "creationTimestamp": created}, "status": {"reason": reason}});
             Arc::new(serde_json::from_value(pod).unwrap())

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 
 /// Whether a pod has ended by itself.
-pub(crate) fn has_ended(pod: &Pod) -> bool {
+pub(crate) fn has_ended(pod: &CachedPod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Whether a pod counts as a replica: it has neither ended nor is it being deleted.
-pub(crate) fn is_active(pod: &Pod) -> bool {
+pub(crate) fn is_active(pod: &CachedPod) -> bool {
     !has_ended(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
 /// The pod's phase; empty before it has one.
-pub(crate) fn phase(pod: &Pod) -> &str {
+pub(crate) fn phase(pod: &CachedPod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Readiness {
     Since(Timestamp),
 }
 
-pub(crate) fn readiness(pod: &Pod) -> Readiness {
+pub(crate) fn readiness(pod: &CachedPod) -> Readiness {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     match conditions.iter().find(|condition| condition.type_ == "Ready") {
         Some(ready) if ready.status == "True" => match &ready.last_transition_time {
@@ -53,7 +53,7 @@ pub(crate) enum Availability {
     NotReady,
 }
 
-pub(crate) fn availability(pod: &Pod, min_ready: Duration, now: Timestamp) -> Availability {
+pub(crate) fn availability(pod: &CachedPod, min_ready: Duration, now: Timestamp) -> Availability {
     match readiness(pod) {
         Readiness::NotReady => Availability::NotReady,
         Readiness::Ready | Readiness::Since(_) if min_ready.is_zero() => Availability::Available,
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn ready(status: &str, since: Option<&str>) -> Pod {
+    fn ready(status: &str, since: Option<&str>) -> CachedPod {
         let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
         serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [condition]}})).unwrap()
     }
@@ -83,7 +83,7 @@ mod tests {
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
         let cases = [
             (ready("False", Some("2026-01-01T00:00:00Z")), 0, Availability::NotReady),
-            (Pod::default(), 0, Availability::NotReady),
+            (CachedPod::default(), 0, Availability::NotReady),
             (ready("True", None), 0, Availability::Available),
             (ready("True", None), 5, Availability::In(Duration::from_secs(5))),
             (ready("True", Some("2026-01-01T00:00:55Z")), 5, Availability::Available),

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::quota::{self, Amounts};
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, Reader, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, Reader, SharedInformers, WorkQueue};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
@@ -117,7 +117,7 @@ pub(crate) fn run(
     let sender = queue.clone();
     informers.on_change(move |change: &Change<ResourceQuota>| sender.add(change.key().namespace));
     let of_pods = recount.clone();
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         // A new one was charged, but a count between that and now has given it back.
         let counts = !matches!(change, Change::Updated { old, new } if has_ended(old) == has_ended(new));
         if counts {
@@ -151,7 +151,7 @@ pub(crate) fn run(
 struct Counter {
     client: kube::Client,
     quotas: Reader<ResourceQuota>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     services: Reader<Service>,
     claims: Reader<PersistentVolumeClaim>,
     seen: Arc<Mutex<Seen>>,
@@ -193,7 +193,10 @@ impl Counter {
         let mut observed = Observed::default();
         for kind in kinds {
             match (kind.0.as_str(), kind.1.as_str()) {
-                ("", "pods") => drop(observed.objects.insert(kind.clone(), values(&self.pods, namespace))),
+                ("", "pods") => {
+let pods = self.pods.in_namespace(namespace);
+observed.objects.insert(kind.clone(), pods.iter().map(|pod| pod_value(pod)).collect());
+}
                 ("", "services") => {
                     observed.objects.insert(kind.clone(), values(&self.services, namespace));
                 }
@@ -268,6 +271,12 @@ fn replacing(quota: &Value, status: &Value, list: &str) -> Value {
         before.into_iter().flat_map(Map::keys).map(|name| (name.clone(), Value::Null)).collect();
     names.extend(status.get(list).and_then(Value::as_object).cloned().unwrap_or_default());
     names.into()
+}
+
+/// The fields of a pod that quotas count or select by.
+fn pod_value(pod: &CachedPod) -> Value {
+    let status = pod.status.as_ref().map(|status| json!({"phase": status.phase, "qosClass": status.qos_class}));
+    json!({"metadata": pod.metadata, "spec": pod.spec.as_deref(), "status": status})
 }
 
 /// The objects of a namespace as the API has them.

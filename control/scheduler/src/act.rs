@@ -2,13 +2,14 @@
 //! others.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Binding, ObjectReference, PodCondition};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
 /// Gives a pod its node.
-pub(crate) async fn bind(client: kube::Client, pod: &Pod, node: &str) -> Result<(), kube::Error> {
+pub(crate) async fn bind(client: kube::Client, pod: &CachedPod, node: &str) -> Result<(), kube::Error> {
     let (namespace, name) = names(pod);
     let binding = Binding {
         metadata: ObjectMeta {
@@ -24,7 +25,7 @@ pub(crate) async fn bind(client: kube::Client, pod: &Pod, node: &str) -> Result<
             ..Default::default()
         },
     };
-    let api = Api::<Pod>::namespaced(client, namespace);
+    let api = Api::<CachedPod>::namespaced(client, namespace);
     let _: Value = api.create_subresource("binding", name, &PostParams::default(), &binding).await?;
     Ok(())
 }
@@ -32,7 +33,7 @@ pub(crate) async fn bind(client: kube::Client, pod: &Pod, node: &str) -> Result<
 /// Writes into a pod's status why it has no node, and for which node room is being made.
 pub(crate) async fn set_unschedulable(
     client: kube::Client,
-    pod: &Pod,
+    pod: &CachedPod,
     message: String,
     nominated: Option<&str>,
 ) -> Result<(), kube::Error> {
@@ -57,14 +58,14 @@ pub(crate) async fn set_unschedulable(
 }
 
 /// Removes a pod's nominated node: a more important pod gets the room.
-pub(crate) async fn clear_nomination(client: kube::Client, pod: &Pod) -> Result<(), kube::Error> {
+pub(crate) async fn clear_nomination(client: kube::Client, pod: &CachedPod) -> Result<(), kube::Error> {
     patch_status(client, pod, json!({"nominatedNodeName": null})).await
 }
 
 /// Deletes a pod so that a more important one has room; its status says so.
 pub(crate) async fn delete_victim(
     client: kube::Client,
-    victim: &Pod,
+    victim: &CachedPod,
     scheduler: &str,
 ) -> Result<(), kube::Error> {
     let condition = json!({
@@ -77,35 +78,35 @@ pub(crate) async fn delete_victim(
 }
 
 /// Deletes this pod, but not a later one with the same name.
-pub(crate) async fn delete(client: kube::Client, pod: &Pod) -> Result<(), kube::Error> {
+pub(crate) async fn delete(client: kube::Client, pod: &CachedPod) -> Result<(), kube::Error> {
     let (namespace, name) = names(pod);
     let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
     let options = DeleteParams { preconditions: Some(preconditions), ..Default::default() };
-    Api::<Pod>::namespaced(client, namespace).delete(name, &options).await?;
+    Api::<CachedPod>::namespaced(client, namespace).delete(name, &options).await?;
     Ok(())
 }
 
-async fn patch_status(client: kube::Client, pod: &Pod, status: Value) -> Result<(), kube::Error> {
+async fn patch_status(client: kube::Client, pod: &CachedPod, status: Value) -> Result<(), kube::Error> {
     let (namespace, name) = names(pod);
     let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": status});
-    let api = Api::<Pod>::namespaced(client, namespace);
+    let api = Api::<CachedPod>::namespaced(client, namespace);
     api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await?;
     Ok(())
 }
 
 /// The conditions of a pod's status.
-pub(crate) fn conditions(pod: &Pod) -> &[PodCondition] {
+pub(crate) fn conditions(pod: &CachedPod) -> &[PodCondition] {
     pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default()
 }
 
 /// Namespace and name.
-pub(crate) fn names(pod: &Pod) -> (&str, &str) {
+pub(crate) fn names(pod: &CachedPod) -> (&str, &str) {
     let meta = &pod.metadata;
     (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default())
 }
 
 /// A pod as events name it.
-pub(crate) fn reference(pod: &Pod) -> ObjectReference {
+pub(crate) fn reference(pod: &CachedPod) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("Pod".to_owned()),

@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Namespace, Node, Taint};
+use sampan_client::CachedPod;
 
 use crate::images::Images;
 use crate::matcher::{Namespaces, PodMatcher};
@@ -18,7 +19,7 @@ use crate::topology::{PodsByNode, Topologies, Topology};
 #[derive(Debug)]
 pub struct PlacedPod {
     /// The pod.
-    pub pod: Arc<Pod>,
+    pub pod: Arc<CachedPod>,
     requests: Amounts,
     scoring: Amounts,
 }
@@ -146,7 +147,7 @@ impl Cache {
     }
 
     /// The pods that wait because their node cannot run an image, each with the node's name.
-    pub fn unsupported(&self) -> Vec<(Arc<Pod>, String)> {
+    pub fn unsupported(&self) -> Vec<(Arc<CachedPod>, String)> {
         let placed = self.placed.values().filter(|(_, placed)| unsupported(&placed.pod).is_some());
         placed.map(|(node, placed)| (Arc::clone(&placed.pod), node.to_string())).collect()
     }
@@ -248,7 +249,7 @@ impl Cache {
     }
 
     /// Places a pod on the node that the API shows.
-    pub fn set_pod(&mut self, pod: &Arc<Pod>, node: &str) {
+    pub fn set_pod(&mut self, pod: &Arc<CachedPod>, node: &str) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let info = PodInfo::new(Arc::clone(pod));
         let placed = Arc::new(PlacedPod { pod: info.pod, requests: info.requests, scoring: info.scoring });
@@ -257,7 +258,7 @@ impl Cache {
     }
 
     /// Places a pod that is about to be bound to a node.
-    pub fn assume(&mut self, pod: &Arc<Pod>, node: &str) {
+    pub fn assume(&mut self, pod: &Arc<CachedPod>, node: &str) {
         self.set_pod(pod, node);
         self.assumed.insert(pod.metadata.uid.as_deref().unwrap_or_default().into());
     }
@@ -291,8 +292,8 @@ impl Cache {
     }
 
     /// What `look` finds if these pods stood on these nodes.
-    pub(crate) fn with<T>(&mut self, pods: &[(Arc<Pod>, String)], look: impl FnOnce(&mut Self) -> T) -> T {
-        let uid = |pod: &Pod| Box::<str>::from(pod.metadata.uid.as_deref().unwrap_or_default());
+    pub(crate) fn with<T>(&mut self, pods: &[(Arc<CachedPod>, String)], look: impl FnOnce(&mut Self) -> T) -> T {
+        let uid = |pod: &CachedPod| Box::<str>::from(pod.metadata.uid.as_deref().unwrap_or_default());
         let added: Vec<_> = pods.iter().filter(|(pod, _)| !self.is_placed(&uid(pod))).cloned().collect();
         added.iter().for_each(|(pod, node)| self.set_pod(pod, node));
         let found = look(self);
@@ -332,7 +333,7 @@ mod tests {
         Arc::new(serde_json::from_value(node).unwrap())
     }
 
-    fn pod(uid: &str) -> Arc<Pod> {
+    fn pod(uid: &str) -> Arc<CachedPod> {
         let pod = json!({
             "metadata": {"name": uid, "uid": uid, "labels": {"app": "web"}},
             "spec": {"containers": [{

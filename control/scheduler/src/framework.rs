@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 
 use crate::cache::{Cache, NodeInfo};
 use crate::pod::PodInfo;
@@ -95,7 +95,7 @@ pub trait PreBindPlugin: Send + Sync {
     /// # Errors
     ///
     /// Why it cannot, for the user; the pod is tried again.
-    fn pre_bind<'a>(&'a self, pod: &'a Pod, node: &'a str) -> BoxFuture<'a, Result<(), String>>;
+    fn pre_bind<'a>(&'a self, pod: &'a CachedPod, node: &'a str) -> BoxFuture<'a, Result<(), String>>;
 }
 
 /// The largest score.

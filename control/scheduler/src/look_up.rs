@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{Secret};
+use sampan_client::CachedPod;
 use kube::api::Api;
 
 use crate::platforms::Platform;
@@ -45,7 +46,7 @@ impl Asking {
         &mut self,
         client: &kube::Client,
         image: &str,
-        pod: &Arc<Pod>,
+        pod: &Arc<CachedPod>,
         learnt: impl FnOnce(Option<Platform>) + Send + 'static,
     ) {
         let waiting = self.waiting.entry(image.to_owned()).or_default();
@@ -85,7 +86,7 @@ impl Asking {
 }
 
 /// The pod's image pull secrets, except those that cannot be read.
-async fn secrets(client: kube::Client, pod: &Pod) -> Vec<Secret> {
+async fn secrets(client: kube::Client, pod: &CachedPod) -> Vec<Secret> {
     let api = Api::<Secret>::namespaced(client, pod.metadata.namespace.as_deref().unwrap_or_default());
     let names = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let mut found = Vec::new();

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
+use k8s_openapi::api::core::v1::{PodAffinityTerm};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as SelectorObject;
 use sampan_api::selector::LabelSelector;
 use sampan_api::selector::labels::{Operator, Requirement};
@@ -44,32 +45,32 @@ pub struct PodMatcher {
 
 impl PodMatcher {
     /// The pods that one affinity term of `pod` is about.
-    pub fn of_term(pod: &Pod, term: &PodAffinityTerm) -> Self {
+    pub fn of_term(pod: &CachedPod, term: &PodAffinityTerm) -> Self {
         Self::of_terms(pod, std::slice::from_ref(term))
     }
 
     /// The pods that satisfy all of these terms of `pod`.
-    pub fn of_terms(pod: &Pod, terms: &[PodAffinityTerm]) -> Self {
+    pub fn of_terms(pod: &CachedPod, terms: &[PodAffinityTerm]) -> Self {
         let terms = terms.iter().map(|term| (scope(pod, term), affinity_selector(pod, term))).collect();
         Self { terms, controller: None, terminating: true }
     }
 
     /// Pods beside `pod` in its namespace that a spread constraint counts.
-    pub fn of_spread(pod: &Pod, selector: Option<&SelectorObject>, label_keys: &[String]) -> Self {
+    pub fn of_spread(pod: &CachedPod, selector: Option<&SelectorObject>, label_keys: &[String]) -> Self {
         let scope = Scope::of_one(pod.metadata.namespace.as_deref().unwrap_or_default());
         let selector = with_keys(pod, read(selector), label_keys, Operator::In);
         Self { terms: vec![(scope, selector)], controller: None, terminating: false }
     }
 
     /// Pods of the same controller as `pod`: what is spread by default.
-    pub fn of_siblings(pod: &Pod) -> Option<Self> {
+    pub fn of_siblings(pod: &CachedPod) -> Option<Self> {
         let owners = pod.metadata.owner_references.iter().flatten();
         let controller = owners.into_iter().find(|owner| owner.controller == Some(true))?;
         Some(Self { terms: Vec::new(), controller: Some(controller.uid.clone()), terminating: false })
     }
 
     /// Whether it picks a pod.
-    pub fn matches(&self, pod: &Pod, namespaces: &Namespaces) -> bool {
+    pub fn matches(&self, pod: &CachedPod, namespaces: &Namespaces) -> bool {
         if !self.terminating && pod.metadata.deletion_timestamp.is_some() {
             return false;
         }
@@ -94,7 +95,7 @@ impl PodMatcher {
 }
 
 /// The term's own namespaces, or the pod's where it names and selects none.
-fn scope(pod: &Pod, term: &PodAffinityTerm) -> Scope {
+fn scope(pod: &CachedPod, term: &PodAffinityTerm) -> Scope {
     let named: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();
     if named.is_empty() && term.namespace_selector.is_none() {
         return Scope::of_one(pod.metadata.namespace.as_deref().unwrap_or_default());
@@ -102,7 +103,7 @@ fn scope(pod: &Pod, term: &PodAffinityTerm) -> Scope {
     Scope { named, selected: read(term.namespace_selector.as_ref()) }
 }
 
-fn affinity_selector(pod: &Pod, term: &PodAffinityTerm) -> LabelSelector {
+fn affinity_selector(pod: &CachedPod, term: &PodAffinityTerm) -> LabelSelector {
     let selector = read(term.label_selector.as_ref());
     let selector =
         with_keys(pod, selector, term.match_label_keys.as_deref().unwrap_or_default(), Operator::In);
@@ -110,7 +111,7 @@ fn affinity_selector(pod: &Pod, term: &PodAffinityTerm) -> LabelSelector {
 }
 
 /// The selector that also compares these labels with the pod's own; keys that it does not have are left out.
-fn with_keys(pod: &Pod, selector: LabelSelector, keys: &[String], operator: Operator) -> LabelSelector {
+fn with_keys(pod: &CachedPod, selector: LabelSelector, keys: &[String], operator: Operator) -> LabelSelector {
     if keys.is_empty() || selector == LabelSelector::nothing() {
         return selector;
     }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn pod(namespace: &str, labels: Value) -> Pod {
+    fn pod(namespace: &str, labels: Value) -> CachedPod {
         serde_json::from_value(json!({"metadata": {"namespace": namespace, "labels": labels}})).unwrap()
     }
 
@@ -174,7 +175,7 @@ mod tests {
 
     #[test]
     fn siblings_have_the_same_controller_and_are_not_being_deleted() {
-        let of = |uid: &str, deleted: Option<&str>| -> Pod {
+        let of = |uid: &str, deleted: Option<&str>| -> CachedPod {
             serde_json::from_value(json!({"metadata": {
                 "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": uid,
                     "controller": true}],

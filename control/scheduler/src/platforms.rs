@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+use sampan_client::CachedPod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use sampan_api::images::{LINUX_LABEL, NOT_SUPPORTED, WASM_HANDLERS, stand_in};
 
@@ -49,7 +50,7 @@ pub fn runs_linux(node: &Node) -> bool {
 }
 
 /// The image that a pod's node cannot run, if the pod waits for this reason.
-pub fn unsupported(pod: &Pod) -> Option<&str> {
+pub fn unsupported(pod: &CachedPod) -> Option<&str> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
     let mut statuses =
         [&status.init_container_statuses, &status.container_statuses].into_iter().flatten().flatten();
@@ -62,7 +63,7 @@ pub fn unsupported(pod: &Pod) -> Option<&str> {
 }
 
 /// Whether a controller replaces the pod once it is deleted, by a pod that may go to another node.
-pub fn comes_again(pod: &Pod) -> bool {
+pub fn comes_again(pod: &CachedPod) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true));
     owner.is_some_and(|owner| !matches!(owner.kind.as_str(), "DaemonSet" | "Node"))
@@ -146,7 +147,7 @@ mod tests {
 
     #[test]
     fn pods_are_found_that_wait_for_an_image_which_their_node_does_not_run() {
-        let pod = |reason: &str, owner: &str| -> Pod {
+        let pod = |reason: &str, owner: &str| -> CachedPod {
             let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
             let status = |name: &str, state| json!({"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state});
             serde_json::from_value(json!({
@@ -165,6 +166,6 @@ mod tests {
         for (owner, again) in [("ReplicaSet", true), ("Job", true), ("DaemonSet", false), ("Node", false)] {
             assert_eq!(comes_again(&pod("", owner)), again, "{owner}");
         }
-        assert!(!comes_again(&Pod::default()));
+        assert!(!comes_again(&CachedPod::default()));
     }
 }

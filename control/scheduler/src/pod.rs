@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use sampan_client::pod::CachedSpec;
+use sampan_client::CachedPod;
 
 use crate::resources::{Amounts, pod_requests, pod_requests_for_scoring};
 
@@ -10,7 +11,7 @@ use crate::resources::{Amounts, pod_requests, pod_requests_for_scoring};
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     /// The pod.
-    pub pod: Arc<Pod>,
+    pub pod: Arc<CachedPod>,
     /// What it asks for.
     pub requests: Amounts,
     /// The same with defaults for containers without requests.
@@ -21,7 +22,7 @@ pub struct PodInfo {
 
 impl PodInfo {
     /// Reads a pod.
-    pub fn new(pod: Arc<Pod>) -> Self {
+    pub fn new(pod: Arc<CachedPod>) -> Self {
         Self {
             requests: pod_requests(&pod),
             scoring: pod_requests_for_scoring(&pod),
@@ -31,13 +32,13 @@ impl PodInfo {
     }
 
     /// Its spec, if it has one (the API accepts none without).
-    pub fn spec(&self) -> Option<&PodSpec> {
+    pub fn spec(&self) -> Option<&CachedSpec> {
         self.pod.spec.as_ref()
     }
 }
 
 /// A pod's priority; 0 where none is set.
-pub fn priority(pod: &Pod) -> i32 {
+pub fn priority(pod: &CachedPod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
@@ -66,7 +67,7 @@ impl HostPort {
 }
 
 /// Host ports that a pod asks for.
-pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
+pub fn host_ports(pod: &CachedPod) -> Vec<HostPort> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let sidecars =
         spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));

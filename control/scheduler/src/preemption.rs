@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use sampan_api::selector::LabelSelector;
 
@@ -20,7 +20,7 @@ pub struct Preemption {
     /// On this node.
     pub node: Arc<str>,
     /// By these pods' leaving.
-    pub victims: Vec<Arc<Pod>>,
+    pub victims: Vec<Arc<CachedPod>>,
 }
 
 /// A node with the pods that would have to leave it.
@@ -96,7 +96,7 @@ fn rank(candidate: &Candidate) -> (usize, i32, i64, usize, Reverse<Option<Timest
     (candidate.protected, highest, sum, victims.len(), Reverse(youngest.flatten()))
 }
 
-fn started(pod: &Pod) -> Option<Timestamp> {
+fn started(pod: &CachedPod) -> Option<Timestamp> {
     pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0)
 }
 
@@ -110,7 +110,7 @@ fn candidate(
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Option<Candidate> {
     let placed = &cache.node(node)?.pods;
-    let mut lesser: Vec<Arc<Pod>> = placed
+    let mut lesser: Vec<Arc<CachedPod>> = placed
         .iter()
         .map(|placed| Arc::clone(&placed.pod))
         .filter(|other| priority(other) < priority(&pod.pod))
@@ -121,7 +121,7 @@ fn candidate(
     // The most important ones are tried first: each stays if the pod fits beside it.
     lesser.sort_by_key(|pod| (Reverse(priority(pod)), started(pod)));
     let (protected, free) = protected(lesser, budgets);
-    let mut leaving: Vec<Arc<Pod>> = protected.iter().chain(&free).cloned().collect();
+    let mut leaving: Vec<Arc<CachedPod>> = protected.iter().chain(&free).cloned().collect();
     if !fits_without(pod, node, cache, framework, &leaving) {
         return None;
     }
@@ -131,7 +131,7 @@ fn candidate(
             leaving = fewer;
         }
     }
-    let is_protected = |victim: &&Arc<Pod>| protected.iter().any(|pod| Arc::ptr_eq(pod, victim));
+    let is_protected = |victim: &&Arc<CachedPod>| protected.iter().any(|pod| Arc::ptr_eq(pod, victim));
     let protected = leaving.iter().filter(is_protected).count();
     Some(Candidate { preemption: Preemption { node: Arc::clone(node), victims: leaving }, protected })
 }
@@ -141,7 +141,7 @@ fn fits_without(
     node: &str,
     cache: &mut Cache,
     framework: &Framework,
-    leaving: &[Arc<Pod>],
+    leaving: &[Arc<CachedPod>],
 ) -> bool {
     let uids: Vec<Box<str>> =
         leaving.iter().map(|pod| pod.metadata.uid.as_deref().unwrap_or_default().into()).collect();
@@ -154,7 +154,7 @@ fn fits_without(
 
 /// Pods whose leaving would break a disruption budget, and the others. Each pod uses up one
 /// disruption of the budgets that are about it.
-fn protected(pods: Vec<Arc<Pod>>, budgets: &[Arc<PodDisruptionBudget>]) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
+fn protected(pods: Vec<Arc<CachedPod>>, budgets: &[Arc<PodDisruptionBudget>]) -> (Vec<Arc<CachedPod>>, Vec<Arc<CachedPod>>) {
     let mut allowed: Vec<i32> = budgets
         .iter()
         .map(|budget| budget.status.as_ref().map_or(0, |status| status.disruptions_allowed))
@@ -171,7 +171,7 @@ fn protected(pods: Vec<Arc<Pod>>, budgets: &[Arc<PodDisruptionBudget>]) -> (Vec<
     })
 }
 
-fn is_about(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
+fn is_about(budget: &PodDisruptionBudget, pod: &CachedPod) -> bool {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let disrupted = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
     // Its eviction was counted already.

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 
 use crate::framework::ClusterEvent;
 use crate::profile::Profiles;
@@ -43,7 +43,7 @@ pub(crate) const NO_NODES: &str = "";
 #[derive(Clone, Debug)]
 pub struct QueuedPod {
     /// The pod.
-    pub pod: Arc<Pod>,
+    pub pod: Arc<CachedPod>,
     /// How often it was tried.
     pub attempts: u32,
     /// When it came.
@@ -116,7 +116,7 @@ impl SchedulingQueue {
     }
 
     /// Adds a pod that has no node yet, or replaces one that waits here and was changed.
-    pub fn set(&mut self, pod: Arc<Pod>, profiles: &Profiles, now: Instant) {
+    pub fn set(&mut self, pod: Arc<CachedPod>, profiles: &Profiles, now: Instant) {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         match self.take_out(&uid) {
             None => {
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(uid: &str, priority: i32) -> Arc<Pod> {
+    fn pod(uid: &str, priority: i32) -> Arc<CachedPod> {
         let pod =
             json!({"metadata": {"name": uid, "uid": uid}, "spec": {"containers": [], "priority": priority}});
         Arc::new(serde_json::from_value(pod).unwrap())

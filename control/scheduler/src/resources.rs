@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 /// What a container without a CPU request counts as when nodes are compared, in thousandths of a core.
@@ -90,13 +91,13 @@ impl Amounts {
 
 /// What a pod needs of a node: the sum over its containers and sidecars, or what its largest
 /// moment of initialisation needs, whichever is more, plus the pod's overhead (KEP-753).
-pub fn pod_requests(pod: &Pod) -> Amounts {
+pub fn pod_requests(pod: &CachedPod) -> Amounts {
     pod.spec.as_ref().map(|spec| total(spec, container_requests)).unwrap_or_default()
 }
 
 /// As [`pod_requests`], with a default for containers that ask for no CPU or memory, so that
 /// they are spread as well.
-pub fn pod_requests_for_scoring(pod: &Pod) -> Amounts {
+pub fn pod_requests_for_scoring(pod: &CachedPod) -> Amounts {
     pod.spec.as_ref().map(|spec| total(spec, container_requests_or_default)).unwrap_or_default()
 }
 
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(spec: serde_json::Value) -> Pod {
+    fn pod(spec: serde_json::Value) -> CachedPod {
         serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap()
     }
 

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use sampan_client::{Change, EventType, Reader, Recorder, SharedInformers};
+use sampan_client::{CachedPod, Change, EventType, Reader, Recorder, SharedInformers};
 use sampan_util::error::chain;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +30,7 @@ use crate::storage::Informed;
 
 /// What reaches the scheduler's task.
 enum Message {
-    Pod(Change<Pod>),
+    Pod(Change<CachedPod>),
     Node(Change<Node>),
     Namespace(Change<Namespace>),
     /// Something happened elsewhere that pods may wait for.
@@ -64,10 +64,10 @@ pub struct Scheduler {
     cache: Cache,
     queue: SchedulingQueue,
     /// Pods for which room is being made, by UID, and where.
-    nominated: HashMap<String, (Arc<Pod>, String)>,
+    nominated: HashMap<String, (Arc<CachedPod>, String)>,
     sender: mpsc::UnboundedSender<Message>,
     messages: mpsc::UnboundedReceiver<Message>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     nodes: Reader<Node>,
     namespaces: Reader<Namespace>,
     storage: Informed,
@@ -88,7 +88,7 @@ impl Scheduler {
         let (sender, messages) = mpsc::unbounded_channel();
         // Sending fails only once the scheduler has ended; then no one needs the change.
         let to_self = sender.clone();
-        informers.on_change(move |change: &Change<Pod>| {
+        informers.on_change(move |change: &Change<CachedPod>| {
             if let Some(change) = among_unfinished(change) {
                 drop(to_self.send(Message::Pod(change)));
             }
@@ -210,7 +210,7 @@ impl Scheduler {
         self.queue.on_event(event, &self.profiles, Instant::now());
     }
 
-    fn observe_pod(&mut self, change: &Change<Pod>) {
+    fn observe_pod(&mut self, change: &Change<CachedPod>) {
         let pod = change.object();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if let Change::Deleted(_) = change {
@@ -227,7 +227,7 @@ impl Scheduler {
                 self.queue.remove(uid);
                 self.cache.set_pod(pod, node);
                 self.send_on(pod, node);
-                let labels = |pod: &Pod| pod.metadata.labels.clone();
+                let labels = |pod: &CachedPod| pod.metadata.labels.clone();
                 if !matches!(change, Change::Updated { old, new } if node_of(old).is_some() && labels(old) == labels(new))
                 {
                     self.on_event(ClusterEvent::PodPlaced);
@@ -273,7 +273,7 @@ impl Scheduler {
     }
 
     /// Whether this scheduler should place a pod now: it has no node yet.
-    fn is_ours(&self, pod: &Pod) -> bool {
+    fn is_ours(&self, pod: &CachedPod) -> bool {
         let Some(spec) = &pod.spec else { return false };
         self.profiles.get(scheduler_name(pod)).is_some()
             && pod.metadata.deletion_timestamp.is_none()
@@ -364,7 +364,7 @@ impl Scheduler {
         });
     }
 
-    fn recorder(&mut self, pod: &Pod) -> Recorder {
+    fn recorder(&mut self, pod: &CachedPod) -> Recorder {
         let name = scheduler_name(pod);
         let client = &self.client;
         let new = || Recorder::new(client.clone(), name, "");
@@ -404,7 +404,7 @@ impl Scheduler {
     }
 
     /// Reports in an event and a condition why a pod has no node, and where room is being made for it.
-    fn report(&mut self, pod: &Arc<Pod>, message: String, nominated: Option<String>) {
+    fn report(&mut self, pod: &Arc<CachedPod>, message: String, nominated: Option<String>) {
         let recorder = self.recorder(pod);
         recorder.event(&reference(pod), EventType::Warning, "FailedScheduling", message.clone());
         let known = conditions(pod).iter().any(|condition| {
@@ -442,8 +442,8 @@ fn node_events(old: &Node, new: &Node) -> Vec<ClusterEvent> {
 }
 
 /// The change as it looks when pods that have ended do not count.
-fn among_unfinished(change: &Change<Pod>) -> Option<Change<Pod>> {
-    let ended = |pod: &Pod| {
+fn among_unfinished(change: &Change<CachedPod>) -> Option<Change<CachedPod>> {
+    let ended = |pod: &CachedPod| {
         let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
         matches!(phase, Some("Succeeded" | "Failed"))
     };
@@ -456,11 +456,11 @@ fn among_unfinished(change: &Change<Pod>) -> Option<Change<Pod>> {
     }
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
+fn node_of(pod: &CachedPod) -> Option<&str> {
     pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).filter(|name| !name.is_empty())
 }
 
-fn scheduler_name(pod: &Pod) -> &str {
+fn scheduler_name(pod: &CachedPod) -> &str {
     let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
     name.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER)
 }
@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn a_pod_that_ends_is_gone_for_the_scheduler() {
-        let pod = |phase: &str| -> Arc<Pod> {
+        let pod = |phase: &str| -> Arc<CachedPod> {
             Arc::new(serde_json::from_value(json!({"metadata": {}, "status": {"phase": phase}})).unwrap())
         };
         let seen = |old: Option<&str>, new: &str| {

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, Patch, PatchParams};
-use sampan_client::{Change, ObjectKey, Reader, SharedInformers};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, SharedInformers};
 use sampan_util::error::chain;
 use sampan_volumes::claim::annotation;
 use sampan_volumes::{Binding, claims_of_pod, names};
@@ -107,7 +107,7 @@ pub enum Need {
 pub async fn prepare(
     client: &kube::Client,
     storage: &Informed,
-    pod: &Pod,
+    pod: &CachedPod,
     node: &str,
     needs: Vec<Need>,
 ) -> Result<(), String> {
@@ -149,7 +149,7 @@ async fn ask(client: &kube::Client, node: &str, need: Need) -> Result<(), kube::
     Ok(())
 }
 
-async fn until_bound(storage: &Informed, pod: &Pod, node: &str) -> Result<(), String> {
+async fn until_bound(storage: &Informed, pod: &CachedPod, node: &str) -> Result<(), String> {
     let mut changes = storage.changes.clone();
     let mut selected = Vec::new();
     loop {
@@ -167,13 +167,13 @@ async fn until_bound(storage: &Informed, pod: &Pod, node: &str) -> Result<(), St
 /// name off the claim again; `selected` has those claims that were seen with it.
 fn is_bound(
     storage: &dyn Storage,
-    pod: &Pod,
+    pod: &CachedPod,
     node: &str,
     selected: &mut Vec<String>,
 ) -> Result<bool, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut all = true;
-    for used in claims_of_pod(pod) {
+    for used in claims_of_pod(&pod.metadata, pod.spec.as_deref()) {
         let claim = storage.claim(namespace, &used.name);
         let claim = claim.ok_or_else(|| format!("persistentvolumeclaim \"{}\" not found", used.name))?;
         if matches!(Binding::of(&claim), Binding::Complete(_)) {

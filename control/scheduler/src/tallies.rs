@@ -5,7 +5,8 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
+use sampan_client::CachedPod;
 
 use crate::matcher::{Namespaces, PodMatcher};
 use crate::topology::PodsByNode;
@@ -61,7 +62,7 @@ impl Tallies {
         &self,
         matcher: &PodMatcher,
         namespaces: &Namespaces,
-        placed: impl Iterator<Item = (usize, &'a Pod)>,
+        placed: impl Iterator<Item = (usize, &'a CachedPod)>,
     ) -> Arc<PodsByNode> {
         let mut asked = self.asked.borrow_mut();
         *asked += 1;
@@ -92,7 +93,7 @@ impl Tallies {
     }
 
     /// Counts a pod that was placed on the node at `position` (`change` is 1), or that has left it (-1).
-    pub fn count(&mut self, pod: &Pod, position: usize, change: i32, namespaces: &Namespaces) {
+    pub fn count(&mut self, pod: &CachedPod, position: usize, change: i32, namespaces: &Namespaces) {
         for (matcher, kept) in self.matched.get_mut() {
             if matcher.matches(pod, namespaces) {
                 Arc::make_mut(&mut kept.pods).add(position, change);
@@ -114,7 +115,7 @@ impl Tallies {
 }
 
 /// The affinity terms of a pod, which apply to others once it is placed.
-fn terms_of(pod: &Pod) -> impl Iterator<Item = PlacedTerm> {
+fn terms_of(pod: &CachedPod) -> impl Iterator<Item = PlacedTerm> {
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let (near, apart) = (
         affinity.and_then(|affinity| affinity.pod_affinity.as_ref()),

@@ -1,6 +1,7 @@
 //! Reading claims, and which claims a pod uses.
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sampan_api::quantity::Quantity;
 
 use crate::names;
@@ -66,12 +67,12 @@ pub struct ClaimOfPod {
 }
 
 /// The claims that a pod uses.
-pub fn claims_of_pod(pod: &Pod) -> Vec<ClaimOfPod> {
-    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+pub fn claims_of_pod(pod: &ObjectMeta, spec: Option<&PodSpec>) -> Vec<ClaimOfPod> {
+    let volumes = spec.and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     let claims = volumes.iter().filter_map(|volume| match &volume.persistent_volume_claim {
         Some(source) => Some(ClaimOfPod { name: source.claim_name.clone(), made_for_pod: false }),
         None => volume.ephemeral.as_ref().map(|_| {
-            let pod = pod.metadata.name.as_deref().unwrap_or_default();
+            let pod = pod.name.as_deref().unwrap_or_default();
             ClaimOfPod { name: format!("{pod}-{}", volume.name), made_for_pod: true }
         }),
     });
@@ -79,13 +80,14 @@ pub fn claims_of_pod(pod: &Pod) -> Vec<ClaimOfPod> {
 }
 
 /// Whether a claim was made for this very pod.
-pub fn is_owned_by(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
+pub fn is_owned_by(claim: &PersistentVolumeClaim, pod: &ObjectMeta) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
-    owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref())
+    owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.uid.as_ref())
 }
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
     use super::*;
@@ -99,7 +101,7 @@ mod tests {
                 {"name": "c", "emptyDir": {}},
             ]}}))
             .unwrap();
-        let found: Vec<_> = claims_of_pod(&pod).into_iter().map(|c| (c.name, c.made_for_pod)).collect();
+        let found: Vec<_> = claims_of_pod(&pod.metadata, pod.spec.as_ref()).into_iter().map(|c| (c.name, c.made_for_pod)).collect();
         assert_eq!(found, [("data".to_owned(), false), ("p-b".to_owned(), true)]);
     }
 }

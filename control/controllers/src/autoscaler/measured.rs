@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 use sampan_api::quantity::Quantity;
 
 use crate::pods::phase;
@@ -76,7 +76,7 @@ struct Groups {
 /// How many pods there should be, by values of pods.
 pub(super) fn by_pods(
     current: i32,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     mut samples: Samples,
     target: &Target,
     is_cpu: bool,
@@ -142,7 +142,7 @@ fn ratio(values: &BTreeMap<String, i64>, target: &Target) -> Result<(f64, i64, O
     }
 }
 
-fn group(pods: &[Arc<Pod>], samples: &Samples, is_cpu: bool, now: Timestamp) -> Groups {
+fn group(pods: &[Arc<CachedPod>], samples: &Samples, is_cpu: bool, now: Timestamp) -> Groups {
     let mut groups = Groups::default();
     for pod in pods {
         let name = pod.metadata.name.clone().unwrap_or_default();
@@ -165,7 +165,7 @@ fn group(pods: &[Arc<Pod>], samples: &Samples, is_cpu: bool, now: Timestamp) -> 
 }
 
 /// Whether the CPU that a pod used is representative: starting needs more.
-fn is_representative(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
+fn is_representative(pod: &CachedPod, sample: &Sample, now: Timestamp) -> bool {
     let Some(status) = &pod.status else { return false };
     let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
     let (Some(ready), Some(started)) = (ready, &status.start_time) else { return false };
@@ -198,15 +198,15 @@ pub(super) fn by_share(running: i32, value: i64, target: i64, tolerance: Toleran
 }
 
 /// How many pods are ready.
-pub(super) fn ready(pods: &[Arc<Pod>]) -> usize {
-    let is_ready = |pod: &&Arc<Pod>| crate::pods::readiness(pod) != crate::pods::Readiness::NotReady;
+pub(super) fn ready(pods: &[Arc<CachedPod>]) -> usize {
+    let is_ready = |pod: &&Arc<CachedPod>| crate::pods::readiness(pod) != crate::pods::Readiness::NotReady;
     pods.iter().filter(|pod| phase(pod) == "Running").filter(is_ready).count()
 }
 
 /// What pods request of a resource, in thousandths: all their containers or one. Every container must
 /// have a request.
 pub(super) fn requests(
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     resource: &str,
     container: Option<&str>,
 ) -> Result<BTreeMap<String, i64>, String> {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     /// A pod that was ready from its start on.
-    fn pod(name: &str, phase: &str, started: &str, ready: &str) -> Arc<Pod> {
+    fn pod(name: &str, phase: &str, started: &str, ready: &str) -> Arc<CachedPod> {
         let ready = json!({"type": "Ready", "status": ready, "lastTransitionTime": started});
         let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
         let pod = json!({"metadata": {"name": name}, "spec": {"containers": [container]},
@@ -267,7 +267,7 @@ mod tests {
         Arc::new(serde_json::from_value(pod).unwrap())
     }
 
-    fn old(name: &str) -> Arc<Pod> {
+    fn old(name: &str) -> Arc<CachedPod> {
         pod(name, "Running", "2026-01-01T00:00:00Z", "True")
     }
 
@@ -276,7 +276,7 @@ mod tests {
         values.iter().map(|(name, milli)| ((*name).to_owned(), sample(*milli))).collect()
     }
 
-    fn replicas(pods: &[Arc<Pod>], values: &[(&str, i64)], percent: i64) -> Result<i32, String> {
+    fn replicas(pods: &[Arc<CachedPod>], values: &[(&str, i64)], percent: i64) -> Result<i32, String> {
         let target = Target::Percent(percent, requests(pods, "cpu", None)?);
         let current = i32::try_from(pods.len()).unwrap();
         by_pods(current, pods, samples(values), &target, true, TENTH, now()).map(|proposal| proposal.replicas)

@@ -20,12 +20,12 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale as WrittenScale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
+use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_api::selector::LabelSelector;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -91,7 +91,7 @@ struct Controller {
     client: kube::Client,
     recorder: Recorder,
     autoscalers: Reader<HorizontalPodAutoscaler>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     services: Reader<Service>,
     waiting: from_zero::Waiting,
     histories: Mutex<HashMap<ObjectKey, History>>,

@@ -7,9 +7,8 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerSpec,
     HorizontalPodAutoscalerStatus, MetricStatus,
 };
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use sampan_client::EventType;
+use sampan_client::{CachedPod, EventType};
 
 use super::limits::{History, Limited, Sizes, limit};
 use super::metric::{self, Reading};
@@ -28,7 +27,7 @@ pub(super) struct Observed<'a> {
     pub(super) autoscaler: &'a HorizontalPodAutoscaler,
     pub(super) scale: Scale,
     /// The pods of the target.
-    pub(super) pods: &'a [Arc<Pod>],
+    pub(super) pods: &'a [Arc<CachedPod>],
     /// What was measured for each metric of the spec, or why not.
     pub(super) readings: Vec<Result<Reading, String>>,
     pub(super) now: Timestamp,
@@ -225,7 +224,7 @@ mod tests {
 
     const NOW: &str = "2026-01-01T01:00:00Z";
 
-    fn pods(count: i32) -> Vec<Arc<Pod>> {
+    fn pods(count: i32) -> Vec<Arc<CachedPod>> {
         let pod = |number| {
             let ready =
                 json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});

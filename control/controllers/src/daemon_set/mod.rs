@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -42,7 +42,7 @@ struct Controller {
     client: kube::Client,
     recorder: Recorder,
     sets: Reader<DaemonSet>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     nodes: Reader<Node>,
     revisions: Reader<ControllerRevision>,
     expectations: Expectations,
@@ -60,8 +60,8 @@ pub(crate) fn run(
     let sender = queue.clone();
     informers.on_change(move |change: &Change<DaemonSet>| sender.add(change.key()));
     let (sets, sender) = (informers.reader::<DaemonSet>(), queue.clone());
-    informers.on_change(move |change: &Change<Pod>| {
-        let selects = |set: &DaemonSet, pod: &Pod| {
+    informers.on_change(move |change: &Change<CachedPod>| {
+        let selects = |set: &DaemonSet, pod: &CachedPod| {
             let spec = set.spec.as_ref();
             spec.is_some_and(|spec| selector(&spec.selector).matches(&pod.metadata.labels.as_ref()))
         };
@@ -125,7 +125,7 @@ impl Controller {
         let uid = set.metadata.uid.as_deref().unwrap_or_default();
         let mut seen = self.pods.owned_by(uid);
         seen.extend(self.pods.without_controller(&key.namespace));
-        let note = |pod: &Pod| self.expectations.wrote_pod(&key, pod);
+        let note = |pod: &CachedPod| self.expectations.wrote_pod(&key, pod);
         let Some(pods) = claim_all(&self.client, set.as_ref(), &labels, seen, note).await? else {
             return Ok(Next::After(UNSEEN));
         };
@@ -155,7 +155,7 @@ impl Controller {
         &self,
         key: &ObjectKey,
         set: &DaemonSet,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<CachedPod>],
     ) -> Result<Option<String>, ControllerError> {
         let Some(spec) = &set.spec else { return Ok(None) };
         let collisions = set.status.as_ref().and_then(|status| status.collision_count);

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{
-    Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
-};
+use k8s_openapi::api::core::v1::{Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration};
+use sampan_client::CachedPod;
 use kube::api::ObjectMeta;
 use sampan_scheduler::cache::{Cache, NodeInfo};
 use sampan_scheduler::framework::FilterPlugin;
@@ -80,7 +79,7 @@ fn tolerate(spec: &mut PodSpec) {
 
 /// For each node, whether it gets a pod of the set whose plain pod this is.
 pub(super) fn places(pod: &Pod, nodes: &[Arc<Node>]) -> Vec<Place> {
-    let (pod, nothing) = (PodInfo::new(Arc::new(pod.clone())), Cache::default());
+    let (pod, nothing) = (PodInfo::new(Arc::new(pod.clone().into())), Cache::default());
     nodes.iter().map(|node| place(&pod, node, &nothing)).collect()
 }
 
@@ -128,7 +127,7 @@ pub(super) fn for_node(pod: &Pod, node: &str) -> Pod {
 }
 
 /// The node that a daemon's pod is on or meant for.
-pub(super) fn target(pod: &Pod) -> Option<&str> {
+pub(super) fn target(pod: &CachedPod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     if let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) {
         return Some(node);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::placement::{Place, places, target};
@@ -34,7 +35,7 @@ pub(super) struct Observed<'a> {
     pub(super) pod: &'a Pod,
     pub(super) nodes: Vec<Arc<Node>>,
     /// The pods that it controls.
-    pub(super) pods: Vec<Arc<Pod>>,
+    pub(super) pods: Vec<Arc<CachedPod>>,
     pub(super) failures: &'a Failures,
     pub(super) now: Timestamp,
 }
@@ -43,14 +44,14 @@ pub(super) struct Observed<'a> {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Ended {
     pub(super) node: String,
-    pub(super) pod: Arc<Pod>,
+    pub(super) pod: Arc<CachedPod>,
 }
 
 /// What to do.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Plan {
     /// Pods to delete.
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) delete: Vec<Arc<CachedPod>>,
     /// Those among them that have ended.
     pub(super) ended: Vec<Ended>,
     /// Nodes that are to get a pod.
@@ -88,11 +89,11 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
 struct OnNode {
     place: Place,
     /// The oldest first.
-    pods: Vec<Arc<Pod>>,
+    pods: Vec<Arc<CachedPod>>,
 }
 
 impl OnNode {
-    fn active(&self) -> impl Iterator<Item = &Arc<Pod>> {
+    fn active(&self) -> impl Iterator<Item = &Arc<CachedPod>> {
         self.pods.iter().filter(|pod| pods::is_active(pod))
     }
 }
@@ -118,7 +119,7 @@ impl<'a> View<'a> {
             on_node.pods.push(pod.clone());
         }
         for on_node in nodes.values_mut() {
-            let begun = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            let begun = |pod: &CachedPod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
             on_node.pods.sort_by_key(|pod| (begun(pod), pod.metadata.name.clone()));
         }
         let spec = observed.set.spec.as_ref();
@@ -129,15 +130,15 @@ impl<'a> View<'a> {
         self.observed.set.spec.as_ref()?.update_strategy.as_ref()?.type_.as_deref()
     }
 
-    fn availability(&self, pod: &Pod) -> Availability {
+    fn availability(&self, pod: &CachedPod) -> Availability {
         pods::availability(pod, self.min_ready, self.observed.now)
     }
 
-    fn is_available(&self, pod: &Pod) -> bool {
+    fn is_available(&self, pod: &CachedPod) -> bool {
         self.availability(pod) == Availability::Available
     }
 
-    fn is_new(&self, pod: &Pod) -> bool {
+    fn is_new(&self, pod: &CachedPod) -> bool {
         let hash = pod.metadata.labels.as_ref().and_then(|labels| labels.get(HASH_LABEL));
         hash.map(String::as_str) == Some(self.observed.hash)
     }
@@ -204,12 +205,12 @@ impl<'a> View<'a> {
     }
 
     /// Pods that have ended by themselves.
-    fn ended<'b>(&self, on_node: &'b OnNode) -> impl Iterator<Item = &'b Arc<Pod>> {
+    fn ended<'b>(&self, on_node: &'b OnNode) -> impl Iterator<Item = &'b Arc<CachedPod>> {
         on_node.pods.iter().filter(|pod| pods::has_ended(pod) && pod.metadata.deletion_timestamp.is_none())
     }
 
     /// Deletes a pod that has ended, so that another one can come; after a pause where that happens often.
-    fn replace(&self, node: &str, pod: &Arc<Pod>, plan: &mut Plan) {
+    fn replace(&self, node: &str, pod: &Arc<CachedPod>, plan: &mut Plan) {
         if let Some((failures, last)) = self.observed.failures.get(node) {
             let pause = PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE);
             let waited = Duration::try_from(self.observed.now.duration_since(*last)).unwrap_or_default();
@@ -232,7 +233,7 @@ impl<'a> View<'a> {
         }
         let new = on_node.active().find(|pod| self.is_new(pod));
         let old = on_node.active().find(|pod| !self.is_new(pod));
-        let kept = |pod: &&Arc<Pod>| [new, old].into_iter().flatten().any(|kept| Arc::ptr_eq(kept, pod));
+        let kept = |pod: &&Arc<CachedPod>| [new, old].into_iter().flatten().any(|kept| Arc::ptr_eq(kept, pod));
         plan.delete.extend(pods.by_ref().filter(|pod| !kept(pod)).cloned());
         if let (Some(new), Some(old)) = (new, old) {
             let is_ready = self.availability(old) != Availability::NotReady;

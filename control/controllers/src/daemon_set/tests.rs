@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use crate::history::HASH_LABEL;
 struct World {
     set: DaemonSet,
     nodes: Vec<Node>,
-    pods: Vec<Pod>,
+    pods: Vec<CachedPod>,
     hash: &'static str,
     failures: Failures,
     now: Timestamp,
@@ -62,7 +63,7 @@ impl World {
             self.made += 1;
             pod.metadata.uid = Some(format!("{}", self.made));
             pod.metadata.creation_timestamp = Some(Time(self.now));
-            self.pods.push(pod);
+            self.pods.push(pod.into());
         }
         plan
     }

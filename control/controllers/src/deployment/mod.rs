@@ -21,10 +21,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
@@ -51,7 +50,7 @@ struct Controller {
     recorder: Recorder,
     deployments: Reader<Deployment>,
     sets: Reader<ReplicaSet>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     pending: Mutex<HashMap<ObjectKey, Pending>>,
 }
 
@@ -71,7 +70,7 @@ pub(crate) fn run(
         }
     });
     let (sets, sender) = (informers.reader::<ReplicaSet>(), queue.clone());
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         // `Recreate` waits until the last old pod is deleted.
         if is_end(change) {
             let set = controller_key::<ReplicaSet>(&change.object().metadata).and_then(|key| sets.get(&key));
@@ -108,7 +107,7 @@ fn selects(deployment: &Deployment, set: &ReplicaSet) -> bool {
 }
 
 /// Whether a pod is deleted or has ended.
-fn is_end(change: &Change<Pod>) -> bool {
+fn is_end(change: &Change<CachedPod>) -> bool {
     match change {
         Change::Added(_) => false,
         Change::Updated { old, new } => pods::has_ended(new) && !pods::has_ended(old),

@@ -14,11 +14,11 @@ use std::future::Future;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{ObjectReference};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use kube::api::{Api, Patch, PatchParams};
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -42,7 +42,7 @@ pub(crate) fn run(
     let sender = queue.clone();
     informers.on_change(move |change: &Change<PodDisruptionBudget>| sender.add(change.key()));
     let (budgets, sender) = (informers.reader(), queue.clone());
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         concerned(change, &budgets).into_iter().for_each(|key| sender.add(key));
     });
     let stale = stale::run(client.clone(), informers, shutdown.clone());
@@ -66,13 +66,13 @@ pub(crate) fn run(
 }
 
 /// The budgets that a change of a pod matters to.
-fn concerned(change: &Change<Pod>, budgets: &Reader<PodDisruptionBudget>) -> Vec<ObjectKey> {
+fn concerned(change: &Change<CachedPod>, budgets: &Reader<PodDisruptionBudget>) -> Vec<ObjectKey> {
     let pod = change.object();
     let old = match change {
         Change::Updated { old, .. } => Some(old),
         Change::Added(_) | Change::Deleted(_) => None,
     };
-    let going = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
+    let going = |pod: &CachedPod| pod.metadata.deletion_timestamp.is_some();
     if old.is_some_and(|old| {
         old.metadata.labels == pod.metadata.labels
             && going(old) == going(pod)
@@ -99,7 +99,7 @@ struct Controller {
     recorder: Recorder,
     scales: Scales,
     budgets: Reader<PodDisruptionBudget>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
 }
 
 impl Controller {

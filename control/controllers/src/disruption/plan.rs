@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use sampan_client::EventType;
+use sampan_client::{CachedPod, EventType};
 
 use super::{Event, Evicted};
 use crate::pods::{Readiness, readiness};
@@ -38,7 +37,7 @@ impl Default for Wanted {
 pub(super) struct Observed<'a> {
     pub(super) budget: &'a PodDisruptionBudget,
     /// The pods that it selects.
-    pub(super) pods: &'a [Arc<Pod>],
+    pub(super) pods: &'a [Arc<CachedPod>],
     /// Only looked at where [`needs_scale`] says so.
     pub(super) wanted: Wanted,
     pub(super) now: Timestamp,
@@ -176,7 +175,7 @@ pub(super) fn left_of(since: Timestamp, now: Timestamp) -> Option<Duration> {
     Duration::try_from(left).ok().filter(|left| !left.is_zero()).map(|left| left.min(DELETION))
 }
 
-fn is_healthy(pod: &Pod, evicted: &Evicted) -> bool {
+fn is_healthy(pod: &CachedPod, evicted: &Evicted) -> bool {
     pod.metadata.deletion_timestamp.is_none()
         && !pod.metadata.name.as_ref().is_some_and(|name| evicted.contains_key(name))
         && readiness(pod) != Readiness::NotReady
@@ -218,7 +217,7 @@ mod tests {
 
     const NOW: &str = "2026-01-01T00:10:00Z";
 
-    fn pod(name: &str, ready: bool) -> Arc<Pod> {
+    fn pod(name: &str, ready: bool) -> Arc<CachedPod> {
         let ready = json!({"type": "Ready", "status": if ready { "True" } else { "False" }});
         let pod = json!({"metadata": {"name": name, "namespace": "ns"}, "status": {"conditions": [ready]}});
         Arc::new(serde_json::from_value(pod).unwrap())
@@ -229,7 +228,7 @@ mod tests {
         serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
     }
 
-    fn decide(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], replicas: Result<i32, &str>) -> Plan {
+    fn decide(budget: &PodDisruptionBudget, pods: &[Arc<CachedPod>], replicas: Result<i32, &str>) -> Plan {
         let wanted = Wanted { replicas: replicas.map_err(str::to_owned), unmanaged: false };
         plan(&Observed { budget, pods, wanted, now: NOW.parse().unwrap() })
     }

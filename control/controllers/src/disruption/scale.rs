@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DynamicObject};
-use sampan_client::{ObjectKey, Reader, SharedInformers};
+use sampan_client::{CachedPod, ObjectKey, Reader, SharedInformers};
 
 use super::plan::Wanted;
 use crate::discovery::{self, qualified};
@@ -37,7 +37,7 @@ impl Scales {
     }
 
     /// What the controllers of these pods want together.
-    pub(super) async fn of(&self, namespace: &str, pods: &[Arc<Pod>]) -> Result<Wanted, ControllerError> {
+    pub(super) async fn of(&self, namespace: &str, pods: &[Arc<CachedPod>]) -> Result<Wanted, ControllerError> {
         let (mut scales, mut asked, mut unmanaged) = (HashMap::new(), HashSet::new(), false);
         for pod in pods {
             let Some(owner) = controller_of(&pod.metadata) else {
@@ -60,7 +60,7 @@ impl Scales {
     }
 
     /// The scale of a controller that is watched anyway.
-    fn known(&self, namespace: &str, pod: &Pod) -> Option<Scale> {
+    fn known(&self, namespace: &str, pod: &CachedPod) -> Option<Scale> {
         let uid = |uid: &Option<String>| uid.clone().unwrap_or_default();
         if let Some(found) =
             controller_key::<ReplicationController>(&pod.metadata).and_then(|key| self.controllers.get(&key))

@@ -4,10 +4,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, Patch, PatchParams};
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, ObjectKey, SharedInformers, WorkQueue};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +15,7 @@ use crate::ControllerError;
 use crate::pods::is_active;
 
 /// How much longer a pod's mark holds; `None` where it has none, or is being deleted.
-fn holds(pod: &Pod, now: Timestamp) -> Option<Duration> {
+fn holds(pod: &CachedPod, now: Timestamp) -> Option<Duration> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
     let target = conditions.iter().find(|c| c.type_ == "DisruptionTarget" && c.status == "True")?;
     let since = target.last_transition_time.as_ref().map_or(now, |time| time.0);
@@ -31,14 +30,14 @@ pub(super) fn run(
 ) -> impl Future<Output = ()> + Send + 'static + use<> {
     let queue = WorkQueue::<ObjectKey>::new();
     let sender = queue.clone();
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         if !matches!(change, Change::Deleted(_))
             && let Some(left) = holds(change.object(), Timestamp::now())
         {
             sender.add_after(change.key(), left);
         }
     });
-    let pods = informers.reader::<Pod>();
+    let pods = informers.reader::<CachedPod>();
     run_workers("stale-disruption", queue, 1, shutdown, move |key: ObjectKey| {
         let (client, pod) = (client.clone(), pods.get(&key));
         async move {
@@ -51,7 +50,7 @@ pub(super) fn run(
             let condition = json!({"type": "DisruptionTarget", "status": "False", "reason": null,
                 "message": null, "lastTransitionTime": sampan_api::time::now()});
             let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-            let api = Api::<Pod>::namespaced(client, &key.namespace);
+            let api = Api::<CachedPod>::namespaced(client, &key.namespace);
             match api.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(Next::Wait),
                 result => result
@@ -79,7 +78,7 @@ mod tests {
                 "lastTransitionTime": "2026-01-01T00:08:30Z"});
             let pod = json!({"metadata": {"deletionTimestamp": deleting.then_some("2026-01-01T00:09:00Z")},
                 "status": {"phase": phase, "conditions": [condition]}});
-            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let pod: CachedPod = serde_json::from_value(pod).unwrap();
             assert_eq!(holds(&pod, now), expected.map(Duration::from_secs), "{status} {phase} {deleting}");
         }
     }

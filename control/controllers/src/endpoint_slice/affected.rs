@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use sampan_client::{Change, ObjectKey, Reader, SharedInformers, WorkQueue};
+use k8s_openapi::api::core::v1::{Node, Service};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, SharedInformers, WorkQueue};
 
 use super::members;
 
@@ -14,7 +14,7 @@ pub(crate) fn follow(informers: &mut SharedInformers, queue: &WorkQueue<ObjectKe
     informers.on_change(move |change: &Change<Service>| sender.add(change.key()));
 
     let (sender, services) = (queue.clone(), informers.reader::<Service>());
-    informers.on_change(move |change: &Change<Pod>| match change {
+    informers.on_change(move |change: &Change<CachedPod>| match change {
         Change::Updated { old, new } => {
             if view(old) != view(new) {
                 add_services(&sender, &services, &[old, new]);
@@ -23,7 +23,7 @@ pub(crate) fn follow(informers: &mut SharedInformers, queue: &WorkQueue<ObjectKe
         Change::Added(pod) | Change::Deleted(pod) => add_services(&sender, &services, &[pod]),
     });
 
-    let (sender, services, pods) = (queue.clone(), informers.reader::<Service>(), informers.reader::<Pod>());
+    let (sender, services, pods) = (queue.clone(), informers.reader::<Service>(), informers.reader::<CachedPod>());
     informers.on_change(move |change: &Change<Node>| {
         let matters = match change {
             Change::Updated { old, new } => members::zone(old) != members::zone(new),
@@ -38,7 +38,7 @@ pub(crate) fn follow(informers: &mut SharedInformers, queue: &WorkQueue<ObjectKe
 }
 
 /// What endpoints show of a pod.
-fn view(pod: &Pod) -> impl PartialEq + '_ {
+fn view(pod: &CachedPod) -> impl PartialEq + '_ {
     let spec = pod.spec.as_ref();
     (
         (&pod.metadata.uid, &pod.metadata.labels, pod.metadata.deletion_timestamp.is_some()),
@@ -48,7 +48,7 @@ fn view(pod: &Pod) -> impl PartialEq + '_ {
 }
 
 /// Queues the services whose selectors match the pod, as it is or as it was.
-fn add_services(queue: &WorkQueue<ObjectKey>, services: &Reader<Service>, states: &[&Arc<Pod>]) {
+fn add_services(queue: &WorkQueue<ObjectKey>, services: &Reader<Service>, states: &[&Arc<CachedPod>]) {
     let labels: Vec<Option<&BTreeMap<String, String>>> =
         states.iter().map(|pod| pod.metadata.labels.as_ref()).collect();
     let Some(namespace) = states.first().and_then(|pod| pod.metadata.namespace.as_deref()) else { return };

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, PostParams};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, Reader, SharedInformers, WorkQueue, Written};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, SharedInformers, WorkQueue, Written};
 use tokio_util::sync::CancellationToken;
 
 use super::pack::Action;
@@ -71,7 +71,7 @@ fn label<'a>(slice: &'a EndpointSlice, key: &str) -> Option<&'a str> {
 struct Controller {
     client: kube::Client,
     services: Reader<Service>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     nodes: Reader<Node>,
     endpoints: Reader<Endpoints>,
     slices: Reader<EndpointSlice>,

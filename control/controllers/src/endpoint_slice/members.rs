@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Node, ObjectReference, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{Container, Node, ObjectReference, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use sampan_client::Reader;
+use sampan_client::{CachedPod, Reader};
 
 use super::pack::Group;
 
@@ -28,17 +28,17 @@ pub(crate) fn picks(selector: &BTreeMap<String, String>, labels: Option<&BTreeMa
 }
 
 /// Whether a pod may be among a service's endpoints at all: it has an address and has not ended.
-pub(crate) fn is_member(pod: &Pod) -> bool {
+pub(crate) fn is_member(pod: &CachedPod) -> bool {
     let ended = matches!(phase(pod), "Succeeded" | "Failed");
     !ended && !addresses(pod).is_empty()
 }
 
-fn phase(pod: &Pod) -> &str {
+fn phase(pod: &CachedPod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
 /// A pod's addresses.
-pub(crate) fn addresses(pod: &Pod) -> Vec<&str> {
+pub(crate) fn addresses(pod: &CachedPod) -> Vec<&str> {
     let Some(status) = &pod.status else { return Vec::new() };
     let all: Vec<&str> = status.pod_ips.iter().flatten().map(|held| held.ip.as_str()).collect();
     let all = if all.is_empty() { status.pod_ip.as_deref().into_iter().collect() } else { all };
@@ -46,7 +46,7 @@ pub(crate) fn addresses(pod: &Pod) -> Vec<&str> {
 }
 
 /// Whether a pod says that it can take requests.
-pub(crate) fn is_ready(pod: &Pod) -> bool {
+pub(crate) fn is_ready(pod: &CachedPod) -> bool {
     let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
@@ -65,7 +65,7 @@ pub(crate) fn families(service: &Service) -> Vec<&'static str> {
 }
 
 /// The number that a service's port means on a pod; a named one may differ from pod to pod.
-pub(crate) fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
+pub(crate) fn target_port(pod: &CachedPod, port: &ServicePort) -> Option<i32> {
     let name = match &port.target_port {
         None | Some(IntOrString::Int(0)) => return Some(port.port),
         Some(IntOrString::Int(number)) => return Some(*number),
@@ -87,7 +87,7 @@ pub(crate) fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
 }
 
 /// The ports of a service as a pod has them; those that it has not are left out.
-fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
+fn ports(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports
         .filter_map(|port| {
@@ -102,14 +102,14 @@ fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
 }
 
 /// The name under which a pod can be found below a service's name, if it asks for one.
-pub(crate) fn hostname(service: &Service, pod: &Pod) -> Option<String> {
+pub(crate) fn hostname(service: &Service, pod: &CachedPod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let below = spec.subdomain.is_some() && spec.subdomain == service.metadata.name;
     spec.hostname.clone().filter(|name| below && !name.is_empty())
 }
 
 /// The pod, as endpoints refer to it.
-pub(crate) fn reference(pod: &Pod) -> ObjectReference {
+pub(crate) fn reference(pod: &CachedPod) -> ObjectReference {
     ObjectReference {
         kind: Some("Pod".to_owned()),
         namespace: pod.metadata.namespace.clone(),
@@ -125,14 +125,14 @@ pub(crate) fn zone(node: &Node) -> Option<&String> {
 }
 
 /// The pods that a service's selector picks.
-pub(crate) fn pods(service: &Service, all: &Reader<Pod>) -> Vec<Arc<Pod>> {
+pub(crate) fn pods(service: &Service, all: &Reader<CachedPod>) -> Vec<Arc<CachedPod>> {
     let Some(selector) = selector(service) else { return Vec::new() };
     let mut pods = all.in_namespace(service.metadata.namespace.as_deref().unwrap_or_default());
     pods.retain(|pod| picks(selector, pod.metadata.labels.as_ref()));
     pods
 }
 
-fn endpoint(service: &Service, pod: &Pod, address: &str, node: Option<&Node>) -> Endpoint {
+fn endpoint(service: &Service, pod: &CachedPod, address: &str, node: Option<&Node>) -> Endpoint {
     let publish = publishes_unready(service);
     let (serving, terminating) = (is_ready(pod), pod.metadata.deletion_timestamp.is_some());
     Endpoint {
@@ -151,7 +151,7 @@ fn endpoint(service: &Service, pod: &Pod, address: &str, node: Option<&Node>) ->
 }
 
 /// The node that has a pod.
-pub(crate) fn node_name(pod: &Pod) -> Option<&str> {
+pub(crate) fn node_name(pod: &CachedPod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
@@ -162,14 +162,14 @@ pub(crate) fn publishes_unready(service: &Service) -> bool {
 
 /// Whether a pod's node is known, so that the pod can be reached; a service that publishes pods that are
 /// not ready includes those of unknown nodes, too.
-pub(crate) fn is_reachable(service: &Service, pod: &Pod, node: Option<&Node>) -> bool {
+pub(crate) fn is_reachable(service: &Service, pod: &CachedPod, node: Option<&Node>) -> bool {
     node.is_some() || node_name(pod).is_none() || publishes_unready(service)
 }
 
 /// The endpoints of a service, grouped by family and ports: at least one group a family.
 pub(crate) fn groups(
     service: &Service,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     node: &dyn Fn(&str) -> Option<Arc<Node>>,
 ) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();

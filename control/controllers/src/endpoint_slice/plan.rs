@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
+use sampan_client::CachedPod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -26,7 +27,7 @@ pub struct Observed<'a> {
     /// The service.
     pub service: &'a Service,
     /// The pods that its selector picks.
-    pub pods: &'a [Arc<Pod>],
+    pub pods: &'a [Arc<CachedPod>],
     /// Finds a node.
     pub node: &'a dyn Fn(&str) -> Option<Arc<Node>>,
     /// Its slices that this controller made.

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
+use sampan_client::CachedPod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 
@@ -31,7 +32,7 @@ fn pod(number: usize, ready: bool) -> Value {
     })
 }
 
-fn pods(all: impl IntoIterator<Item = Value>) -> Vec<Arc<Pod>> {
+fn pods(all: impl IntoIterator<Item = Value>) -> Vec<Arc<CachedPod>> {
     all.into_iter().map(|pod| Arc::new(serde_json::from_value(pod).unwrap())).collect()
 }
 
@@ -45,7 +46,7 @@ fn node(name: &str) -> Option<Arc<Node>> {
 /// The slices after one more look, and what was done.
 fn step(
     service: &Service,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     slices: &[Arc<EndpointSlice>],
 ) -> (Vec<Arc<EndpointSlice>>, Vec<Action>) {
     let actions = plan(&Observed { service, pods, node: &node, slices });

@@ -4,10 +4,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 use kube::api::{Api, DeleteParams, PostParams};
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, Reader, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, SharedInformers, WorkQueue};
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{Action, is_own, plan};
@@ -56,7 +56,7 @@ pub(crate) fn run(
 struct Controller {
     client: kube::Client,
     services: Reader<Service>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     nodes: Reader<Node>,
     endpoints: Reader<Endpoints>,
 }

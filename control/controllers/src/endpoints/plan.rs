@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{
-    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Node, Pod, Service,
-};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Node, Service};
+use sampan_client::CachedPod;
 use kube::api::ObjectMeta;
 
 use crate::endpoint_slice::members::{self, is_member};
@@ -35,7 +34,7 @@ pub enum Action {
 /// What to do, given the service, the pods that its selector picks, and what is there.
 pub fn plan(
     service: Option<&Service>,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     node: &dyn Fn(&str) -> Option<Arc<Node>>,
     held: Option<&Endpoints>,
 ) -> Option<Action> {
@@ -98,7 +97,7 @@ fn annotations(held: Option<BTreeMap<String, String>>, truncated: bool) -> Optio
 /// The addresses, those with the same ports together, in a fixed order.
 fn subsets(
     service: &Service,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     node: &dyn Fn(&str) -> Option<Arc<Node>>,
 ) -> Vec<EndpointSubset> {
     let family = members::families(service).first().copied().unwrap_or(members::IPV4);
@@ -139,12 +138,12 @@ fn subsets(
 }
 
 /// Pods that are ending are not listed, unless the service wants all of them.
-fn is_listed(service: &Service, pod: &Pod) -> bool {
+fn is_listed(service: &Service, pod: &CachedPod) -> bool {
     is_member(pod) && (pod.metadata.deletion_timestamp.is_none() || members::publishes_unready(service))
 }
 
 /// The ports on a pod; `None` where it has none of those that the service wants.
-fn ports(service: &Service, pod: &Pod) -> Option<Vec<EndpointPort>> {
+fn ports(service: &Service, pod: &CachedPod) -> Option<Vec<EndpointPort>> {
     let wanted = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let ports: Vec<EndpointPort> = wanted
         .iter()
@@ -196,7 +195,7 @@ mod tests {
         .unwrap()
     }
 
-    fn pods(ready: impl IntoIterator<Item = bool>) -> Vec<Arc<Pod>> {
+    fn pods(ready: impl IntoIterator<Item = bool>) -> Vec<Arc<CachedPod>> {
         let pod = |(number, ready): (usize, bool)| {
             let status = if ready { "True" } else { "False" };
             let pod = json!({
@@ -214,7 +213,7 @@ mod tests {
         Some(Arc::default())
     }
 
-    fn made(service: &Service, pods: &[Arc<Pod>]) -> Endpoints {
+    fn made(service: &Service, pods: &[Arc<CachedPod>]) -> Endpoints {
         match plan(Some(service), pods, &node, None) {
             Some(Action::Create(made)) => *made,
             other => panic!("{other:?}"),

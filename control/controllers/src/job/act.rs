@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use k8s_openapi::api::core::v1::{
-    Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec,
-};
+use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, Preconditions};
-use sampan_client::{EventType, ObjectKey};
+use sampan_client::{CachedPod, EventType, ObjectKey};
 use serde_json::{Value, json};
 
 use super::Controller;
@@ -30,7 +28,7 @@ impl Controller {
         for pod in plan.discard.iter().filter(|pod| is_held(pod)) {
             self.release(key, pod).await?;
         }
-        let unneeded: Vec<Arc<Pod>> = plan.discard.iter().chain(&plan.delete).cloned().collect();
+        let unneeded: Vec<Arc<CachedPod>> = plan.discard.iter().chain(&plan.delete).cloned().collect();
         let mut refused = None;
         if !unneeded.is_empty() {
             let changed = control.delete(&unneeded).await;
@@ -63,7 +61,7 @@ impl Controller {
     }
 
     /// Takes the job's finalizer from a pod.
-    async fn release(&self, key: &ObjectKey, pod: &Pod) -> Result<(), ControllerError> {
+    async fn release(&self, key: &ObjectKey, pod: &CachedPod) -> Result<(), ControllerError> {
         let written = release(&self.client, pod, None).await?;
         written.iter().for_each(|pod| self.expectations.wrote_pod(key, pod));
         Ok(())
@@ -108,16 +106,16 @@ impl Controller {
 /// has now; nothing if the pod does not exist any more or has changed.
 pub(super) async fn release(
     client: &kube::Client,
-    pod: &Pod,
+    pod: &CachedPod,
     version: Option<&str>,
-) -> Result<Option<Pod>, ControllerError> {
+) -> Result<Option<CachedPod>, ControllerError> {
     let ObjectKey { namespace, name } = ObjectKey::of(pod);
     let mut meta = json!({"uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [FINALIZER]});
     if let (Some(version), Some(meta)) = (version, meta.as_object_mut()) {
         meta.insert("resourceVersion".to_owned(), version.into());
     }
     let patch = Patch::Strategic(json!({ "metadata": meta }));
-    let api = Api::<Pod>::namespaced(client.clone(), &namespace);
+    let api = Api::<CachedPod>::namespaced(client.clone(), &namespace);
     match api.patch(&name, &PatchParams::default(), &patch).await {
         Ok(pod) => Ok(Some(pod)),
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(None),

@@ -20,10 +20,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, Patch, PatchParams};
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +56,7 @@ struct Controller {
     client: kube::Client,
     recorder: Recorder,
     jobs: Reader<Job>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     expectations: Expectations,
 }
 
@@ -68,7 +67,7 @@ pub(crate) fn run(
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
     let queue = WorkQueue::<Task>::new();
-    let (sender, pods) = (queue.clone(), informers.reader::<Pod>());
+    let (sender, pods) = (queue.clone(), informers.reader::<CachedPod>());
     informers.on_change(move |change: &Change<Job>| {
         sender.add(Task::Job(change.key()));
         if let Change::Deleted(job) = change {
@@ -78,7 +77,7 @@ pub(crate) fn run(
         }
     });
     let (jobs, sender) = (informers.reader::<Job>(), queue.clone());
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         concerned(change, &jobs).into_iter().for_each(|task| sender.add(task));
     });
     let controller = Arc::new(Controller {
@@ -106,7 +105,7 @@ pub(crate) fn run(
 }
 
 /// The tasks that follow from a change of a pod.
-fn concerned(change: &Change<Pod>, jobs: &Reader<Job>) -> Vec<Task> {
+fn concerned(change: &Change<CachedPod>, jobs: &Reader<Job>) -> Vec<Task> {
     let concerned = ownership::concerned(change, jobs, selects);
     let mut tasks: Vec<Task> = concerned.into_iter().map(Task::Job).collect();
     let pod = change.object();
@@ -116,13 +115,13 @@ fn concerned(change: &Change<Pod>, jobs: &Reader<Job>) -> Vec<Task> {
     tasks
 }
 
-fn selects(job: &Job, pod: &Pod) -> bool {
+fn selects(job: &Job, pod: &CachedPod) -> bool {
     let spec = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     spec.is_some_and(|labels| selector(labels).matches(&pod.metadata.labels.as_ref()))
 }
 
 /// The job that controls a pod, if there is one.
-fn job_of(pod: &Pod, jobs: &Reader<Job>) -> Option<Arc<Job>> {
+fn job_of(pod: &CachedPod, jobs: &Reader<Job>) -> Option<Arc<Job>> {
     let owner = controller_of(&pod.metadata)?;
     let job = jobs.get(&controller_key::<Job>(&pod.metadata)?)?;
     (job.metadata.uid.as_ref() == Some(&owner.uid)).then_some(job)
@@ -155,7 +154,7 @@ impl Controller {
     }
 
     /// The job's pods; nothing if some had to be adopted or released first.
-    async fn claim(&self, key: &ObjectKey, job: &Job) -> Result<Option<Vec<Arc<Pod>>>, ControllerError> {
+    async fn claim(&self, key: &ObjectKey, job: &Job) -> Result<Option<Vec<Arc<CachedPod>>>, ControllerError> {
         let uid = job.metadata.uid.as_deref().unwrap_or_default();
         let deleting = job.metadata.deletion_timestamp.is_some();
         let labels = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(selector);
@@ -172,7 +171,7 @@ impl Controller {
         if adopted.is_empty() && released.is_empty() {
             return Ok(Some(own));
         }
-        let note = |pod: Option<Pod>| pod.iter().for_each(|pod| self.expectations.wrote_pod(key, pod));
+        let note = |pod: Option<CachedPod>| pod.iter().for_each(|pod| self.expectations.wrote_pod(key, pod));
         for pod in released {
             act::release(&self.client, &pod, None).await?;
             note(release(&self.client, uid, pod.as_ref()).await?);
@@ -186,11 +185,11 @@ impl Controller {
     }
 
     /// Makes the job the controller of a pod, and adds the finalizer.
-    async fn adopt(&self, job: &Job, pod: &Pod) -> Result<Option<Pod>, ControllerError> {
+    async fn adopt(&self, job: &Job, pod: &CachedPod) -> Result<Option<CachedPod>, ControllerError> {
         let ObjectKey { namespace, name } = ObjectKey::of(pod);
         let owners = [controller_reference(job)];
         let patch = json!({"metadata": {"uid": pod.metadata.uid, "ownerReferences": owners, "finalizers": [FINALIZER]}});
-        let api = Api::<Pod>::namespaced(self.client.clone(), &namespace);
+        let api = Api::<CachedPod>::namespaced(self.client.clone(), &namespace);
         match api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Ok(pod) => Ok(Some(pod)),
             Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(None),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::pod::{Failures, ended_at, index, is_held, is_terminating, pause, replaces_only_ended};
@@ -23,7 +23,7 @@ const BURST: usize = 500;
 pub(super) struct Observed<'a> {
     pub(super) job: &'a Job,
     /// The pods that it controls.
-    pub(super) pods: Vec<Arc<Pod>>,
+    pub(super) pods: Vec<Arc<CachedPod>>,
     pub(super) now: Timestamp,
 }
 
@@ -65,15 +65,15 @@ impl Create {
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     /// Pods that are not needed and do not count: they lose their finalizers before they are deleted.
-    pub(super) discard: Vec<Arc<Pod>>,
+    pub(super) discard: Vec<Arc<CachedPod>>,
     /// Pods to delete because the job is at its end.
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) delete: Vec<Arc<CachedPod>>,
     /// Pods to make.
     pub(super) create: Create,
     /// The job's status, if it changes; it expects that all pods can be made.
     pub(super) status: Option<JobStatus>,
     /// Pods that are counted and lose their finalizers once the status is written.
-    pub(super) release: Vec<Arc<Pod>>,
+    pub(super) release: Vec<Arc<CachedPod>>,
     /// Events of the job.
     pub(super) notices: Vec<Notice>,
     /// Whether the job itself is deleted: it has ended long enough ago.
@@ -109,7 +109,7 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
     if !suspended && status.start_time.is_none() {
         status.start_time = Some(Time(now));
     }
-    let active: Vec<Arc<Pod>> = pods.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
+    let active: Vec<Arc<CachedPod>> = pods.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
     let mut verdict = verdict::given(&status);
     let mut tally = Tally::new(job, &pods, verdict.as_ref().map(|verdict| verdict.end));
     if verdict.is_none() {
@@ -164,7 +164,7 @@ fn finish(
 }
 
 /// Plans for a job that has ended: it keeps no pods, and is deleted after its time to live.
-fn after_the_end(spec: &JobSpec, ended: Timestamp, pods: Vec<Arc<Pod>>, now: Timestamp) -> Plan {
+fn after_the_end(spec: &JobSpec, ended: Timestamp, pods: Vec<Arc<CachedPod>>, now: Timestamp) -> Plan {
     let release = pods.into_iter().filter(|pod| is_held(pod)).collect();
     let lifetime = spec.ttl_seconds_after_finished.map(|seconds| SignedDuration::from_secs(seconds.into()));
     let rest = lifetime.map(|lifetime| lifetime - now.duration_since(ended));
@@ -174,10 +174,10 @@ fn after_the_end(spec: &JobSpec, ended: Timestamp, pods: Vec<Arc<Pod>>, now: Tim
 }
 
 /// How many pods run, once the plan is carried out.
-fn count_running(status: &mut JobStatus, pods: &[Arc<Pod>], active: &[Arc<Pod>], plan: &Plan) {
+fn count_running(status: &mut JobStatus, pods: &[Arc<CachedPod>], active: &[Arc<CachedPod>], plan: &Plan) {
     let number = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let some = |count: i32| Some(count).filter(|count| *count != 0);
-    let goes = |pod: &Arc<Pod>| plan.discard.iter().chain(&plan.delete).any(|one| Arc::ptr_eq(one, pod));
+    let goes = |pod: &Arc<CachedPod>| plan.discard.iter().chain(&plan.delete).any(|one| Arc::ptr_eq(one, pod));
     let stay: Vec<_> = if plan.discard.is_empty() && plan.delete.is_empty() {
         active.iter().collect()
     } else {
@@ -194,8 +194,8 @@ fn count_running(status: &mut JobStatus, pods: &[Arc<Pod>], active: &[Arc<Pod>],
 struct Needs<'a> {
     job: &'a Job,
     spec: &'a JobSpec,
-    pods: &'a [Arc<Pod>],
-    active: &'a [Arc<Pod>],
+    pods: &'a [Arc<CachedPod>],
+    active: &'a [Arc<CachedPod>],
     tally: &'a Tally,
     now: Timestamp,
 }
@@ -252,7 +252,7 @@ impl Needs<'_> {
     }
 
     /// Pods that are not needed: those beyond a number, and those whose index another pod has or is not wanted.
-    fn surplus(&self, too_many: usize) -> Vec<Arc<Pod>> {
+    fn surplus(&self, too_many: usize) -> Vec<Arc<CachedPod>> {
         if !self.is_indexed() || self.spec.suspend == Some(true) {
             return first_to_go(self.active.to_vec(), too_many, &HashMap::new(), self.now);
         }
@@ -275,7 +275,7 @@ impl Needs<'_> {
     fn pause(&self) -> Option<Duration> {
         let ended = |phase: &str| -> Vec<Timestamp> {
             // Pods that were deleted do not count as failures.
-            let deleted = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
+            let deleted = |pod: &CachedPod| pod.metadata.deletion_timestamp.is_some();
             let pods = self.pods.iter().filter(|pod| pods::phase(pod) == phase && !deleted(pod));
             pods.filter_map(|pod| ended_at(pod)).collect()
         };
@@ -287,7 +287,7 @@ impl Needs<'_> {
     /// The lowest indexes that no pod works on yet.
     fn parts(&self, missing: usize, plan: &mut Plan) {
         let only_ended = replaces_only_ended(self.job);
-        let busy = |pod: &&Arc<Pod>| pods::is_active(pod) || (only_ended && is_terminating(pod));
+        let busy = |pod: &&Arc<CachedPod>| pods::is_active(pod) || (only_ended && is_terminating(pod));
         let taken: BTreeSet<u32> = self.pods.iter().filter(busy).filter_map(|pod| index(pod)).collect();
         let given_up = |index: u32| self.tally.given_up.as_ref().is_some_and(|all| all.contains(index));
         let completions =

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 
 use super::policy::{self, Effect};
 use crate::pods;
@@ -23,21 +23,21 @@ const PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 
 /// Whether a pod is held by the finalizer of jobs.
-pub(super) fn is_held(pod: &Pod) -> bool {
+pub(super) fn is_held(pod: &CachedPod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
 
-fn note(pod: &Pod, name: &str) -> Option<u32> {
+fn note(pod: &CachedPod, name: &str) -> Option<u32> {
     pod.metadata.annotations.as_ref()?.get(name)?.parse().ok()
 }
 
 /// The part of an indexed job that a pod does.
-pub(super) fn index(pod: &Pod) -> Option<u32> {
+pub(super) fn index(pod: &CachedPod) -> Option<u32> {
     note(pod, INDEX)
 }
 
 /// Whether a pod is being ended.
-pub(super) fn is_terminating(pod: &Pod) -> bool {
+pub(super) fn is_terminating(pod: &CachedPod) -> bool {
     pod.metadata.deletion_timestamp.is_some() && !pods::has_ended(pod)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn replaces_only_ended(job: &Job) -> bool {
 }
 
 /// Whether a pod has failed. One that was deleted before any node had it never gets to say so.
-pub(super) fn has_failed(job: &Job, pod: &Pod) -> bool {
+pub(super) fn has_failed(job: &Job, pod: &CachedPod) -> bool {
     let bound =
         pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_some_and(|node| !node.is_empty());
     pods::phase(pod) == "Failed" || (is_terminating(pod) && !(replaces_only_ended(job) && bound))
@@ -63,12 +63,12 @@ pub(super) struct Failures {
 
 impl Failures {
     /// Before a pod was made.
-    pub(super) fn before(pod: &Pod) -> Self {
+    pub(super) fn before(pod: &CachedPod) -> Self {
         Self { counted: note(pod, FAILURES).unwrap_or(0), ignored: note(pod, IGNORED_FAILURES).unwrap_or(0) }
     }
 
     /// Once a pod has failed too.
-    pub(super) fn after(job: &Job, pod: &Pod) -> Self {
+    pub(super) fn after(job: &Job, pod: &CachedPod) -> Self {
         let mut failures = Self::before(pod);
         match policy::effect(job, pod) {
             Effect::Ignore => failures.ignored += 1,
@@ -83,7 +83,7 @@ impl Failures {
 }
 
 /// When a pod ended: the last of its containers, else the time at which it was no longer ready, else its deletion.
-pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
+pub(super) fn ended_at(pod: &CachedPod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
     let statuses = status.container_statuses.iter().flatten();
     let ends =

@@ -1,9 +1,9 @@
 //! What a failed pod means for its job, and which successes are enough.
 
 use k8s_openapi::api::batch::v1::{Job, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use sampan_client::pod::CachedContainerStatus;
 use sampan_api::indexes::Indexes;
-use sampan_client::ObjectKey;
+use sampan_client::{CachedPod, ObjectKey};
 
 /// What follows from a pod's failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum Effect {
 }
 
 /// What the job's policy makes of a failed pod: the first rule that matches decides.
-pub(super) fn effect(job: &Job, pod: &Pod) -> Effect {
+pub(super) fn effect(job: &Job, pod: &CachedPod) -> Effect {
     let policy = job.spec.as_ref().and_then(|spec| spec.pod_failure_policy.as_ref());
     let rules = policy.iter().flat_map(|policy| policy.rules.iter().enumerate());
     let matching = rules.filter_map(|(number, rule)| Some((number, rule, matched(rule, pod)?)));
@@ -37,7 +37,7 @@ pub(super) fn effect(job: &Job, pod: &Pod) -> Effect {
 }
 
 /// What of the pod matches a rule, in words.
-fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn matched(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let name = ObjectKey::of(pod);
     if let Some(codes) = &rule.on_exit_codes {
@@ -60,7 +60,7 @@ fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     Some(format!("Pod {name} has condition {}", condition.type_))
 }
 
-fn matched_code(codes: &PodFailurePolicyOnExitCodesRequirement, container: &ContainerStatus) -> Option<i32> {
+fn matched_code(codes: &PodFailurePolicyOnExitCodesRequirement, container: &CachedContainerStatus) -> Option<i32> {
     if codes.container_name.as_ref().is_some_and(|name| *name != container.name) {
         return None;
     }

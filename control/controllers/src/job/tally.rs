@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus, UncountedTerminatedPods};
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 use sampan_api::indexes::Indexes;
 
 use super::pod::{Failures, has_failed, index, is_held};
@@ -19,7 +19,7 @@ use crate::pods;
 const MOST: usize = 500;
 
 /// Whether a pod counts as failed. One that is deleted because the job is complete does not.
-fn is_failure(job: &Job, pod: &Pod, ends: Option<End>) -> bool {
+fn is_failure(job: &Job, pod: &CachedPod, ends: Option<End>) -> bool {
     match ends {
         None => has_failed(job, pod),
         Some(End::Complete) => pods::phase(pod) == "Failed",
@@ -48,10 +48,10 @@ pub(super) struct Tally {
     /// Indexes that are not tried again, where each has a limit of its own.
     pub(super) given_up: Option<Indexes>,
     /// The pods to lose their finalizers once the status is written.
-    pub(super) release: Vec<Arc<Pod>>,
+    pub(super) release: Vec<Arc<CachedPod>>,
     /// By index, the failed pod that the next one replaces; it stays until that is there, because it knows how
     /// often the index has failed.
-    pub(super) replaced: BTreeMap<u32, Arc<Pod>>,
+    pub(super) replaced: BTreeMap<u32, Arc<CachedPod>>,
     uncounted: UncountedTerminatedPods,
     counted: (i32, i32),
 }
@@ -67,7 +67,7 @@ struct Rules<'a> {
 
 impl Tally {
     /// Counts `pods`. Where the job comes to its end, so do those that still run.
-    pub(super) fn new(job: &Job, pods: &[Arc<Pod>], ends: Option<End>) -> Self {
+    pub(super) fn new(job: &Job, pods: &[Arc<CachedPod>], ends: Option<End>) -> Self {
         let status = job.status.clone().unwrap_or_default();
         let spec = job.spec.as_ref();
         let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
@@ -90,7 +90,7 @@ impl Tally {
     }
 
     /// What the status says, and what can be added to its sums by now.
-    fn carry_on(status: &JobStatus, pods: &[Arc<Pod>], rules: &Rules<'_>) -> Self {
+    fn carry_on(status: &JobStatus, pods: &[Arc<CachedPod>], rules: &Rules<'_>) -> Self {
         let held: HashSet<&str> =
             pods.iter().filter(|pod| is_held(pod)).filter_map(|pod| pod.metadata.uid.as_deref()).collect();
         let split = |uids: Option<&Vec<String>>| {
@@ -117,7 +117,7 @@ impl Tally {
     }
 
     /// Finds the indexes that have failed too often or are not to be tried again.
-    fn give_up(&mut self, pods: &[Arc<Pod>], rules: &Rules<'_>) {
+    fn give_up(&mut self, pods: &[Arc<CachedPod>], rules: &Rules<'_>) {
         let (Some(limit), Some(given_up)) = (rules.limit, &self.given_up) else { return };
         let over = pods.iter().filter(|pod| is_held(pod) && has_failed(rules.job, pod)).filter_map(|pod| {
             let over = match policy::effect(rules.job, pod) {
@@ -132,8 +132,8 @@ impl Tally {
     }
 
     /// The failed pods that know how often their indexes have failed, where no other pod does yet.
-    fn find_replaced(&self, pods: &[Arc<Pod>], job: &Job) -> BTreeMap<u32, Arc<Pod>> {
-        let mut last: HashMap<u32, &Arc<Pod>> = HashMap::new();
+    fn find_replaced(&self, pods: &[Arc<CachedPod>], job: &Job) -> BTreeMap<u32, Arc<CachedPod>> {
+        let mut last: HashMap<u32, &Arc<CachedPod>> = HashMap::new();
         for pod in pods {
             let Some(index) = index(pod) else { continue };
             let open = !self.completed.contains(index)
@@ -147,7 +147,7 @@ impl Tally {
         failed.map(|(index, pod)| (index, pod.clone())).collect()
     }
 
-    fn add(&mut self, pods: &[Arc<Pod>], rules: &Rules<'_>, ends: Option<End>) {
+    fn add(&mut self, pods: &[Arc<CachedPod>], rules: &Rules<'_>, ends: Option<End>) {
         let (mut succeeded, mut failed) = (
             self.uncounted.succeeded.take().unwrap_or_default(),
             self.uncounted.failed.take().unwrap_or_default(),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use super::pod::{FAILURES, index, is_held};
 
 struct World {
     job: Job,
-    pods: Vec<Pod>,
+    pods: Vec<CachedPod>,
     now: Timestamp,
     made: usize,
 }
@@ -37,7 +38,7 @@ impl World {
         let pods = self.pods.iter().cloned().map(Arc::new).collect();
         let plan = plan(Observed { job: &self.job, pods, now: self.now });
         let among =
-            |pods: &[Arc<Pod>], pod: &Pod| pods.iter().any(|one| one.metadata.uid == pod.metadata.uid);
+            |pods: &[Arc<CachedPod>], pod: &CachedPod| pods.iter().any(|one| one.metadata.uid == pod.metadata.uid);
         if steps > 0 {
             self.pods.retain(|pod| !among(&plan.discard, pod));
             let now = self.now;
@@ -79,7 +80,7 @@ impl World {
             self.made += 1;
             pod.metadata.uid = Some(format!("pod-{}", self.made));
             pod.metadata.creation_timestamp = Some(Time(self.now));
-            self.pods.push(pod);
+            self.pods.push(pod.into());
         }
     }
 
@@ -94,8 +95,8 @@ impl World {
     }
 
     /// Ends a running pod with this code; returns false if there is none.
-    fn end(&mut self, code: i32, wanted: impl Fn(&Pod) -> bool) -> bool {
-        let running = |pod: &&mut Pod| pod.status.is_none() && pod.metadata.deletion_timestamp.is_none();
+    fn end(&mut self, code: i32, wanted: impl Fn(&CachedPod) -> bool) -> bool {
+        let running = |pod: &&mut CachedPod| pod.status.is_none() && pod.metadata.deletion_timestamp.is_none();
         let Some(pod) = self.pods.iter_mut().filter(running).find(|pod| wanted(pod)) else { return false };
         let phase = if code == 0 { "Succeeded" } else { "Failed" };
         let state = json!({"terminated": {"exitCode": code, "finishedAt": self.now.to_string()}});

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::plan::Notice;
@@ -56,7 +56,7 @@ pub(super) fn given(status: &JobStatus) -> Option<Verdict> {
 pub(super) fn find(
     job: &Job,
     status: &JobStatus,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     active: usize,
     tally: &Tally,
     now: Timestamp,
@@ -83,7 +83,7 @@ pub(super) fn find(
         })
 }
 
-fn failed_by_policy(job: &Job, pods: &[Arc<Pod>]) -> Option<Verdict> {
+fn failed_by_policy(job: &Job, pods: &[Arc<CachedPod>]) -> Option<Verdict> {
     job.spec.as_ref()?.pod_failure_policy.as_ref()?;
     let failed = pods.iter().filter(|pod| has_failed(job, pod));
     failed.map(|pod| policy::effect(job, pod)).find_map(|effect| match effect {
@@ -93,7 +93,7 @@ fn failed_by_policy(job: &Job, pods: &[Arc<Pod>]) -> Option<Verdict> {
 }
 
 /// Whether pods failed, or containers were restarted, too often.
-fn exhausted(spec: &JobSpec, pods: &[Arc<Pod>], tally: &Tally) -> Option<Verdict> {
+fn exhausted(spec: &JobSpec, pods: &[Arc<CachedPod>], tally: &Tally) -> Option<Verdict> {
     let limit = spec.backoff_limit.unwrap_or(6);
     let in_place =
         spec.template.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) == Some("OnFailure");

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Taint, Toleration};
+use sampan_client::CachedPod;
 use sampan_scheduler::plugins::tolerates_taint;
 
 /// How long after a taint was set a pod stays on the node.
@@ -15,7 +16,7 @@ pub enum Stay {
 }
 
 /// How long a pod tolerates a taint.
-pub fn stay(pod: &Pod, taint: &Taint) -> Stay {
+pub fn stay(pod: &CachedPod, taint: &Taint) -> Stay {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     match tolerations.iter().find(|toleration| tolerates_taint(toleration, taint)) {
         None => Stay::For(Duration::ZERO),

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Taint};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +26,7 @@ pub(super) fn run(
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static + use<> {
     let queue = WorkQueue::<ObjectKey>::new();
-    let (sender, pods) = (queue.clone(), informers.reader::<Pod>());
+    let (sender, pods) = (queue.clone(), informers.reader::<CachedPod>());
     informers.on_change(move |change: &Change<Node>| {
         let before = match change {
             Change::Updated { old, .. } => old.spec.as_ref().and_then(|spec| spec.taints.as_ref()),
@@ -39,7 +39,7 @@ pub(super) fn run(
         }
     });
     let (sender, nodes) = (queue.clone(), informers.reader::<Node>());
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         let pod = change.object();
         let tainted = node_of(pod).and_then(|name| nodes.get(&ObjectKey::new("", name)));
         if tainted.is_some_and(|node| executing(&node).next().is_some())
@@ -75,7 +75,7 @@ fn executing(node: &Node) -> impl Iterator<Item = &Taint> {
     taints.filter(|taint| taint.effect == "NoExecute")
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
+fn node_of(pod: &CachedPod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
@@ -84,7 +84,7 @@ struct Evictor {
     recorder: Recorder,
     config: super::NodeLifecycleConfig,
     nodes: Reader<Node>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     /// Time that passed before does not count.
     began: Timestamp,
     /// When an outage was seen last.
@@ -108,7 +108,7 @@ impl Evictor {
     }
 
     /// How long a pod may stay yet in spite of a taint; `None`: for ever.
-    fn time_left(&self, pod: &Pod, node: &Node, taint: &Taint, now: Timestamp) -> Option<Duration> {
+    fn time_left(&self, pod: &CachedPod, node: &Node, taint: &Taint, now: Timestamp) -> Option<Duration> {
         let Stay::For(stay) = stay(pod, taint) else { return None };
         // A taint without a time was set just now; the time will be noted.
         let since = taint.time_added.as_ref().map_or(now, |time| time.0).max(self.began).min(now);
@@ -144,7 +144,7 @@ impl Evictor {
         left
     }
 
-    async fn evict(&self, key: &ObjectKey, pod: &Pod) -> Result<(), ControllerError> {
+    async fn evict(&self, key: &ObjectKey, pod: &CachedPod) -> Result<(), ControllerError> {
         let about = ObjectReference {
             kind: Some("Pod".to_owned()),
             api_version: Some("v1".to_owned()),
@@ -155,7 +155,7 @@ impl Evictor {
         };
         let message = format!("Marking for deletion Pod {key}");
         self.recorder.event(&about, EventType::Normal, "TaintManagerEviction", message);
-        let api = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
+        let api = Api::<CachedPod>::namespaced(self.client.clone(), &key.namespace);
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
             "message": "Taint manager: deleting due to NoExecute taint",

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, ObjectReference, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, ObjectReference, Taint};
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -82,7 +82,7 @@ struct Judge {
     grace: Duration,
     heard: Arc<Mutex<Heartbeats>>,
     nodes: Reader<Node>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
 }
 
 impl Judge {
@@ -156,7 +156,7 @@ impl Judge {
             .map(|(ready, pod)| async move {
                 let key = ObjectKey::of(&*pod);
                 let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [ready]}});
-                let api = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
+                let api = Api::<CachedPod>::namespaced(self.client.clone(), &key.namespace);
                 let written =
                     api.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await;
                 settled(written).map_err(ControllerError::api(format!("writing the status of pod {key}")))

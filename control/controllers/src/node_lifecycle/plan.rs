@@ -2,7 +2,8 @@
 //! the readiness of its pods. Pure.
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition, Taint};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, PodCondition, Taint};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -141,7 +142,7 @@ pub(crate) fn is_lost(taint: &Taint) -> bool {
 }
 
 /// The condition that marks a pod as not ready because its node is not; `None` where it is set already.
-pub fn unready(pod: &Pod, now: Timestamp) -> Option<PodCondition> {
+pub fn unready(pod: &CachedPod, now: Timestamp) -> Option<PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let ready =
         conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
@@ -260,7 +261,7 @@ mod tests {
 
     #[test]
     fn pods_of_a_node_that_is_not_ready_are_not_ready() {
-        let pod = |ready: &str| -> Pod {
+        let pod = |ready: &str| -> CachedPod {
             let conditions =
                 json!([{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": ready}]);
             serde_json::from_value(json!({"metadata": {}, "status": {"conditions": conditions}})).unwrap()

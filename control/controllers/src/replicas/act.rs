@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::api::ObjectMeta;
-use sampan_client::Written;
+use sampan_client::{CachedPod, Written};
 
 use super::Replicated;
 use super::plan::Plan;
@@ -47,7 +47,7 @@ impl<K: Replicated> PodControl<'_, K> {
     }
 
     async fn claim(&self, plan: &Plan, changed: &mut Changed) -> Result<(), ControllerError> {
-        let mut note = |pod: Option<Pod>| changed.written = pod.as_ref().map(Written::of).or(changed.written);
+        let mut note = |pod: Option<CachedPod>| changed.written = pod.as_ref().map(Written::of).or(changed.written);
         for pod in &plan.release {
             let uid = self.owner.meta().uid.as_deref().unwrap_or_default();
             note(release(self.client, uid, pod.as_ref()).await?);

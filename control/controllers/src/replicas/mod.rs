@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{ResourceQuota};
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_api::quantity::Quantity;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
@@ -56,7 +56,7 @@ pub(crate) trait Replicated: Owner + kube::Resource<Scope = NamespaceResourceSco
 struct Controller<K> {
     client: kube::Client,
     sets: Reader<K>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     recorder: Recorder,
     expectations: Expectations,
     /// Sets that lack pods: if a quota refused some, the set is tried again once the quota has room.
@@ -73,7 +73,7 @@ pub(crate) fn run<K: Replicated>(
     let sender = queue.clone();
     informers.on_change(move |change: &Change<K>| sender.add(change.key()));
     let (sets, sender) = (informers.reader::<K>(), queue.clone());
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         concerned(change, &sets).into_iter().for_each(|key| sender.add(key));
     });
     let lacking = Arc::new(Mutex::new(HashSet::new()));
@@ -108,7 +108,7 @@ pub(crate) fn run<K: Replicated>(
 }
 
 /// The sets that a change of a pod may matter to.
-fn concerned<K: Replicated>(change: &Change<Pod>, sets: &Reader<K>) -> Vec<ObjectKey> {
+fn concerned<K: Replicated>(change: &Change<CachedPod>, sets: &Reader<K>) -> Vec<ObjectKey> {
     if let Change::Updated { old, new } = change
         && same_for_a_set(old, new)
     {
@@ -118,7 +118,7 @@ fn concerned<K: Replicated>(change: &Change<Pod>, sets: &Reader<K>) -> Vec<Objec
 }
 
 /// Whether nothing changed about a pod that a set looks at: most changes are of that sort.
-fn same_for_a_set(old: &Pod, new: &Pod) -> bool {
+fn same_for_a_set(old: &CachedPod, new: &CachedPod) -> bool {
     old.metadata.labels == new.metadata.labels
         && old.metadata.owner_references == new.metadata.owner_references
         && pods::has_ended(old) == pods::has_ended(new)

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PodTemplateSpec};
+use sampan_client::CachedPod;
 use sampan_api::selector::LabelSelector;
 
 use super::rank::first_to_go;
@@ -35,7 +36,7 @@ pub(super) struct Observed<'a> {
     pub(super) deleting: bool,
     pub(super) spec: &'a Spec<'a>,
     /// The pods that it controls, and those of its namespace without a controller.
-    pub(super) pods: Vec<Arc<Pod>>,
+    pub(super) pods: Vec<Arc<CachedPod>>,
     /// Whether `pods` shows all that was done before: otherwise things would be done twice.
     pub(super) current: bool,
     /// How many pods of the same application each node has.
@@ -47,15 +48,15 @@ pub(super) struct Observed<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// Pods that become its own.
-    pub(super) adopt: Vec<Arc<Pod>>,
+    pub(super) adopt: Vec<Arc<CachedPod>>,
     /// Pods that are released.
-    pub(super) release: Vec<Arc<Pod>>,
+    pub(super) release: Vec<Arc<CachedPod>>,
     /// Pods to make.
     pub(super) create: usize,
     /// Pods to delete.
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) delete: Vec<Arc<CachedPod>>,
     /// The replicas that there are, before any is made or deleted.
-    pub(super) replicas: Vec<Arc<Pod>>,
+    pub(super) replicas: Vec<Arc<CachedPod>>,
     /// How many of its pods are ending.
     pub(super) terminating: usize,
 }
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(name: &str, label: &str, controller: Option<&str>, phase: &str, deleting: bool) -> Arc<Pod> {
+    fn pod(name: &str, label: &str, controller: Option<&str>, phase: &str, deleting: bool) -> Arc<CachedPod> {
         let owners: Vec<_> = controller
             .map(|uid| json!({"apiVersion": "v1", "kind": "X", "name": "x", "uid": uid, "controller": true}))
             .into_iter()
@@ -111,7 +112,7 @@ mod tests {
         Arc::new(serde_json::from_value(pod).unwrap())
     }
 
-    fn decide(replicas: usize, current: bool, deleting: bool, pods: Vec<Arc<Pod>>) -> Plan {
+    fn decide(replicas: usize, current: bool, deleting: bool, pods: Vec<Arc<CachedPod>>) -> Plan {
         let spec = Spec {
             replicas,
             min_ready: Duration::ZERO,
@@ -122,11 +123,11 @@ mod tests {
         plan(Observed { uid: "me", deleting, spec: &spec, pods, current, on_node: HashMap::new(), now })
     }
 
-    fn names(pods: &[Arc<Pod>]) -> Vec<&str> {
+    fn names(pods: &[Arc<CachedPod>]) -> Vec<&str> {
         pods.iter().filter_map(|pod| pod.metadata.name.as_deref()).collect()
     }
 
-    fn running(name: &str) -> Arc<Pod> {
+    fn running(name: &str) -> Arc<CachedPod> {
         pod(name, "web", Some("me"), "Running", false)
     }
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 
 use crate::pods::{self, Readiness};
 
@@ -30,11 +30,11 @@ struct Rank {
 
 /// The `count` pods that go first. `on_node` says how many pods of the same application each node has.
 pub(crate) fn first_to_go(
-    mut pods: Vec<Arc<Pod>>,
+    mut pods: Vec<Arc<CachedPod>>,
     count: usize,
     on_node: &HashMap<String, usize>,
     now: Timestamp,
-) -> Vec<Arc<Pod>> {
+) -> Vec<Arc<CachedPod>> {
     if count < pods.len() {
         pods.sort_by_cached_key(|pod| rank(pod, on_node, now));
         pods.truncate(count);
@@ -42,7 +42,7 @@ pub(crate) fn first_to_go(
     pods
 }
 
-fn rank(pod: &Pod, on_node: &HashMap<String, usize>, now: Timestamp) -> Rank {
+fn rank(pod: &CachedPod, on_node: &HashMap<String, usize>, now: Timestamp) -> Rank {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
     let readiness = pods::readiness(pod);
     let cost = pod.metadata.annotations.as_ref().and_then(|all| all.get(DELETION_COST)?.parse().ok());
@@ -72,7 +72,7 @@ fn magnitude(then: Timestamp, now: Timestamp) -> i32 {
     nanos.checked_ilog2().map_or(-1, |power| i32::try_from(power).unwrap_or(i32::MAX))
 }
 
-fn restarts(pod: &Pod) -> i32 {
+fn restarts(pod: &CachedPod) -> i32 {
     let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     statuses.map(|status| status.restart_count).max().unwrap_or_default()
 }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn pod(name: &str, node: &str, phase: &str, ready: Option<&str>, more: Value) -> Arc<Pod> {
+    fn pod(name: &str, node: &str, phase: &str, ready: Option<&str>, more: Value) -> Arc<CachedPod> {
         let ready = ready.map_or(
             json!({"type": "Ready", "status": "False"}),
             |since| json!({"type": "Ready", "status": "True", "lastTransitionTime": since}),

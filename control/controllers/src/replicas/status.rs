@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSetCondition;
-use k8s_openapi::api::core::v1::Pod;
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_api::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ pub(super) enum Outcome {
 pub(super) fn status(
     old: &Status,
     spec: &Spec<'_>,
-    replicas: &[Arc<Pod>],
+    replicas: &[Arc<CachedPod>],
     outcome: &Outcome,
     now: Timestamp,
 ) -> (Status, Option<Duration>) {
@@ -127,7 +127,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn pod(labels: Value, ready_since: Option<&str>) -> Arc<Pod> {
+    fn pod(labels: Value, ready_since: Option<&str>) -> Arc<CachedPod> {
         let status = if ready_since.is_some() { "True" } else { "False" };
         let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": ready_since});
         let pod = json!({"metadata": {"labels": labels}, "status": {"conditions": [condition]}});

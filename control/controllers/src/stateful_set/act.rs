@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use sampan_client::{EventType, ObjectKey, Written};
+use sampan_client::{CachedPod, EventType, ObjectKey, Written};
 use serde_json::{Value, json};
 
 use super::Controller;
@@ -50,7 +50,7 @@ impl Controller {
         }
         for (ordinal, pod) in &plan.relabel {
             let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": labels(set, *ordinal)}});
-            let api = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
+            let api = Api::<CachedPod>::namespaced(self.client.clone(), &key.namespace);
             let name = ObjectKey::of(pod.as_ref()).name;
             if let Some(pod) =
                 found(api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await, &name)?
@@ -152,7 +152,7 @@ fn found<K>(result: Result<K, kube::Error>, name: &str) -> Result<Option<K>, Con
 }
 
 /// Records events for pods that ended by themselves and are made anew.
-fn record_ended(control: &PodControl<'_, StatefulSet>, pods: &[Arc<Pod>]) {
+fn record_ended(control: &PodControl<'_, StatefulSet>, pods: &[Arc<CachedPod>]) {
     for pod in pods {
         let (kind, reason, how) = match pods::phase(pod) {
             "Failed" => (EventType::Warning, "RecreatingFailedPod", "failed"),

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::identity::claims;
@@ -59,7 +60,7 @@ fn owner<K: Watched>(object: &K) -> OwnerReference {
 pub(super) fn changes(
     set: &StatefulSet,
     ordinal: u32,
-    pod: &Pod,
+    pod: &CachedPod,
     is_surplus: bool,
     held: &Held,
 ) -> Vec<Change> {

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
-};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
+use sampan_client::CachedPod;
 use kube::api::ObjectMeta;
 
 use crate::history::HASH_LABEL;
@@ -26,7 +25,7 @@ pub(super) fn pod_name(set: &StatefulSet, ordinal: u32) -> String {
 }
 
 /// The number of a pod of the set; nothing where its name is that of none.
-pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<u32> {
+pub(super) fn ordinal(set: &StatefulSet, pod: &CachedPod) -> Option<u32> {
     let (parent, ordinal) = pod.metadata.name.as_deref()?.rsplit_once('-')?;
     ordinal.parse().ok().filter(|_| parent == name_of(set))
 }

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written};
+use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
@@ -39,7 +39,7 @@ struct Controller {
     client: kube::Client,
     recorder: Recorder,
     sets: Reader<StatefulSet>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     claims: Reader<PersistentVolumeClaim>,
     revisions: Reader<ControllerRevision>,
     expectations: Expectations,
@@ -57,8 +57,8 @@ pub(crate) fn run(
     let sender = queue.clone();
     informers.on_change(move |change: &Change<StatefulSet>| sender.add(change.key()));
     let (sets, sender) = (informers.reader::<StatefulSet>(), queue.clone());
-    informers.on_change(move |change: &Change<Pod>| {
-        let selects = |set: &StatefulSet, pod: &Pod| {
+    informers.on_change(move |change: &Change<CachedPod>| {
+        let selects = |set: &StatefulSet, pod: &CachedPod| {
             let spec = set.spec.as_ref();
             let selected =
                 spec.is_some_and(|spec| selector(&spec.selector).matches(&pod.metadata.labels.as_ref()));
@@ -127,7 +127,7 @@ impl Controller {
         let mut seen = self.pods.owned_by(set.metadata.uid.as_deref().unwrap_or_default());
         let free = self.pods.without_controller(&key.namespace);
         seen.extend(free.into_iter().filter(|pod| ordinal(&set, pod).is_some()));
-        let note = |pod: &Pod| self.expectations.wrote_pod(&key, pod);
+        let note = |pod: &CachedPod| self.expectations.wrote_pod(&key, pod);
         let Some(pods) = claim_all(&self.client, set.as_ref(), &labels, seen, note).await? else {
             return Ok(Next::After(UNSEEN));
         };
@@ -162,7 +162,7 @@ impl Controller {
         &self,
         key: &ObjectKey,
         set: &StatefulSet,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<CachedPod>],
     ) -> Result<Option<[Revision; 2]>, ControllerError> {
         let Some(spec) = &set.spec else { return Ok(None) };
         let status = set.status.clone().unwrap_or_default();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use sampan_client::CachedPod;
 
 use super::claims::{self, Change, Held};
 use super::identity::{self, ordinal};
@@ -31,7 +32,7 @@ pub(super) struct Observed<'a> {
     /// The newest.
     pub(super) update: &'a Revision,
     /// The pods that it controls.
-    pub(super) pods: Vec<Arc<Pod>>,
+    pub(super) pods: Vec<Arc<CachedPod>>,
     pub(super) claims: Held,
     pub(super) now: Timestamp,
 }
@@ -42,13 +43,13 @@ pub(super) struct Plan {
     /// Claims whose owners change.
     pub(super) own: Vec<Change>,
     /// Pods that lack the labels of their identity.
-    pub(super) relabel: Vec<(u32, Arc<Pod>)>,
+    pub(super) relabel: Vec<(u32, Arc<CachedPod>)>,
     /// Claims to make.
     pub(super) claims: Vec<PersistentVolumeClaim>,
     /// Pods to make.
     pub(super) create: Vec<Pod>,
     /// Pods to delete.
-    pub(super) delete: Vec<Arc<Pod>>,
+    pub(super) delete: Vec<Arc<CachedPod>>,
     pub(super) status: StatefulSetStatus,
     /// When to run again although nothing changes.
     pub(super) again: Option<Duration>,
@@ -86,9 +87,9 @@ struct View<'a> {
     observed: &'a Observed<'a>,
     spec: &'a StatefulSetSpec,
     /// One for each number that there should be; nothing where there is no pod.
-    replicas: BTreeMap<u32, Option<Arc<Pod>>>,
+    replicas: BTreeMap<u32, Option<Arc<CachedPod>>>,
     /// Pods whose numbers are not wanted.
-    surplus: BTreeMap<u32, Arc<Pod>>,
+    surplus: BTreeMap<u32, Arc<CachedPod>>,
 }
 
 impl<'a> View<'a> {
@@ -96,7 +97,7 @@ impl<'a> View<'a> {
         let number = |count: i32| u32::try_from(count).unwrap_or_default();
         let start = number(spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or_default());
         let end = start.saturating_add(number(spec.replicas.unwrap_or(1)));
-        let mut replicas: BTreeMap<u32, Option<Arc<Pod>>> =
+        let mut replicas: BTreeMap<u32, Option<Arc<CachedPod>>> =
             (start..end).map(|ordinal| (ordinal, None)).collect();
         let mut surplus = BTreeMap::new();
         for pod in &observed.pods {
@@ -113,7 +114,7 @@ impl<'a> View<'a> {
         self.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
 
-    fn availability(&self, pod: &Pod) -> Availability {
+    fn availability(&self, pod: &CachedPod) -> Availability {
         if pods::phase(pod) != "Running" {
             return Availability::NotReady;
         }
@@ -121,7 +122,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether a pod is available and stays.
-    fn is_well(&self, pod: &Pod) -> bool {
+    fn is_well(&self, pod: &CachedPod) -> bool {
         pod.metadata.deletion_timestamp.is_none() && self.availability(pod) == Availability::Available
     }
 
@@ -158,7 +159,7 @@ impl<'a> View<'a> {
         plan.claims.extend(identity::claims(self.observed.set, ordinal).into_iter().filter(missing));
     }
 
-    fn keep(&self, ordinal: u32, pod: &Arc<Pod>, plan: &mut Plan) -> Flow {
+    fn keep(&self, ordinal: u32, pod: &Arc<CachedPod>, plan: &mut Plan) -> Flow {
         let stays = pod.metadata.deletion_timestamp.is_none();
         if pods::has_ended(pod) {
             // The pod is to run, whatever ended it.
@@ -232,7 +233,7 @@ impl<'a> View<'a> {
             let all = i32::try_from(self.replicas.len()).unwrap_or(i32::MAX);
             usize::try_from(share(most, all, 99)).unwrap_or_default().max(1)
         });
-        let is_missing = |pod: &Option<Arc<Pod>>| pod.as_ref().is_none_or(|pod| !self.is_well(pod));
+        let is_missing = |pod: &Option<Arc<CachedPod>>| pod.as_ref().is_none_or(|pod| !self.is_well(pod));
         let mut missing = self.replicas.values().filter(|pod| is_missing(pod)).count();
         let old = self.replicas.range(self.partition()..).rev().filter_map(|(_, pod)| pod.as_ref());
         for pod in
@@ -252,10 +253,10 @@ impl<'a> View<'a> {
     fn status(&self) -> StatefulSetStatus {
         let Observed { set, current, update, .. } = self.observed;
         let all = || self.replicas.values().flatten().chain(self.surplus.values());
-        let count = |wanted: &dyn Fn(&Pod) -> bool| {
+        let count = |wanted: &dyn Fn(&CachedPod) -> bool| {
             i32::try_from(all().filter(|pod| wanted(pod)).count()).unwrap_or(i32::MAX)
         };
-        let stays = |pod: &Pod| pod.metadata.deletion_timestamp.is_none();
+        let stays = |pod: &CachedPod| pod.metadata.deletion_timestamp.is_none();
         let replicas = count(&|_| true);
         let ready = count(&|pod| self.availability(pod) != Availability::NotReady);
         let updated = count(&|pod| stays(pod) && has(pod, update));
@@ -284,7 +285,7 @@ impl<'a> View<'a> {
 }
 
 /// Whether a pod was made from a revision.
-fn has(pod: &Pod, revision: &Revision) -> bool {
+fn has(pod: &CachedPod, revision: &Revision) -> bool {
     let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(HASH_LABEL));
     label == Some(&revision.name)
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
+use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
@@ -16,7 +17,7 @@ struct World {
     set: StatefulSet,
     current: Revision,
     update: Revision,
-    pods: Vec<Pod>,
+    pods: Vec<CachedPod>,
     claims: Vec<PersistentVolumeClaim>,
     now: Timestamp,
     made: usize,
@@ -77,7 +78,7 @@ impl World {
             self.made += 1;
             pod.metadata.uid = Some(format!("pod-{}", self.made));
             pod.metadata.creation_timestamp = Some(Time(self.now));
-            self.pods.push(pod);
+            self.pods.push(pod.into());
         }
         for pod in &plan.delete {
             self.end(pod);
@@ -88,7 +89,7 @@ impl World {
         plan
     }
 
-    fn end(&mut self, pod: &Pod) {
+    fn end(&mut self, pod: &CachedPod) {
         self.pods.retain(|held| held.metadata.uid != pod.metadata.uid);
         let owned = |claim: &PersistentVolumeClaim| {
             claim
@@ -102,7 +103,7 @@ impl World {
     }
 
     fn start_one(&mut self, broken: &str) -> bool {
-        let works = |pod: &Pod| pod.metadata.labels.as_ref().unwrap()[HASH_LABEL] != broken;
+        let works = |pod: &CachedPod| pod.metadata.labels.as_ref().unwrap()[HASH_LABEL] != broken;
         let Some(pod) = self.pods.iter_mut().find(|pod| pod.status.is_none() && works(pod)) else {
             return false;
         };

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::Request;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use sampan_client::workqueue::Next;
-use sampan_client::{EventType, Recorder};
+use sampan_client::{CachedPod, EventType, Recorder};
 use sampan_volumes::{Binding, claims_of_pod, names, volume};
 use serde_json::{Value, json};
 
@@ -203,13 +203,13 @@ impl Actor {
     /// Takes the finalizer off a claim that no pod uses, as the API has them now.
     async fn release_claim(&self, claim: &PersistentVolumeClaim) -> Result<(), ControllerError> {
         let claim_name = name(&claim.metadata);
-        let pods: Api<Pod> =
+        let pods: Api<CachedPod> =
             Api::namespaced(self.client.clone(), claim.metadata.namespace.as_deref().unwrap_or_default());
         let pods = pods.list(&ListParams::default()).await;
         let pods = pods.map_err(ControllerError::api("listing the pods that use a claim"))?;
-        let uses = |pod: &Pod| {
+        let uses = |pod: &CachedPod| {
             let is_placed = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-            is_placed && claims_of_pod(pod).iter().any(|used| used.name == claim_name)
+            is_placed && claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().any(|used| used.name == claim_name)
         };
         if pods.iter().any(uses) {
             return Ok(());

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use sampan_api::quantity::Quantity;
-use sampan_client::EventType;
+use sampan_client::{CachedPod, EventType};
 use sampan_volumes::claim::{annotation, class, requested};
 use sampan_volumes::{Binding, best_fit, mismatch, names, volume};
 
@@ -20,7 +20,7 @@ pub(super) struct Seen<'a> {
     /// The storage classes, where it has no volume yet.
     pub(super) classes: &'a [Arc<StorageClass>],
     /// The pods that use it.
-    pub(super) pods: &'a [Arc<Pod>],
+    pub(super) pods: &'a [Arc<CachedPod>],
     /// The nodes, where it has no volume yet.
     pub(super) nodes: &'a [Arc<Node>],
 }
@@ -71,7 +71,7 @@ pub(super) fn plan(seen: &Seen<'_>) -> Vec<Action> {
     }
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
+fn node_of(pod: &CachedPod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
@@ -243,7 +243,7 @@ mod tests {
     struct World {
         volumes: Vec<Arc<PersistentVolume>>,
         classes: Vec<Arc<StorageClass>>,
-        pods: Vec<Arc<Pod>>,
+        pods: Vec<Arc<CachedPod>>,
         nodes: Vec<Arc<Node>>,
     }
 

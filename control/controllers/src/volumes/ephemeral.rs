@@ -1,11 +1,11 @@
 //! Ephemeral volumes: the claims that pods have made for them. They belong to the pod, and go with it.
 
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, PostParams};
 use kube::core::ObjectMeta;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{EventType, ObjectKey};
+use sampan_client::{CachedPod, EventType, ObjectKey};
 use sampan_volumes::claim::is_owned_by;
 use tokio_util::sync::CancellationToken;
 
@@ -14,7 +14,7 @@ use super::{Queues, Readers};
 use crate::{ControllerError, settled, why};
 
 /// The claims that a pod needs to have made.
-fn plan(pod: &Pod) -> Vec<PersistentVolumeClaim> {
+fn plan(pod: &CachedPod) -> Vec<PersistentVolumeClaim> {
     if pod.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
@@ -39,7 +39,7 @@ fn plan(pod: &Pod) -> Vec<PersistentVolumeClaim> {
     wanted.collect()
 }
 
-fn owner(pod: &Pod) -> OwnerReference {
+fn owner(pod: &CachedPod) -> OwnerReference {
     OwnerReference {
         api_version: "v1".to_owned(),
         kind: "Pod".to_owned(),
@@ -61,7 +61,7 @@ pub(super) async fn work(actor: &Actor, readers: &Readers, queues: &Queues, shut
                 let name = claim.metadata.name.clone().unwrap_or_default();
                 match readers.claims.get(&ObjectKey::new(&key.namespace, &name)) {
                     None => make(&actor, &pod, &claim).await?,
-                    Some(found) if is_owned_by(&found, &pod) => {}
+                    Some(found) if is_owned_by(&found, &pod.metadata) => {}
                     Some(_) => {
                         let message = format!("claim \"{name}\" was not made for the pod");
                         record_event(&actor, &pod, &message);
@@ -74,7 +74,7 @@ pub(super) async fn work(actor: &Actor, readers: &Readers, queues: &Queues, shut
     .await;
 }
 
-async fn make(actor: &Actor, pod: &Pod, claim: &PersistentVolumeClaim) -> Result<(), ControllerError> {
+async fn make(actor: &Actor, pod: &CachedPod, claim: &PersistentVolumeClaim) -> Result<(), ControllerError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let api: Api<PersistentVolumeClaim> = Api::namespaced(actor.client.clone(), namespace);
     settled(api.create(&PostParams::default(), claim).await).map_err(|source| {
@@ -84,7 +84,7 @@ async fn make(actor: &Actor, pod: &Pod, claim: &PersistentVolumeClaim) -> Result
     })
 }
 
-fn record_event(actor: &Actor, pod: &Pod, message: &str) {
+fn record_event(actor: &Actor, pod: &CachedPod, message: &str) {
     let pod = ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("Pod".to_owned()),
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_pod_owns_the_claims_of_its_ephemeral_volumes() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: CachedPod = serde_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "ns", "uid": "u"},
             "spec": {"containers": [], "volumes": [
                 {"name": "a", "emptyDir": {}},
@@ -117,6 +117,6 @@ mod tests {
         assert_eq!(claims.len(), 1);
         assert_eq!(claims[0].metadata.name.as_deref(), Some("p-b"));
         assert_eq!(claims[0].metadata.labels.as_ref().unwrap()["x"], "y");
-        assert!(is_owned_by(&claims[0], &pod));
+        assert!(is_owned_by(&claims[0], &pod.metadata));
     }
 }

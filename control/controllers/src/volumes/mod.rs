@@ -19,10 +19,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_client::{CachedPod, Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use sampan_volumes::{Binding, claims_of_pod};
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +40,7 @@ struct Readers {
     claims: Reader<PersistentVolumeClaim>,
     volumes: Reader<PersistentVolume>,
     classes: Reader<StorageClass>,
-    pods: Reader<Pod>,
+    pods: Reader<CachedPod>,
     nodes: Reader<Node>,
 }
 
@@ -99,7 +99,7 @@ async fn work_on_claims(actor: &Actor, readers: &Readers, queues: &Queues, shutd
 
 async fn look_at_claim(actor: &Actor, readers: &Readers, key: &ObjectKey) -> Result<Next, ControllerError> {
     let Some(claim) = readers.claims.get(key) else { return Ok(Next::Wait) };
-    let uses = |pod: &Arc<Pod>| claims_of_pod(pod).iter().any(|used| used.name == key.name);
+    let uses = |pod: &Arc<CachedPod>| claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().any(|used| used.name == key.name);
     let (volumes, classes, nodes) = match Binding::of(&claim) {
         Binding::Free => (readers.volumes.list(), readers.classes.list(), readers.nodes.list()),
         Binding::Wants(name) | Binding::Complete(name) => {
@@ -166,16 +166,16 @@ fn listen(informers: &mut SharedInformers, readers: &Readers, queues: &Queues) {
     let (queue, claims) = (queues.clone(), readers.claims.clone());
     informers.on_change(move |_: &Change<StorageClass>| add_free(&queue, &claims));
     let queue = queues.clone();
-    informers.on_change(move |change: &Change<Pod>| {
+    informers.on_change(move |change: &Change<CachedPod>| {
         let matters = match change {
             Change::Updated { old, new } => {
-                let node = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+                let node = |pod: &CachedPod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
                 node(old) != node(new)
             }
             _ => true,
         };
         let (pod, key) = (change.object(), change.key());
-        let claims = if matters { claims_of_pod(pod) } else { Vec::new() };
+        let claims = if matters { claims_of_pod(&pod.metadata, pod.spec.as_deref()) } else { Vec::new() };
         if claims.iter().any(|claim| claim.made_for_pod) {
             queue.pods.add(key.clone());
         }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use sampan_client::CachedPod;
 use k8s_openapi::api::storage::v1::StorageClass;
 use sampan_volumes::names;
 use serde_json::{Value, json};
@@ -32,7 +33,7 @@ pub(super) fn class(name: &str, provisioner: &str, mode: &str) -> Arc<StorageCla
     Arc::new(serde_json::from_value(class).unwrap())
 }
 
-pub(super) fn pod(name: &str, node: Option<&str>) -> Arc<Pod> {
+pub(super) fn pod(name: &str, node: Option<&str>) -> Arc<CachedPod> {
     let pod =
         json!({"metadata": {"name": name, "namespace": "ns"}, "spec": {"containers": [], "nodeName": node}});
     Arc::new(serde_json::from_value(pod).unwrap())

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, Pod};
+use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm};
+use sampan_client::CachedPod;
 
 use crate::cache::{Cache, NodeInfo};
 use crate::framework::{ClusterEvent, FilterPlugin, NodeFilter, Refusal, ScorePlugin, scale_to_max};
@@ -24,7 +25,7 @@ pub(super) fn selects_nodes(pod: &PodInfo) -> bool {
 }
 
 /// Whether a node has what a pod requires of it.
-pub(super) fn required_matches(pod: &Pod, node: &NodeInfo) -> bool {
+pub(super) fn required_matches(pod: &CachedPod, node: &NodeInfo) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let labels = node.node.metadata.labels.as_ref();
     let label = |key: &str| labels.and_then(|labels| labels.get(key));

@@ -1,7 +1,8 @@
 //! TaintToleration: taints keep pods away unless they tolerate them; `PreferNoSchedule` only lowers a
 //! node's score.
 
-use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Taint, Toleration};
+use sampan_client::CachedPod;
 
 use crate::cache::{Cache, NodeInfo};
 use crate::framework::{ClusterEvent, FilterPlugin, NodeFilter, Refusal, ScorePlugin, scale_to_max};
@@ -12,11 +13,11 @@ use crate::pod::PodInfo;
 pub struct TaintToleration;
 
 /// Whether a pod tolerates a taint.
-pub(super) fn tolerates(pod: &Pod, taint: &Taint) -> bool {
+pub(super) fn tolerates(pod: &CachedPod, taint: &Taint) -> bool {
     tolerations(pod).iter().any(|toleration| tolerates_taint(toleration, taint))
 }
 
-fn tolerations(pod: &Pod) -> &[Toleration] {
+fn tolerations(pod: &CachedPod) -> &[Toleration] {
     pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default()
 }
 
@@ -48,7 +49,7 @@ fn numbers(taint: &str, toleration: &str) -> Option<(i64, i64)> {
 }
 
 /// The first taint that keeps the pod away from a node.
-pub(super) fn untolerated<'a>(pod: &Pod, node: &'a NodeInfo) -> Option<&'a Taint> {
+pub(super) fn untolerated<'a>(pod: &CachedPod, node: &'a NodeInfo) -> Option<&'a Taint> {
     let hard = |taint: &&Taint| taint.effect == "NoSchedule" || taint.effect == "NoExecute";
     node.taints.iter().filter(hard).find(|taint| !tolerates(pod, taint))
 }

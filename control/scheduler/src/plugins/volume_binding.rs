@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use sampan_client::CachedPod;
 use k8s_openapi::api::storage::v1::StorageClass;
 use sampan_volumes::claim::{class, is_for_one_pod, is_owned_by};
 use sampan_volumes::reach::{is_near, is_reachable};
@@ -52,11 +53,11 @@ enum Claim {
 }
 
 /// The claims of a pod; or why it cannot go to any node.
-fn claims(storage: &dyn Storage, pod: &Pod) -> Result<Vec<Claim>, String> {
-    claims_of_pod(pod).iter().map(|used| find(storage, pod, used)).collect()
+fn claims(storage: &dyn Storage, pod: &CachedPod) -> Result<Vec<Claim>, String> {
+    claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().map(|used| find(storage, pod, used)).collect()
 }
 
-fn find(storage: &dyn Storage, pod: &Pod, used: &ClaimOfPod) -> Result<Claim, String> {
+fn find(storage: &dyn Storage, pod: &CachedPod, used: &ClaimOfPod) -> Result<Claim, String> {
     let name = &used.name;
     let claim = storage.claim(namespace(pod), name).ok_or_else(|| {
         if used.made_for_pod {
@@ -68,7 +69,7 @@ fn find(storage: &dyn Storage, pod: &Pod, used: &ClaimOfPod) -> Result<Claim, St
     if claim.metadata.deletion_timestamp.is_some() {
         return Err(format!("persistentvolumeclaim \"{name}\" is being deleted"));
     }
-    if used.made_for_pod && !is_owned_by(&claim, pod) {
+    if used.made_for_pod && !is_owned_by(&claim, &pod.metadata) {
         return Err(format!("persistentvolumeclaim \"{name}\" was not created for the pod"));
     }
     match Binding::of(&claim) {
@@ -113,11 +114,11 @@ fn needs(storage: &dyn Storage, claims: &[Claim], node: &Node) -> Result<Vec<Nee
 }
 
 /// Whether another pod has a claim of this one that is for one pod at a time.
-fn is_in_use(storage: &dyn Storage, pod: &Pod, cluster: &Cache) -> bool {
+fn is_in_use(storage: &dyn Storage, pod: &CachedPod, cluster: &Cache) -> bool {
     let alone = |used: &ClaimOfPod| {
         storage.claim(namespace(pod), &used.name).is_some_and(|claim| is_for_one_pod(&claim))
     };
-    let wanted: Vec<ClaimOfPod> = claims_of_pod(pod).into_iter().filter(alone).collect();
+    let wanted: Vec<ClaimOfPod> = claims_of_pod(&pod.metadata, pod.spec.as_deref()).into_iter().filter(alone).collect();
     if wanted.is_empty() {
         return false;
     }
@@ -125,11 +126,11 @@ fn is_in_use(storage: &dyn Storage, pod: &Pod, cluster: &Cache) -> bool {
     others.any(|other| {
         other.metadata.uid != pod.metadata.uid
             && namespace(other) == namespace(pod)
-            && claims_of_pod(other).iter().any(|used| wanted.iter().any(|wanted| wanted.name == used.name))
+            && claims_of_pod(&other.metadata, other.spec.as_deref()).iter().any(|used| wanted.iter().any(|wanted| wanted.name == used.name))
     })
 }
 
-fn namespace(pod: &Pod) -> &str {
+fn namespace(pod: &CachedPod) -> &str {
     pod.metadata.namespace.as_deref().unwrap_or_default()
 }
 
@@ -168,7 +169,7 @@ fn can_make(class: &StorageClass, node: &Node) -> bool {
 /// The filter for one pod; see [`FilterPlugin::prepare`].
 fn filter<'a>(
     storage: &'a dyn Storage,
-    pod: &Pod,
+    pod: &CachedPod,
     cluster: &Cache,
 ) -> Result<Option<NodeFilter<'a>>, Refusal> {
     let claims = claims(storage, pod).map_err(Refusal::lasting)?;
@@ -211,7 +212,7 @@ impl PreBindPlugin for VolumeBinding {
         "VolumeBinding"
     }
 
-    fn pre_bind<'a>(&'a self, pod: &'a Pod, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
+    fn pre_bind<'a>(&'a self, pod: &'a CachedPod, node: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let claims = claims(&self.storage, pod)?;
             if claims.is_empty() {
@@ -312,7 +313,7 @@ mod tests {
         }
     }
 
-    fn with(claim: &str) -> Arc<Pod> {
+    fn with(claim: &str) -> Arc<CachedPod> {
         pod(json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]})).pod
     }
 
@@ -358,7 +359,7 @@ mod tests {
     fn a_claim_for_one_pod_has_one() {
         let mut cluster = cluster(&[place("n1")]);
         assert!(!is_in_use(&world(), &with("alone"), &cluster));
-        let mut other = Pod::clone(&with("alone"));
+        let mut other = CachedPod::clone(&with("alone"));
         other.metadata.uid = Some("other".into());
         cluster.assume(&Arc::new(other), "n1");
         assert!(is_in_use(&world(), &with("alone"), &cluster));

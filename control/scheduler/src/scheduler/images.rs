@@ -4,8 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use k8s_openapi::api::core::v1::Pod;
-use sampan_client::EventType;
+use sampan_client::{CachedPod, EventType};
 use sampan_util::error::chain;
 
 use super::{Message, Scheduler};
@@ -38,7 +37,7 @@ impl Scheduler {
 
     /// If a pod's node cannot run its image but other nodes can, deletes the pod, so that its replacement goes to one
     /// of them.
-    pub(super) fn send_on(&mut self, pod: &Arc<Pod>, node: &str) {
+    pub(super) fn send_on(&mut self, pod: &Arc<CachedPod>, node: &str) {
         let Some(image) = unsupported(pod).filter(|_| self.cache.others_run_more(node)) else { return };
         self.learn(image, Some(Platform::Linux));
         if pod.metadata.deletion_timestamp.is_some() || !comes_again(pod) {
