@@ -10,7 +10,7 @@ struct Component {
     name: &'static str,
     shutdown: CancellationToken,
     task: JoinHandle<()>,
-    patience: Duration,
+    stop_timeout: Duration,
 }
 
 /// The running components, in the order in which they were started.
@@ -21,18 +21,18 @@ pub(crate) struct Components {
 
 impl Components {
     /// Starts a component. It must end when its token is cancelled, within
-    /// `patience`.
+    /// `stop_timeout`.
     pub(crate) fn start<Fut>(
         &mut self,
         name: &'static str,
-        patience: Duration,
+        stop_timeout: Duration,
         component: impl FnOnce(CancellationToken) -> Fut,
     ) where
         Fut: Future<Output = ()> + Send + 'static,
     {
         let shutdown = CancellationToken::new();
         let task = tokio::spawn(component(shutdown.clone()));
-        self.running.push(Component { name, shutdown, task, patience });
+        self.running.push(Component { name, shutdown, task, stop_timeout });
     }
 
     /// Waits until a component ends by itself, which is an error; returns its name.
@@ -56,7 +56,7 @@ impl Components {
                 continue;
             }
             tracing::debug!(component = component.name, "stopping");
-            if tokio::time::timeout(component.patience, &mut component.task).await.is_err() {
+            if tokio::time::timeout(component.stop_timeout, &mut component.task).await.is_err() {
                 tracing::warn!(
                     component = component.name,
                     "did not stop in time; the next component is stopped"

@@ -262,7 +262,7 @@ fn containers(
     let engines =
         Engines::new().doing(|| "WebAssembly cannot run here; 'sampan check' tells more".to_owned())?;
     let images =
-        ImageStore::open(&settings.data_dir.join("images"), engines.clone(), Compiler::this_program())
+        ImageStore::open(&settings.data_dir.join("images"), engines.clone(), settings.compiler.clone())
             .doing(|| "the images cannot be used".to_owned())?;
     let images = Arc::new(images.with_registry(settings.registries.client()));
     let mut config = RuntimeConfig::new(settings.data_dir.join("runtime"));

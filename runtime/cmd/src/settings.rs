@@ -13,6 +13,7 @@ use sampan_network::ingress::Ports;
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
 use sampan_transport::ProtocolRange;
+use sampan_wasm::Compiler;
 
 use crate::args::{AgentArgs, ClusterArgs, JoinArgs, NodeArgs, ServerArgs, SnapshotTargetArgs};
 use crate::data_dir;
@@ -21,6 +22,7 @@ use crate::node_name;
 use crate::pod_settings::PodSettings;
 use crate::registries::RegistriesFile;
 use crate::sources::Sources;
+use crate::supervisor::Supervisor;
 
 /// The kind of machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub(crate) struct NodeSettings {
     /// The newest level of the cluster that this machine may use.
     pub(crate) level: Level,
     pub(crate) pods: PodSettings,
+    pub(crate) compiler: Compiler,
+    pub(crate) supervisor: Supervisor,
 }
 
 impl NodeSettings {
@@ -79,6 +83,8 @@ impl NodeSettings {
             pods: PodSettings::new(args.pods, &data_dir)?,
             storage_dir: args.default_local_storage_path.unwrap_or_else(|| data_dir.join("storage")),
             data_dir,
+            compiler: Compiler::this_program(),
+            supervisor: Supervisor::System,
             name: node_name::choose(args.node_name.as_deref())?,
             ip: args.node_ip,
             resolv_conf: args.resolv_conf,

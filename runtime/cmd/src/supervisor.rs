@@ -1,7 +1,7 @@
-//! Notifies the init system of this process's state: ready, alive (watchdog), or waiting, with the reason.
+//! What starts and stops a server or an agent, and is notified of its state: ready, alive (watchdog), or waiting.
 //!
-//! This is systemd's notification protocol: datagrams to the socket that `NOTIFY_SOCKET` names. Without that
-//! variable nothing is sent.
+//! The init system is notified by systemd's protocol: datagrams to the socket that `NOTIFY_SOCKET` names. Without
+//! that variable nothing is sent.
 
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt as _;
@@ -12,34 +12,81 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use crate::components::Components;
+use crate::error::CommandError;
+use crate::server::Stop;
+use crate::{code_pages, logging};
 
-/// Reports that the process is ready.
-pub(crate) fn ready() {
-    tell("READY=1\nSTATUS=ready");
+/// See the module.
+#[derive(Clone, Debug)]
+pub(crate) enum Supervisor {
+    /// The init system or a user's shell: sampan is the whole process.
+    System,
+    /// The program that embeds sampan. It waits for `ready`, and cancels `stop`.
+    Program { ready: CancellationToken, stop: CancellationToken },
 }
 
-/// Reports that the process has started and waits for other machines. It counts as ready, so that the init system
-/// does not wait for these machines.
-pub(crate) fn waiting(what: &str) {
-    tell(&format!("READY=1\nSTATUS={}", what.replace('\n', " ")));
-}
+impl Supervisor {
+    /// Whether logging, signals and standard output are sampan's.
+    pub(crate) fn owns_process(&self) -> bool {
+        matches!(self, Self::System)
+    }
 
-/// Reports that the process is stopping.
-pub(crate) fn stopping() {
-    tell("STOPPING=1\nSTATUS=stopping");
+    /// Logs to standard error, unless a program has its own logging.
+    pub(crate) fn start_logging(&self, level: &str) -> Result<(), CommandError> {
+        if self.owns_process() { logging::init(level) } else { Ok(()) }
+    }
+
+    /// Starts the components that concern the process as a whole.
+    pub(crate) fn start_components(&self, components: &mut Components) {
+        if self.owns_process() {
+            code_pages::start(components);
+            start_watchdog(components);
+        }
+    }
+
+    /// Listens for requests to stop.
+    pub(crate) fn stop_requests(&self) -> Result<Stop, CommandError> {
+        match self {
+            Self::System => Stop::new(),
+            Self::Program { stop, .. } => Ok(Stop::Token(Some(stop.clone()))),
+        }
+    }
+
+    /// Reports that the server or agent is ready.
+    pub(crate) fn ready(&self) {
+        match self {
+            Self::System => notify("READY=1\nSTATUS=ready"),
+            Self::Program { ready, .. } => ready.cancel(),
+        }
+    }
+
+    /// Reports that it has started and waits for other machines. To the init system that counts as ready, so that
+    /// the machine's boot does not wait for them.
+    pub(crate) fn waiting(&self, what: &str) {
+        if self.owns_process() {
+            notify(&format!("READY=1\nSTATUS={}", what.replace('\n', " ")));
+        }
+    }
+
+    /// Reports that it is stopping.
+    pub(crate) fn stopping(&self) {
+        if self.owns_process() {
+            notify("STOPPING=1\nSTATUS=stopping");
+        }
+    }
 }
 
 /// Sends watchdog notifications if the init system requests them. They come from the threads that serve requests: if
 /// these threads hang, the notifications stop, and the init system restarts the process.
-pub(crate) fn signs_of_life(components: &mut Components) {
+fn start_watchdog(components: &mut Components) {
     let variable = |name| std::env::var(name).ok();
     let Some(interval) = interval(variable("WATCHDOG_USEC"), variable("WATCHDOG_PID"), std::process::id())
     else {
         return;
     };
-    components.start("signs of life", Duration::from_secs(1), |shutdown: CancellationToken| async move {
+    components.start("watchdog", Duration::from_secs(1), |shutdown: CancellationToken| async move {
         while tokio::time::timeout(interval, shutdown.cancelled()).await.is_err() {
-            tell("WATCHDOG=1");
+            notify("WATCHDOG=1");
         }
     });
 }
@@ -51,12 +98,12 @@ fn interval(microseconds: Option<String>, wanted_of: Option<String>, own: u32) -
     ours.then_some(limit / 2)
 }
 
-fn tell(state: &str) {
+fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let sent = address(&socket)
         .and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address));
     if let Err(error) = sent {
-        tracing::warn!(%error, "the init system cannot be told: {state:?}");
+        tracing::warn!(%error, "the init system cannot be notified: {state:?}");
     }
 }
 

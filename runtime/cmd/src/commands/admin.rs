@@ -17,7 +17,7 @@ use crate::error::{CommandError, Doing};
 use crate::server::SERVER_FILE;
 
 /// A client for the server with this data directory, and the directory.
-pub(super) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), CommandError> {
+pub(crate) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), CommandError> {
     let data_dir = data_dir::existing(given)?;
     let missing = || {
         format!(

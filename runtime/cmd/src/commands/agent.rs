@@ -21,15 +21,15 @@ use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::server::{self, Stop};
 use crate::settings::AgentSettings;
-use crate::{code_pages, data_dir, kubeconfig_file, logging, machine, manifests, node, supervisor};
+use crate::{data_dir, kubeconfig_file, machine, manifests, node};
 
 /// How long a component may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a node that a server refuses checks whether it was removed from the cluster.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-pub(super) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
-    logging::init(&settings.node.log_level)?;
+pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
+    settings.node.supervisor.start_logging(&settings.node.log_level)?;
     let runtime = server::runtime()?;
     let outcome = runtime.block_on(serve(&settings));
     runtime.shutdown_timeout(Duration::from_secs(2));
@@ -37,7 +37,7 @@ pub(super) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 }
 
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
-    let mut stop = Stop::new()?;
+    let mut stop = settings.node.supervisor.stop_requests()?;
     data_dir::prepare(&settings.node.data_dir)?;
     let manifests = settings.node.data_dir.join(manifests::FOLDER);
     if manifests.exists() {
@@ -72,8 +72,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
         .doing(|| "the agent cannot start".to_owned())?;
     local_kubeconfig(settings, &agent)?;
     let mut components = Components::default();
-    code_pages::start(&mut components);
-    supervisor::signs_of_life(&mut components);
+    settings.node.supervisor.start_components(&mut components);
     machine.renew(&mut components, joined, agent.link());
     let api = node::Api::remote(&agent);
     let router = agent.router().clone();
@@ -85,7 +84,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
     let ended = match started {
         Ok(()) => {
             tracing::info!(node = settings.node.name, "ready");
-            supervisor::ready();
+            settings.node.supervisor.ready();
             tokio::select! {
                 () = stop.asked() => Ok(Ended::Stopped(ExitCode::SUCCESS)),
                 why = machine.removed(settings, agent.link()) => Ok(Ended::Removed(why)),
@@ -97,7 +96,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
         }
         Err(error) => Err(error),
     };
-    supervisor::stopping();
+    settings.node.supervisor.stopping();
     let ending = async {
         components.stop().await;
         agent.stop().await;
@@ -198,7 +197,7 @@ impl Machine {
             move || Timestamp::try_from(clock.now().max(clock.floor())).unwrap_or_else(|_| Timestamp::now());
         let renewer = Renewer::new(
             joined,
-            RenewFrom::Servers(Arc::new(move || whom_to_ask(&link.borrow(), &asked.read()))),
+            RenewFrom::Servers(Arc::new(move || servers_to_ask(&link.borrow(), &asked.read()))),
             Arc::new(Vec::new),
             Arc::new(now),
             move |renewal| {
@@ -220,7 +219,7 @@ impl Machine {
             if link.wait_for(|state| state.turned_away.is_some()).await.is_err() {
                 return std::future::pending().await;
             }
-            let servers = whom_to_ask(&link.borrow(), &self.servers.read());
+            let servers = servers_to_ask(&link.borrow(), &self.servers.read());
             if let Ok(Some(own)) = joined(&settings.node.data_dir.join("tls"))
                 && let Some(why) = sampan_join::removal(&own, &servers).await
             {
@@ -234,7 +233,7 @@ impl Machine {
 /// The addresses at which to request a certificate, in the order in which they are tried: the server that this node
 /// is connected to, then the addresses that servers last sent, which may have changed since the node joined, then the
 /// earlier ones.
-fn whom_to_ask(link: &LinkState, before: &[String]) -> Vec<String> {
+fn servers_to_ask(link: &LinkState, before: &[String]) -> Vec<String> {
     let place = |at: SocketAddr| SocketAddr::new(at.ip().to_canonical(), at.port()).to_string();
     let connected = link.connected.iter().map(|connected| place(connected.remote));
     let told = link.servers.servers.iter().flat_map(|server| server.addresses.iter().cloned());
@@ -271,9 +270,9 @@ mod tests {
         };
         let mut link = LinkState::default();
         let before = ["https://old:6443".to_owned()];
-        assert_eq!(whom_to_ask(&link, &before), before);
+        assert_eq!(servers_to_ask(&link, &before), before);
         link.servers.servers = vec![server("a", 1, "10.0.0.7:6443"), server("b", 2, "old:6443")];
-        assert_eq!(whom_to_ask(&link, &before), ["https://10.0.0.7:6443", "https://old:6443"]);
+        assert_eq!(servers_to_ask(&link, &before), ["https://10.0.0.7:6443", "https://old:6443"]);
         link.connected = Some(sampan_agent::Connected {
             server: "a".to_owned(),
             key: sampan_transport::KeyId([1; 32]),
@@ -282,7 +281,7 @@ mod tests {
             since: Timestamp::now(),
         });
         assert_eq!(
-            whom_to_ask(&link, &before),
+            servers_to_ask(&link, &before),
             ["https://192.0.2.1:6443", "https://10.0.0.7:6443", "https://old:6443"]
         );
     }

@@ -8,7 +8,7 @@ use sampan_pki::MachineRole;
 
 use crate::error::{CommandError, Doing};
 use crate::settings::{AgentSettings, Join};
-use crate::{machine, supervisor};
+use crate::machine;
 
 /// The pause between two attempts to join.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ async fn first_time(settings: &AgentSettings, join: &Join, tls: &Path) -> Result
                 // A gateway may start long before its servers.
                 let why = sampan_util::error::chain(&error);
                 tracing::warn!(why, "cannot join yet; asking again");
-                supervisor::waiting(&format!("cannot join yet: {why}"));
+                settings.node.supervisor.waiting(&format!("cannot join yet: {why}"));
                 tokio::time::sleep(ASK_AGAIN).await;
             }
             outcome => {

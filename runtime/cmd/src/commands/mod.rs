@@ -1,7 +1,7 @@
 //! The commands, a file each.
 
-mod admin;
-mod agent;
+pub(crate) mod admin;
+pub(crate) mod agent;
 mod bundle;
 mod check;
 mod completions;

@@ -4,7 +4,7 @@ use sampan_join::JoinService;
 
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
-use crate::{commands, supervisor, ui};
+use crate::{commands, ui};
 
 /// The file in the data directory with the API's URL of the last run.
 pub(crate) const SERVER_FILE: &str = "server";
@@ -16,7 +16,8 @@ pub(super) async fn ready(
     join: Option<&JoinService>,
 ) -> Result<(), CommandError> {
     tracing::info!(url, kubeconfig = %settings.kubeconfig.display(), "ready");
-    supervisor::ready();
+    settings.node.supervisor.ready();
+if !settings.node.supervisor.owns_process() { return Ok(()); }
     if settings.mode == Mode::Dev {
         let file = settings.kubeconfig.display();
         // Users who give manifests do not need the example.

@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
-use crate::{bring_up, code_pages, data_dir, kubeconfig_file, listen, logging, supervisor};
+use crate::{bring_up, data_dir, kubeconfig_file, listen};
 pub(crate) use announce::SERVER_FILE;
 use control_plane::ControlPlane;
 use own_node::OwnNode;
@@ -43,7 +43,7 @@ pub(crate) use stop::Stop;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(settings: Settings) -> Result<ExitCode, CommandError> {
-    logging::init(&settings.node.log_level)?;
+    settings.node.supervisor.start_logging(&settings.node.log_level)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(serve(&settings));
     // Blocked disk operations must not keep the process from ending.
@@ -62,7 +62,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 }
 
 async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
-    let mut stop = Stop::new()?;
+    let mut stop = settings.node.supervisor.stop_requests()?;
     let listener = match settings.mode {
         Mode::Dev => listen::tcp(settings).await?,
         Mode::Server | Mode::Agent => listen::tcp_and_udp(settings).await?,
@@ -98,8 +98,7 @@ async fn serve_on(
     stop: &mut Stop,
 ) -> Result<ExitCode, CommandError> {
     let mut components = Components::default();
-    code_pages::start(&mut components);
-    supervisor::signs_of_life(&mut components);
+    settings.node.supervisor.start_components(&mut components);
     let router = node.router.clone();
     let planned = tokio::select! {
         control_plane = ControlPlane::start(&mut components, settings, setup, listener, port, router) => control_plane.map(Some),
@@ -131,7 +130,7 @@ async fn serve_on(
         Ok(None) => Ok(ExitCode::SUCCESS),
         Err(error) => Err(error),
     };
-    supervisor::stopping();
+    settings.node.supervisor.stopping();
     let ending = async {
         node.stop().await;
         components.stop().await;

@@ -1,26 +1,37 @@
-//! Waits for the signals to stop: SIGINT (Ctrl-C) and SIGTERM.
+//! Waits for requests to stop.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 use crate::error::{CommandError, Doing};
 
-/// Receives the signals.
-pub(crate) struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
+/// Where the requests come from.
+pub(crate) enum Stop {
+    /// SIGINT (Ctrl-C) and SIGTERM.
+    Signals { interrupt: Signal, terminate: Signal },
+    /// The program that embeds sampan; `None` after its one request.
+    Token(Option<CancellationToken>),
 }
 
 impl Stop {
+    /// Listens for the signals.
     pub(crate) fn new() -> Result<Self, CommandError> {
         let listen = |kind| signal(kind).doing(|| "signals cannot be listened to".to_owned());
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+        Ok(Self::Signals { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
     }
 
-    /// Waits for a signal to stop.
+    /// Waits for the next request to stop.
     pub(crate) async fn asked(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+        match self {
+            Self::Signals { interrupt, terminate } => tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            },
+            Self::Token(Some(token)) => {
+                token.cancelled().await;
+                *self = Self::Token(None);
+            }
+            Self::Token(None) => std::future::pending().await,
         }
     }
 }

@@ -1,0 +1,59 @@
+//! A WebAssembly edge orchestrator that speaks the Kubernetes API.
+//!
+//! [`Cluster`] runs a server or an agent inside another program; [`main`] is the `sampan` command.
+
+mod args;
+mod bring_up;
+mod bundle;
+mod cluster_facts;
+mod cluster_keys;
+mod code_pages;
+mod commands;
+mod components;
+mod config_file;
+mod data_dir;
+mod embedded;
+mod error;
+mod kubeconfig_file;
+mod leading;
+mod linux;
+mod listen;
+mod logging;
+mod machine;
+mod manifests;
+mod node;
+mod node_name;
+mod pod_settings;
+mod registries;
+mod resolver;
+mod server;
+mod services;
+mod settings;
+mod snapshot_text;
+mod sources;
+mod static_pods;
+mod store;
+mod supervisor;
+mod text;
+mod ui;
+
+use std::process::ExitCode;
+
+pub use embedded::{Builder, Cluster, Error, run_child_process};
+/// The versions of the client library and of the API's types that [`Cluster::client`] uses.
+pub use {k8s_openapi, kube};
+
+/// Runs the `sampan` command with this process's arguments; returns its exit code.
+#[must_use]
+pub fn main() -> ExitCode {
+    if let Some(code) = run_child_process() {
+        return code;
+    }
+    match args::parse(std::env::args_os().collect()).and_then(commands::run) {
+        Ok(code) => code,
+        Err(error) => {
+            error.print();
+            ExitCode::FAILURE
+        }
+    }
+}
