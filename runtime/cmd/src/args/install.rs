@@ -23,6 +23,9 @@ pub(crate) struct InstallArgs {
     /// Start the service neither now nor when the machine boots
     #[arg(long)]
     pub(crate) no_start: bool,
+    /// Run the service as this user, who is created if missing, instead of root; it then runs no Linux containers
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
     /// Whether this machine runs `sampan server` or `sampan agent`
     #[arg(value_enum)]
     pub(crate) role: ServiceRole,

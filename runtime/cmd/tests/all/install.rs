@@ -22,6 +22,25 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
+fn a_service_runs_as_the_user_who_owns_its_data() {
+    let machine = tempfile::tempdir().unwrap();
+    let root = machine.path();
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let accounts = format!("edge2:x:{}:{group}:::\nedge:x:{user}:{group}:::\n", user + 1);
+    std::fs::create_dir_all(root.join("var/lib/sampan/db")).unwrap();
+    std::fs::create_dir(root.join("etc")).unwrap();
+    std::fs::write(root.join("etc/passwd"), accounts).unwrap();
+    for (name, part) in [("a b", "--user"), ("edge2", "another user's data")] {
+        let refused = run("install", root, &["server", "--user", name]);
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(part), "{refused:?}");
+    }
+    ok(&run("install", root, &["server", "--user", "edge"]));
+    let unit = std::fs::read_to_string(root.join("etc/systemd/system/sampan.service")).unwrap();
+    assert!(unit.contains("\nUser=edge\nAmbientCapabilities=CAP_NET_ADMIN "), "{unit}");
+    assert!(unit.contains("--write-kubeconfig=/var/lib/sampan/kubeconfig.yaml"), "{unit}");
+}
+
+#[test]
 fn a_machine_gets_a_service_whose_flags_change_and_whose_data_outlive_it() {
     let machine = tempfile::tempdir().unwrap();
     let root = machine.path();

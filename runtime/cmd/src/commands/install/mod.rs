@@ -4,6 +4,7 @@
 mod options;
 mod plan;
 mod units;
+mod user;
 
 use std::ffi::OsString;
 use std::fs::{DirBuilder, Permissions};
@@ -12,6 +13,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
+use self::options::ServiceOptions;
 use self::plan::{Init, Step};
 use crate::args::{self, InstallArgs, ServiceRole, UninstallArgs};
 use crate::data_dir;
@@ -20,7 +22,11 @@ use crate::settings::{AgentSettings, Settings};
 
 pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     take_own_options(&mut args)?;
-    let options = options::read(args.role, &args.options)?;
+    let mut options = options::read(args.role, &args.options)?;
+    if let Some(name) = args.user {
+        user::validate(&name)?;
+        options.run_as(name, args.role);
+    }
     let machine = Machine::new(args.root)?;
     if machine.is_this() {
         // This includes the options of the configuration file, so that errors are reported before anything is
@@ -31,7 +37,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     for step in plan::install(machine.init, program.as_deref(), &options, !args.no_start) {
         machine.take(&step)?;
     }
-    super::print(&machine.said(args.role, args.no_start));
+    super::print(&machine.next_steps(args.role, &options, args.no_start));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -53,9 +59,9 @@ pub(super) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CommandError> {
         machine.take(&step)?;
     }
     super::print(&match args.purge {
-        true => "sampan is gone, and so are its data.\n".to_owned(),
+        true => "sampan and its data are removed.\n".to_owned(),
         false => format!(
-            "sampan is gone; its data stay in {}, and its configuration in /etc/sampan.\n",
+            "sampan is removed; its data stay in {}, and its configuration in /etc/sampan.\n",
             data_dir.display()
         ),
     });
@@ -75,6 +81,10 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
             args.root = Some(folder.ok_or_else(|| CommandError::new("--root names no folder"))?.into());
         } else if let Some(folder) = text.strip_prefix("--root=") {
             args.root = Some(folder.into());
+        } else if text == "--user" {
+            args.user = Some(words.next().unwrap_or_default().to_string_lossy().into_owned());
+        } else if let Some(name) = text.strip_prefix("--user=") {
+            args.user = Some(name.to_owned());
         } else {
             rest.push(word);
         }
@@ -152,6 +162,7 @@ impl Machine {
                 let path = self.path(path);
                 folder(&path, *mode).doing(|| format!("the folder {} cannot be made", path.display()))
             }
+            Step::Give(path, name) => user::give(&self.path(Path::new("/")), name, &self.path(path)),
             Step::Program(path) => self.copy_program(&self.path(path)),
             Step::Write(path, text, mode) => {
                 let path = self.path(path);
@@ -227,7 +238,7 @@ impl Machine {
     }
 
     /// The message after the installation: which commands the user can run next.
-    fn said(&self, role: ServiceRole, no_start: bool) -> String {
+    fn next_steps(&self, role: ServiceRole, options: &ServiceOptions, no_start: bool) -> String {
         let (start, state, log) = match self.init {
             Init::Systemd => {
                 ("systemctl enable --now sampan", "systemctl status sampan", "journalctl -fu sampan")
@@ -239,8 +250,8 @@ impl Machine {
             ),
         };
         let kubectl = match role {
-            ServiceRole::Server => "  export KUBECONFIG=/etc/sampan/sampan.yaml\n",
-            ServiceRole::Agent => "",
+            ServiceRole::Server => format!("  export KUBECONFIG={}\n", options.kubeconfig().unwrap_or("/etc/sampan/sampan.yaml")),
+            ServiceRole::Agent => String::new(),
         };
         match (&self.root, no_start) {
             (Some(root), false) => {

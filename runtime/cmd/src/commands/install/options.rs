@@ -33,6 +33,23 @@ pub(super) struct ServiceOptions {
     pub(super) data_dir: PathBuf,
     /// How long the init system waits for the service to stop.
     pub(super) stop_timeout: Duration,
+    /// The user that the service runs as; `None` for root.
+    pub(super) user: Option<String>,
+}
+
+impl ServiceOptions {
+    /// Lets the service run as `user`, who can write to the data directory only.
+    pub(super) fn run_as(&mut self, user: String, role: ServiceRole) {
+        if role == ServiceRole::Server && self.kubeconfig().is_none() {
+            self.arguments.push(format!("--write-kubeconfig={}", self.data_dir.join("kubeconfig.yaml").display()));
+        }
+        self.user = Some(user);
+    }
+
+    /// The kubeconfig's path, if an argument names one.
+    pub(super) fn kubeconfig(&self) -> Option<&str> {
+        self.arguments.iter().find_map(|argument| argument.strip_prefix("--write-kubeconfig="))
+    }
 }
 
 /// Reads the options as `sampan server` or `sampan agent` would.
@@ -54,6 +71,7 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
     let mut options = ServiceOptions {
         arguments: vec![name.to_owned()],
         variables: Vec::new(),
+        user: None,
         data_dir: PathBuf::from(DATA_DIR),
         stop_timeout: AFTER_PODS
             + matches.get_one::<Duration>("shutdown_grace_period").copied().unwrap_or_default(),

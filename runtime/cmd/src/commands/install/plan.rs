@@ -17,6 +17,8 @@ pub(super) enum Init {
 pub(super) enum Step {
     /// Creates a folder with these permissions, if it does not exist.
     Folder(PathBuf, u32),
+    /// Makes this user, who is created if missing, the owner of a folder.
+    Give(PathBuf, String),
     /// Copies the running program to this path.
     Program(PathBuf),
     /// Writes a file with these permissions.
@@ -52,8 +54,9 @@ pub(super) fn install(
     let mut steps = vec![
         Step::Folder(CONFIGURATION.into(), 0o755),
         Step::Folder(options.data_dir.clone(), 0o700),
-        Step::Write(units::VARIABLES.into(), units::variables(options), 0o600),
     ];
+    steps.extend(options.user.clone().map(|user| Step::Give(options.data_dir.clone(), user)));
+    steps.push(Step::Write(units::VARIABLES.into(), units::variables(options), 0o600));
     if program.is_none() {
         steps.push(Step::Program(PROGRAM.into()));
     }
@@ -112,6 +115,7 @@ mod tests {
             arguments: vec!["server".into()],
             variables: Vec::new(),
             data_dir: "/srv/sampan".into(),
+            user: None,
             stop_timeout: Duration::from_secs(90),
         }
     }

@@ -7,10 +7,16 @@ use super::options::ServiceOptions;
 /// The file with the service's environment variables, for both init systems.
 pub(super) const VARIABLES: &str = "/etc/sampan/sampan.env";
 
+/// What a service needs without root: for routes and tunnels, ports below 1024, and announcements of addresses.
+const CAPABILITIES: [&str; 3] = ["CAP_NET_ADMIN", "CAP_NET_BIND_SERVICE", "CAP_NET_RAW"];
+
 /// The unit for systemd. `program` is the path of the installed binary.
 pub(super) fn systemd(program: &str, options: &ServiceOptions) -> String {
     let command: Vec<String> =
         std::iter::once(program).chain(options.arguments.iter().map(String::as_str)).map(quoted).collect();
+    let user = options.user.as_ref().map_or_else(String::new, |user| {
+        format!("User={user}\nAmbientCapabilities={}\nNoNewPrivileges=yes\n", CAPABILITIES.join(" "))
+    });
     format!(
         "# Written by 'sampan install', which replaces it; changes of your own belong into
 # {} or /etc/systemd/system/sampan.service.d/.
@@ -33,7 +39,7 @@ TimeoutStopSec={}
 KillMode=mixed
 LimitNOFILE=1048576
 TasksMax=infinity
-
+{user}
 [Install]
 WantedBy=multi-user.target
 ",
@@ -63,6 +69,13 @@ pub(super) fn openrc(program: &str, options: &ServiceOptions) -> String {
     // argument contains a single quote.
     let arguments: Vec<String> = options.arguments.iter().map(|word| format!("'{word}'")).collect();
     let arguments = arguments.join(" ").replace('\'', "'\\''");
+    let user = options.user.as_ref().map_or_else(String::new, |user| {
+        let capabilities = CAPABILITIES.join(",^").to_lowercase();
+        format!(
+            "command_user={user}\ncapabilities=\"^{capabilities}\"\n\
+             start_pre() {{ checkpath --file --mode 0600 --owner {user} \"$output_log\"; }}\n"
+        )
+    });
     format!(
         "#!/sbin/openrc-run
 # Written by 'sampan install', which replaces it; changes of your own belong into /etc/sampan/config.yaml.
@@ -77,7 +90,7 @@ retry=\"TERM/{}/KILL/5\"
 output_log=/var/log/sampan.log
 error_log=/var/log/sampan.log
 rc_ulimit=\"-n 1048576\"
-
+{user}
 set -a
 . {VARIABLES}
 set +a
@@ -121,6 +134,7 @@ mod tests {
                 .into(),
             variables: vec![("SAMPAN_DATA_DIR", "/srv/my data".into())],
             data_dir: "/srv/my data".into(),
+            user: None,
             stop_timeout: Duration::from_secs(90),
         }
     }

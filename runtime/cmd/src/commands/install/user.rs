@@ -1,0 +1,49 @@
+//! The account of a service that does not run as root.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use crate::error::{CommandError, Doing};
+
+/// Refuses names that are not portable, or that would need quoting in a service definition.
+pub(super) fn validate(name: &str) -> Result<(), CommandError> {
+    let begins = |c: char| c.is_ascii_lowercase() || c == '_';
+    if name.len() <= 31 && name.starts_with(begins) && name.chars().all(|c| begins(c) || c.is_ascii_digit() || c == '-') {
+        return Ok(());
+    }
+    Err(CommandError::new(format!("--user {name:?}: must be up to 31 of a-z, 0-9, _ and -, beginning with a letter")))
+}
+
+/// Makes the user `name` of the root file system `root` the owner of `folder`; creates the user if it is missing.
+pub(super) fn give(root: &Path, name: &str, folder: &Path) -> Result<(), CommandError> {
+    let cannot = || format!("{} cannot be given to the user {name}", folder.display());
+    let known = look_up(root, name);
+    let is_own = known.map(|(user, _)| user) == Some(folder.metadata().doing(cannot)?.uid());
+    if !is_own && folder.read_dir().doing(cannot)?.next().is_some() {
+        return Err("it has another user's data; create the user and change their owner with 'chown -R' first").doing(cannot);
+    }
+    let (user, group) = match known {
+        Some(ids) => ids,
+        None => create(root, name)?,
+    };
+    std::os::unix::fs::chown(folder, Some(user), Some(group)).doing(cannot)
+}
+
+/// The IDs of a user and of its group.
+fn look_up(root: &Path, name: &str) -> Option<(u32, u32)> {
+    let accounts = std::fs::read_to_string(root.join("etc/passwd")).ok()?;
+    let mut fields = accounts.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':');
+    Some((fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?))
+}
+
+fn create(root: &Path, name: &str) -> Result<(u32, u32), CommandError> {
+    let cannot = || format!("useradd cannot create the user {name}; create it yourself");
+    let output = Command::new("useradd")
+        .args(["--system", "--user-group", "--no-create-home", "--shell", "/bin/false", "--prefix"])
+        .arg(root)
+        .arg(name)
+        .output()
+        .doing(cannot)?;
+    look_up(root, name).ok_or_else(|| String::from_utf8_lossy(&output.stderr).trim().to_owned()).doing(cannot)
+}
