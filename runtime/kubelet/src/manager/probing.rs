@@ -1,7 +1,7 @@
 //! Runs the probes that are due, each in a task of its own.
 
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 use sampan_cri::ContainerId;
@@ -15,6 +15,11 @@ use crate::pod::spec;
 /// How many probes run at the same time; the others wait. Otherwise a node that starts a thousand pods at once
 /// would be too busy to read the responses in time. A probe's timeout begins when it runs.
 pub(super) const MAX_CONCURRENT_PROBES: usize = 128;
+
+/// Periodic probes run together, at multiples of this time: waking idle threads costs more than a probe does.
+const TICK: Duration = Duration::from_millis(250);
+/// The time of the first tick.
+static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// A probe of a container that is due.
 struct DueProbe {
@@ -81,6 +86,28 @@ impl Manager {
     /// Sets the time at which the pod's next probe is due.
     fn await_probes(&self, slot: &Slot, state: &crate::pod::PodState) {
         let next = state.containers.values().filter_map(|history| history.health.as_ref()?.next()).min();
-        self.probes.set(&slot.uid, next);
+        self.probes.set(&slot.uid, next.map(|due| at_tick(due, Instant::now(), *FIRST_TICK)));
+    }
+}
+
+/// When a probe runs that is `due`: at the next tick. The quick repetitions while a container starts are not delayed.
+fn at_tick(due: Instant, now: Instant, first_tick: Instant) -> Instant {
+    if due < now + 2 * TICK {
+        return due;
+    }
+    let ticks = due.duration_since(first_tick).as_nanos().div_ceil(TICK.as_nanos());
+    u32::try_from(ticks).map_or(due, |ticks| first_tick + TICK * ticks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distant_probes_wait_for_the_next_tick() {
+        let first = Instant::now();
+        let at = |millis| first + Duration::from_millis(millis);
+        let runs = [120, 590, 1001, 1240, 1250].map(|due| at_tick(at(due), at(100), first));
+        assert_eq!(runs, [120, 590, 1250, 1250, 1250].map(at));
     }
 }
