@@ -16,7 +16,8 @@ use serde::Deserialize;
 /// What an object carries only for `kubectl apply`.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The conditions that a pod reaches on its way to `Ready`.
-const START_CONDITIONS: [&str; 4] = ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"];
+const START_CONDITIONS: [&str; 4] =
+    ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"];
 
 /// See the module. It cannot be serialised, so that it is never written back in place of the whole pod.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -234,7 +235,10 @@ mod tests {
         assert_eq!(json!(spec.as_deref()), common);
         let status = status.unwrap();
         assert_eq!(json!(status.conditions), json!([{"type": "Ready", "status": "True"}]));
-        assert_eq!(json!(status.container_statuses.unwrap()[0].state), json!({"terminated": {"exitCode": 7}}));
+        assert_eq!(
+            json!(status.container_statuses.unwrap()[0].state),
+            json!({"terminated": {"exitCode": 7}})
+        );
         assert_eq!(pod("n", "i", "Failed").status.unwrap().conditions.unwrap().len(), 2);
     }
 

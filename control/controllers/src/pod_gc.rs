@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node};
+use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{CachedPod, Change, ObjectKey, SharedInformers, WorkQueue};

@@ -194,9 +194,9 @@ impl Counter {
         for kind in kinds {
             match (kind.0.as_str(), kind.1.as_str()) {
                 ("", "pods") => {
-let pods = self.pods.in_namespace(namespace);
-observed.objects.insert(kind.clone(), pods.iter().map(|pod| pod_value(pod)).collect());
-}
+                    let pods = self.pods.in_namespace(namespace);
+                    observed.objects.insert(kind.clone(), pods.iter().map(|pod| pod_value(pod)).collect());
+                }
                 ("", "services") => {
                     observed.objects.insert(kind.clone(), values(&self.services, namespace));
                 }
@@ -275,7 +275,8 @@ fn replacing(quota: &Value, status: &Value, list: &str) -> Value {
 
 /// The fields of a pod that quotas count or select by.
 fn pod_value(pod: &CachedPod) -> Value {
-    let status = pod.status.as_ref().map(|status| json!({"phase": status.phase, "qosClass": status.qos_class}));
+    let status =
+        pod.status.as_ref().map(|status| json!({"phase": status.phase, "qosClass": status.qos_class}));
     json!({"metadata": pod.metadata, "spec": pod.spec.as_deref(), "status": status})
 }
 

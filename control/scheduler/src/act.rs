@@ -3,9 +3,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, PodCondition};
-use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use sampan_client::CachedPod;
 use serde_json::{Value, json};
 
 /// Gives a pod its node.

@@ -164,7 +164,8 @@ impl Cache {
 
     /// How many pods that a matcher picks are on each node.
     pub fn matched(&self, matcher: &PodMatcher) -> Arc<PodsByNode> {
-        let placed = self.nodes.iter().flat_map(|node| node.pods.iter().map(|placed| (node.position, &*placed.pod)));
+        let placed =
+            self.nodes.iter().flat_map(|node| node.pods.iter().map(|placed| (node.position, &*placed.pod)));
         self.tallies.matched(matcher, &self.namespaces, placed)
     }
 
@@ -292,7 +293,11 @@ impl Cache {
     }
 
     /// What `look` finds if these pods stood on these nodes.
-    pub(crate) fn with<T>(&mut self, pods: &[(Arc<CachedPod>, String)], look: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn with<T>(
+        &mut self,
+        pods: &[(Arc<CachedPod>, String)],
+        look: impl FnOnce(&mut Self) -> T,
+    ) -> T {
         let uid = |pod: &CachedPod| Box::<str>::from(pod.metadata.uid.as_deref().unwrap_or_default());
         let added: Vec<_> = pods.iter().filter(|(pod, _)| !self.is_placed(&uid(pod))).cloned().collect();
         added.iter().for_each(|(pod, node)| self.set_pod(pod, node));
@@ -308,8 +313,8 @@ impl Cache {
         let name = info.as_ref().map_or_else(|| node.into(), |info| Arc::clone(&info.name));
         if let Some(info) = info {
             info.take(&placed);
-self.tallies.count(&placed.pod, info.position, 1, &self.namespaces);
-}
+            self.tallies.count(&placed.pod, info.position, 1, &self.namespaces);
+        }
         self.placed.insert(uid.into(), (name, placed));
     }
 
@@ -317,8 +322,8 @@ self.tallies.count(&placed.pod, info.position, 1, &self.namespaces);
         let (node, placed) = self.placed.remove(uid)?;
         if let Some(info) = self.positions.get(&node).and_then(|at| self.nodes.get_mut(*at)) {
             info.give_back(&placed);
-self.tallies.count(&placed.pod, info.position, -1, &self.namespaces);
-}
+            self.tallies.count(&placed.pod, info.position, -1, &self.namespaces);
+        }
         Some((node, placed))
     }
 }
@@ -389,7 +394,10 @@ mod tests {
     #[test]
     fn pods_are_counted_by_zone_while_nodes_come_change_and_go() {
         let in_zone = |name: &str, zone: &str| {
-            Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "labels": {"zone": zone}}})).unwrap())
+            Arc::new(
+                serde_json::from_value(json!({"metadata": {"name": name, "labels": {"zone": zone}}}))
+                    .unwrap(),
+            )
         };
         let selector = serde_json::from_value(json!({"matchLabels": {"app": "web"}})).unwrap();
         let matcher = PodMatcher::of_spread(&pod("x"), Some(&selector), &[]);

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Secret};
-use sampan_client::CachedPod;
+use k8s_openapi::api::core::v1::Secret;
 use kube::api::Api;
+use sampan_client::CachedPod;
 
 use crate::platforms::Platform;
 

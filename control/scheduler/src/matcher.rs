@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use k8s_openapi::api::core::v1::{PodAffinityTerm};
-use sampan_client::CachedPod;
+use k8s_openapi::api::core::v1::PodAffinityTerm;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as SelectorObject;
 use sampan_api::selector::LabelSelector;
 use sampan_api::selector::labels::{Operator, Requirement};
+use sampan_client::CachedPod;
 
 /// The labels of all namespaces, by name.
 pub type Namespaces = HashMap<String, BTreeMap<String, String>>;

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::{Node, PodSpec};
-use sampan_client::CachedPod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use sampan_api::images::{LINUX_LABEL, NOT_SUPPORTED, WASM_HANDLERS, stand_in};
+use sampan_client::CachedPod;
 
 use crate::images::Images;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use sampan_client::pod::CachedSpec;
 use sampan_client::CachedPod;
+use sampan_client::pod::CachedSpec;
 
 use crate::resources::{Amounts, pod_requests, pod_requests_for_scoring};
 

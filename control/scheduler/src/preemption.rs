@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use sampan_client::CachedPod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use sampan_api::selector::LabelSelector;
+use sampan_client::CachedPod;
 
 use crate::cache::{Cache, PlacedPod};
 use crate::framework::Framework;
@@ -154,7 +154,10 @@ fn fits_without(
 
 /// Pods whose leaving would break a disruption budget, and the others. Each pod uses up one
 /// disruption of the budgets that are about it.
-fn protected(pods: Vec<Arc<CachedPod>>, budgets: &[Arc<PodDisruptionBudget>]) -> (Vec<Arc<CachedPod>>, Vec<Arc<CachedPod>>) {
+fn protected(
+    pods: Vec<Arc<CachedPod>>,
+    budgets: &[Arc<PodDisruptionBudget>],
+) -> (Vec<Arc<CachedPod>>, Vec<Arc<CachedPod>>) {
     let mut allowed: Vec<i32> = budgets
         .iter()
         .map(|budget| budget.status.as_ref().map_or(0, |status| status.disruptions_allowed))

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
-use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use sampan_client::CachedPod;
 
 /// What a container without a CPU request counts as when nodes are compared, in thousandths of a core.
 const DEFAULT_CPU_MILLIS: i64 = 100;

@@ -105,7 +105,8 @@ impl PodsByDomain {
     /// The pods in each domain that has one of the nodes at these positions.
     pub fn of_domains(&self, positions: impl Iterator<Item = usize>) -> Vec<u32> {
         let mut unseen: Vec<Option<u32>> = self.counts.iter().copied().map(Some).collect();
-        let first_visits = positions.filter_map(|position| unseen.get_mut(self.topology.domain(position)?)?.take());
+        let first_visits =
+            positions.filter_map(|position| unseen.get_mut(self.topology.domain(position)?)?.take());
         first_visits.take(self.counts.len()).collect()
     }
 }

@@ -101,7 +101,10 @@ mod tests {
                 {"name": "c", "emptyDir": {}},
             ]}}))
             .unwrap();
-        let found: Vec<_> = claims_of_pod(&pod.metadata, pod.spec.as_ref()).into_iter().map(|c| (c.name, c.made_for_pod)).collect();
+        let found: Vec<_> = claims_of_pod(&pod.metadata, pod.spec.as_ref())
+            .into_iter()
+            .map(|c| (c.name, c.made_for_pod))
+            .collect();
         assert_eq!(found, [("data".to_owned(), false), ("p-b".to_owned(), true)]);
     }
 }

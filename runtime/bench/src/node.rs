@@ -129,11 +129,7 @@ impl NodeProcess {
 
     /// CPU time used so far, user and system.
     pub(crate) fn cpu(&self) -> Result<Duration, BenchError> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
-        let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-        let ticks = |at: usize| fields.get(at).and_then(|f| f.parse::<u64>().ok()).unwrap_or(0);
-        let per_second = rustix::param::clock_ticks_per_second();
-        Ok(Duration::from_secs_f64((ticks(11) + ticks(12)) as f64 / per_second as f64))
+        crate::process::cpu(self.child.id())
     }
 
     /// Asks the process to stop and waits.

@@ -34,10 +34,10 @@ pub(crate) fn signal(child: &Child, signal: Signal) -> Result<(), BenchError> {
     Ok(rustix::process::kill_process(pid, signal).map_err(std::io::Error::from)?)
 }
 
-/// Asks a process to end, and kills it if it has not ended within `patience`.
-pub(crate) fn terminate(mut child: Child, patience: Duration) -> Result<(), BenchError> {
+/// Asks a process to end, and kills it if it has not ended within `timeout`.
+pub(crate) fn terminate(mut child: Child, timeout: Duration) -> Result<(), BenchError> {
     signal(&child, Signal::TERM)?;
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     while child.try_wait()?.is_none() {
         if Instant::now() > deadline {
             child.kill()?;

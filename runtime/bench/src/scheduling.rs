@@ -1,5 +1,8 @@
 //! The scheduler in a large cluster: 5,000 nodes that exist only as objects and heartbeats, without machines,
-//! and 50,000 pods. First its decisions alone, then the whole path through the API.
+//! and 50,000 pods. First the whole path through the API, then its decisions alone.
+
+mod rollout;
+mod standing;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,8 +47,9 @@ impl Rule {
 }
 
 pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
-    decisions()?;
-    through_the_api(sampan).await
+    // In this order: the first measures the growth of this process, which freed memory would hide.
+    through_the_api(sampan).await?;
+    decisions()
 }
 
 fn object<K: DeserializeOwned>(value: Value) -> Result<K, BenchError> {
@@ -136,7 +140,7 @@ async fn through_the_api(sampan: &Path) -> Result<(), BenchError> {
     let made: Vec<Result<(), BenchError>> = made.buffer_unordered(CONCURRENT_REQUESTS).collect().await;
     made.into_iter().collect::<Result<(), _>>()?;
     let heartbeats = tokio::spawn(heartbeats(client.clone()));
-    let before = plane.resident()?;
+    standing::create(&client, &plane).await?;
     for (rule, what, budget) in Rule::ALL {
         let begin = Instant::now();
         let bound = tokio::spawn(wait_bound(client.clone(), format!("{rule:?}").to_lowercase()));
@@ -145,9 +149,8 @@ async fn through_the_api(sampan: &Path) -> Result<(), BenchError> {
         let rate = PLACED as f64 / joined.duration_since(begin).as_secs_f64();
         row(&format!("pods created and bound a second, {what}"), format!("{rate:.0}"), budget);
     }
-    let each = plane.resident()?.saturating_sub(before) / 1024 / (3 * PLACED as u64);
-    row("control plane, resident, each further pod", format!("{each} KiB"), "—");
-    row("control plane of 5,000 nodes, resident", megabytes(plane.resident()?), "—");
+    rollout::count_writes(&client).await?;
+    row("control plane of 5,000 nodes and 70,000 pods, resident", megabytes(plane.resident()?), "—");
     heartbeats.abort();
     plane.stop()
 }

@@ -120,7 +120,8 @@ impl Builder {
 
     fn role(self, supervisor: Supervisor) -> Result<Role, CommandError> {
         let Self { command, data_dir, options } = self;
-        let mut words: Vec<OsString> = vec!["sampan".into(), command.into(), "--data-dir".into(), (&data_dir).into()];
+        let mut words: Vec<OsString> =
+            vec!["sampan".into(), command.into(), "--data-dir".into(), (&data_dir).into()];
         if command == "server" {
             words.extend(["--write-kubeconfig".into(), data_dir.join(KUBECONFIG).into()]);
         }
@@ -134,9 +135,11 @@ impl Builder {
         let node = role.node();
         node.supervisor = supervisor;
         if !RUNS_CHILD_PROCESSES.load(Ordering::Relaxed) {
-            node.compiler = sampan_wasm::Compiler::InProcess;
+            node.compiler = sampan_wasm::artifact::Compiler::InProcess;
             if node.container_runtime.get_or_insert_with(|| "none".to_owned()) != "none" {
-                return Err(CommandError::new("Linux containers need a call of sampan::run_child_process() in main"));
+                return Err(CommandError::new(
+                    "Linux containers need a call of sampan::run_child_process() in main",
+                ));
             }
         }
         Ok(role)
@@ -162,7 +165,11 @@ impl Role {
             Self::Server(settings) => server::run(*settings)?,
             Self::Agent(settings) => agent::run(*settings)?,
         };
-        if code == ExitCode::SUCCESS { Ok(()) } else { Err(CommandError::new("a component failed; the log names it")) }
+        if code == ExitCode::SUCCESS {
+            Ok(())
+        } else {
+            Err(CommandError::new("a component failed; the log names it"))
+        }
     }
 }
 
@@ -205,7 +212,11 @@ impl Cluster {
     /// # Errors
     /// [`Error::Request`] if this is not a [server](Builder::server), or the servers have no quorum.
     pub async fn agent_token(&self, lifetime: Duration) -> Result<String, Error> {
-        let wanted = NewToken { role: TokenRole::Agent, ttl_seconds: Some(lifetime.as_secs()), description: Default::default() };
+        let wanted = NewToken {
+            role: TokenRole::Agent,
+            ttl_seconds: Some(lifetime.as_secs()),
+            description: Default::default(),
+        };
         let token = async {
             let (client, _) = admin::client(Some(self.data_dir.clone()))?;
             Ok(client.create_token(&wanted).await?.token)
@@ -233,5 +244,9 @@ async fn outcome(receiver: &mut oneshot::Receiver<Result<(), CommandError>>) -> 
     if receiver.is_terminated() {
         return Ok(());
     }
-    receiver.await.doing(|| "its thread panicked".to_owned()).flatten().map_err(|error| Error::Ended(error.into()))
+    receiver
+        .await
+        .doing(|| "its thread panicked".to_owned())
+        .flatten()
+        .map_err(|error| Error::Ended(error.into()))
 }

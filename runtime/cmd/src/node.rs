@@ -12,7 +12,6 @@ use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::ingress::Counts;
 use sampan_network::policy::guard;
 use sampan_network::{FarPods, Overlay, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp, StandIn};
-use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
 use sampan_wasm::images::ImageStore;
 use sampan_wasm::{RuntimeConfig, WasmRuntime};

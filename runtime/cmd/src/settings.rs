@@ -13,7 +13,7 @@ use sampan_network::ingress::Ports;
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
 use sampan_transport::ProtocolRange;
-use sampan_wasm::Compiler;
+use sampan_wasm::artifact::Compiler;
 
 use crate::args::{AgentArgs, ClusterArgs, JoinArgs, NodeArgs, ServerArgs, SnapshotTargetArgs};
 use crate::data_dir;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use sampan_client::CachedPod;
 use sampan_api::quantity::Quantity;
+use sampan_client::CachedPod;
 
 use crate::pods::phase;
 

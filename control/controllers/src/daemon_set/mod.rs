@@ -106,7 +106,8 @@ fn takes_the_same(old: &Node, new: &Node) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
-        let current = self.expectations.owner_is_current(&key, &self.sets) && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
+        let current = self.expectations.owner_is_current(&key, &self.sets)
+            && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
         let Some(set) = self.sets.get(&key) else {
             self.expectations.forget(&key);
             self.failures.lock().remove(&key);

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration};
-use sampan_client::CachedPod;
+use k8s_openapi::api::core::v1::{
+    Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
+};
 use kube::api::ObjectMeta;
+use sampan_client::CachedPod;
 use sampan_scheduler::cache::{Cache, NodeInfo};
 use sampan_scheduler::framework::FilterPlugin;
 use sampan_scheduler::plugins::{NodeAffinity, TaintToleration};

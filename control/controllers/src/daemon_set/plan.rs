@@ -7,8 +7,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use sampan_client::CachedPod;
 
 use super::placement::{Place, places, target};
 use crate::history::HASH_LABEL;
@@ -233,7 +233,8 @@ impl<'a> View<'a> {
         }
         let new = on_node.active().find(|pod| self.is_new(pod));
         let old = on_node.active().find(|pod| !self.is_new(pod));
-        let kept = |pod: &&Arc<CachedPod>| [new, old].into_iter().flatten().any(|kept| Arc::ptr_eq(kept, pod));
+        let kept =
+            |pod: &&Arc<CachedPod>| [new, old].into_iter().flatten().any(|kept| Arc::ptr_eq(kept, pod));
         plan.delete.extend(pods.by_ref().filter(|pod| !kept(pod)).cloned());
         if let (Some(new), Some(old)) = (new, old) {
             let is_ready = self.availability(old) != Availability::NotReady;

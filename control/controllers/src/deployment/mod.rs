@@ -23,7 +23,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written};
+use sampan_client::{
+    CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{ReplicationController};
+use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DynamicObject};
 use sampan_client::{CachedPod, ObjectKey, Reader, SharedInformers};
@@ -37,7 +37,11 @@ impl Scales {
     }
 
     /// What the controllers of these pods want together.
-    pub(super) async fn of(&self, namespace: &str, pods: &[Arc<CachedPod>]) -> Result<Wanted, ControllerError> {
+    pub(super) async fn of(
+        &self,
+        namespace: &str,
+        pods: &[Arc<CachedPod>],
+    ) -> Result<Wanted, ControllerError> {
         let (mut scales, mut asked, mut unmanaged) = (HashMap::new(), HashSet::new(), false);
         for pod in pods {
             let Some(owner) = controller_of(&pod.metadata) else {

@@ -23,7 +23,8 @@ pub(crate) fn follow(informers: &mut SharedInformers, queue: &WorkQueue<ObjectKe
         Change::Added(pod) | Change::Deleted(pod) => add_services(&sender, &services, &[pod]),
     });
 
-    let (sender, services, pods) = (queue.clone(), informers.reader::<Service>(), informers.reader::<CachedPod>());
+    let (sender, services, pods) =
+        (queue.clone(), informers.reader::<Service>(), informers.reader::<CachedPod>());
     informers.on_change(move |change: &Change<Node>| {
         let matters = match change {
             Change::Updated { old, new } => members::zone(old) != members::zone(new),

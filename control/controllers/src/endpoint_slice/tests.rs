@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
-use sampan_client::CachedPod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use sampan_client::CachedPod;
 use serde_json::{Value, json};
 
 use super::pack::Action;

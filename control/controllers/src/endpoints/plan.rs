@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Node, Service};
-use sampan_client::CachedPod;
 use kube::api::ObjectMeta;
+use sampan_client::CachedPod;
 
 use crate::endpoint_slice::members::{self, is_member};
 use crate::endpoint_slice::plan::{HEADLESS, is_headless};

@@ -30,7 +30,13 @@ impl Object {
     /// The object with this metadata; the caller has its namespace and UID in memory already.
     pub(super) fn new(kind: Arc<ApiResource>, namespace: Arc<str>, uid: Uid, meta: &ObjectMeta) -> Self {
         let name = meta.name.as_deref().unwrap_or_default().into();
-        Self { kind, namespace, name, uid, revision: meta.resource_version.as_deref().unwrap_or_default().into() }
+        Self {
+            kind,
+            namespace,
+            name,
+            uid,
+            revision: meta.resource_version.as_deref().unwrap_or_default().into(),
+        }
     }
 }
 

@@ -135,7 +135,8 @@ fn is_managed_elsewhere(job: &Job) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
-        let current = self.expectations.owner_is_current(&key, &self.jobs) && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
+        let current = self.expectations.owner_is_current(&key, &self.jobs)
+            && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
         let Some(job) = self.jobs.get(&key) else {
             self.expectations.forget(&key);
             return Ok(Next::Wait);
@@ -154,7 +155,11 @@ impl Controller {
     }
 
     /// The job's pods; nothing if some had to be adopted or released first.
-    async fn claim(&self, key: &ObjectKey, job: &Job) -> Result<Option<Vec<Arc<CachedPod>>>, ControllerError> {
+    async fn claim(
+        &self,
+        key: &ObjectKey,
+        job: &Job,
+    ) -> Result<Option<Vec<Arc<CachedPod>>>, ControllerError> {
         let uid = job.metadata.uid.as_deref().unwrap_or_default();
         let deleting = job.metadata.deletion_timestamp.is_some();
         let labels = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(selector);

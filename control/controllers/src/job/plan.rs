@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
-use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use sampan_client::CachedPod;
 
 use super::pod::{Failures, ended_at, index, is_held, is_terminating, pause, replaces_only_ended};
 use super::tally::Tally;
@@ -177,7 +177,8 @@ fn after_the_end(spec: &JobSpec, ended: Timestamp, pods: Vec<Arc<CachedPod>>, no
 fn count_running(status: &mut JobStatus, pods: &[Arc<CachedPod>], active: &[Arc<CachedPod>], plan: &Plan) {
     let number = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let some = |count: i32| Some(count).filter(|count| *count != 0);
-    let goes = |pod: &Arc<CachedPod>| plan.discard.iter().chain(&plan.delete).any(|one| Arc::ptr_eq(one, pod));
+    let goes =
+        |pod: &Arc<CachedPod>| plan.discard.iter().chain(&plan.delete).any(|one| Arc::ptr_eq(one, pod));
     let stay: Vec<_> = if plan.discard.is_empty() && plan.delete.is_empty() {
         active.iter().collect()
     } else {

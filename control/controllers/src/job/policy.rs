@@ -1,8 +1,8 @@
 //! What a failed pod means for its job, and which successes are enough.
 
 use k8s_openapi::api::batch::v1::{Job, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule};
-use sampan_client::pod::CachedContainerStatus;
 use sampan_api::indexes::Indexes;
+use sampan_client::pod::CachedContainerStatus;
 use sampan_client::{CachedPod, ObjectKey};
 
 /// What follows from a pod's failure.
@@ -60,7 +60,10 @@ fn matched(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
     Some(format!("Pod {name} has condition {}", condition.type_))
 }
 
-fn matched_code(codes: &PodFailurePolicyOnExitCodesRequirement, container: &CachedContainerStatus) -> Option<i32> {
+fn matched_code(
+    codes: &PodFailurePolicyOnExitCodesRequirement,
+    container: &CachedContainerStatus,
+) -> Option<i32> {
     if codes.container_name.as_ref().is_some_and(|name| *name != container.name) {
         return None;
     }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus, UncountedTerminatedPods};
-use sampan_client::CachedPod;
 use sampan_api::indexes::Indexes;
+use sampan_client::CachedPod;
 
 use super::pod::{Failures, has_failed, index, is_held};
 use super::policy::{self, Effect};

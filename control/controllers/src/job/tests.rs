@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use k8s_openapi::api::core::v1::{Pod};
-use sampan_client::CachedPod;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use sampan_client::CachedPod;
 use serde_json::{Value, json};
 
 use super::act::{for_part, new_pod};
@@ -37,8 +37,9 @@ impl World {
         self.now += SignedDuration::from_secs(1);
         let pods = self.pods.iter().cloned().map(Arc::new).collect();
         let plan = plan(Observed { job: &self.job, pods, now: self.now });
-        let among =
-            |pods: &[Arc<CachedPod>], pod: &CachedPod| pods.iter().any(|one| one.metadata.uid == pod.metadata.uid);
+        let among = |pods: &[Arc<CachedPod>], pod: &CachedPod| {
+            pods.iter().any(|one| one.metadata.uid == pod.metadata.uid)
+        };
         if steps > 0 {
             self.pods.retain(|pod| !among(&plan.discard, pod));
             let now = self.now;
@@ -96,7 +97,8 @@ impl World {
 
     /// Ends a running pod with this code; returns false if there is none.
     fn end(&mut self, code: i32, wanted: impl Fn(&CachedPod) -> bool) -> bool {
-        let running = |pod: &&mut CachedPod| pod.status.is_none() && pod.metadata.deletion_timestamp.is_none();
+        let running =
+            |pod: &&mut CachedPod| pod.status.is_none() && pod.metadata.deletion_timestamp.is_none();
         let Some(pod) = self.pods.iter_mut().filter(running).find(|pod| wanted(pod)) else { return false };
         let phase = if code == 0 { "Succeeded" } else { "Failed" };
         let state = json!({"terminated": {"exitCode": code, "finishedAt": self.now.to_string()}});

@@ -47,7 +47,8 @@ impl<K: Replicated> PodControl<'_, K> {
     }
 
     async fn claim(&self, plan: &Plan, changed: &mut Changed) -> Result<(), ControllerError> {
-        let mut note = |pod: Option<CachedPod>| changed.written = pod.as_ref().map(Written::of).or(changed.written);
+        let mut note =
+            |pod: Option<CachedPod>| changed.written = pod.as_ref().map(Written::of).or(changed.written);
         for pod in &plan.release {
             let uid = self.owner.meta().uid.as_deref().unwrap_or_default();
             note(release(self.client, uid, pod.as_ref()).await?);

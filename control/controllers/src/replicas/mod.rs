@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ResourceQuota};
+use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_api::quantity::Quantity;
@@ -179,8 +179,11 @@ impl<K: Replicated> Controller<K> {
         }
         let (mut new, next) = status(&set.status(), &spec, &plan.replicas, &done.outcome, now);
         // A deployment relies on the count of pods once the generation is reported as observed.
-        new.observed_generation =
-            if current { set.meta().generation.unwrap_or_default() } else { set.status().observed_generation };
+        new.observed_generation = if current {
+            set.meta().generation.unwrap_or_default()
+        } else {
+            set.status().observed_generation
+        };
         if let Some(terminating) = &mut new.terminating {
             *terminating = i32::try_from(plan.terminating).unwrap_or(i32::MAX);
         }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PodTemplateSpec};
-use sampan_client::CachedPod;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sampan_api::selector::LabelSelector;
+use sampan_client::CachedPod;
 
 use super::rank::first_to_go;
 use crate::ownership::{Claim, claim};

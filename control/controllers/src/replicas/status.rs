@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSetCondition;
-use sampan_client::CachedPod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_api::selector::LabelSelector;
+use sampan_client::CachedPod;
 use serde_json::{Value, json};
 
 use super::plan::Spec;

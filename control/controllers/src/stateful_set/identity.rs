@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
-use sampan_client::CachedPod;
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
+};
 use kube::api::ObjectMeta;
+use sampan_client::CachedPod;
 
 use crate::history::HASH_LABEL;
 use crate::ownership::controller_reference;

@@ -16,10 +16,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
-use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written};
+use sampan_client::{
+    CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue, Written,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;

@@ -209,7 +209,10 @@ impl Actor {
         let pods = pods.map_err(ControllerError::api("listing the pods that use a claim"))?;
         let uses = |pod: &CachedPod| {
             let is_placed = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-            is_placed && claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().any(|used| used.name == claim_name)
+            is_placed
+                && claims_of_pod(&pod.metadata, pod.spec.as_deref())
+                    .iter()
+                    .any(|used| used.name == claim_name)
         };
         if pods.iter().any(uses) {
             return Ok(());

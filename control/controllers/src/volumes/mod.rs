@@ -99,7 +99,9 @@ async fn work_on_claims(actor: &Actor, readers: &Readers, queues: &Queues, shutd
 
 async fn look_at_claim(actor: &Actor, readers: &Readers, key: &ObjectKey) -> Result<Next, ControllerError> {
     let Some(claim) = readers.claims.get(key) else { return Ok(Next::Wait) };
-    let uses = |pod: &Arc<CachedPod>| claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().any(|used| used.name == key.name);
+    let uses = |pod: &Arc<CachedPod>| {
+        claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().any(|used| used.name == key.name)
+    };
     let (volumes, classes, nodes) = match Binding::of(&claim) {
         Binding::Free => (readers.volumes.list(), readers.classes.list(), readers.nodes.list()),
         Binding::Wants(name) | Binding::Complete(name) => {

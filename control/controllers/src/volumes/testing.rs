@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use sampan_client::CachedPod;
 use k8s_openapi::api::storage::v1::StorageClass;
+use sampan_client::CachedPod;
 use sampan_volumes::names;
 use serde_json::{Value, json};
 

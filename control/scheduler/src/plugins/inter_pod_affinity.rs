@@ -77,7 +77,9 @@ impl FilterPlugin for InterPodAffinity {
         let (near, apart) = (required(pod, false), required(pod, true));
         let unwelcome: Vec<PodsByDomain> = cluster
             .terms()
-            .filter(|(term, _)| term.term_kind == TermKind::Apart && term.matcher.matches(&pod.pod, cluster.namespaces()))
+            .filter(|(term, _)| {
+                term.term_kind == TermKind::Apart && term.matcher.matches(&pod.pod, cluster.namespaces())
+            })
             .map(|(term, pods)| cluster.topology(&term.topology_key).count(pods.iter()))
             .collect();
         if near.is_empty() && apart.is_empty() && unwelcome.is_empty() {
@@ -126,8 +128,10 @@ impl Wanted {
         }
         let matcher = PodMatcher::of_terms(&pod.pod, terms);
         let matched = cluster.matched(&matcher);
-        let pods: Vec<_> = terms.iter().map(|term| cluster.topology(&term.topology_key).count(matched.iter())).collect();
-        let first = pods.iter().all(PodsByDomain::is_empty) && matcher.matches(&pod.pod, cluster.namespaces());
+        let pods: Vec<_> =
+            terms.iter().map(|term| cluster.topology(&term.topology_key).count(matched.iter())).collect();
+        let first =
+            pods.iter().all(PodsByDomain::is_empty) && matcher.matches(&pod.pod, cluster.namespaces());
         Self { pods, first }
     }
 

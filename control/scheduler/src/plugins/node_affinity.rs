@@ -20,7 +20,8 @@ pub struct NodeAffinity {
 /// Whether a pod has a node selector or node affinity.
 pub(super) fn selects_nodes(pod: &PodInfo) -> bool {
     pod.spec().is_some_and(|spec| {
-        spec.node_selector.is_some() || spec.affinity.as_ref().is_some_and(|affinity| affinity.node_affinity.is_some())
+        spec.node_selector.is_some()
+            || spec.affinity.as_ref().is_some_and(|affinity| affinity.node_affinity.is_some())
     })
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use sampan_client::CachedPod;
 use k8s_openapi::api::storage::v1::StorageClass;
+use sampan_client::CachedPod;
 use sampan_volumes::claim::{class, is_for_one_pod, is_owned_by};
 use sampan_volumes::reach::{is_near, is_reachable};
 use sampan_volumes::{Binding, ClaimOfPod, best_fit, claims_of_pod, names, volume};
@@ -118,7 +118,8 @@ fn is_in_use(storage: &dyn Storage, pod: &CachedPod, cluster: &Cache) -> bool {
     let alone = |used: &ClaimOfPod| {
         storage.claim(namespace(pod), &used.name).is_some_and(|claim| is_for_one_pod(&claim))
     };
-    let wanted: Vec<ClaimOfPod> = claims_of_pod(&pod.metadata, pod.spec.as_deref()).into_iter().filter(alone).collect();
+    let wanted: Vec<ClaimOfPod> =
+        claims_of_pod(&pod.metadata, pod.spec.as_deref()).into_iter().filter(alone).collect();
     if wanted.is_empty() {
         return false;
     }
@@ -126,7 +127,9 @@ fn is_in_use(storage: &dyn Storage, pod: &CachedPod, cluster: &Cache) -> bool {
     others.any(|other| {
         other.metadata.uid != pod.metadata.uid
             && namespace(other) == namespace(pod)
-            && claims_of_pod(&other.metadata, other.spec.as_deref()).iter().any(|used| wanted.iter().any(|wanted| wanted.name == used.name))
+            && claims_of_pod(&other.metadata, other.spec.as_deref())
+                .iter()
+                .any(|used| wanted.iter().any(|wanted| wanted.name == used.name))
     })
 }
 

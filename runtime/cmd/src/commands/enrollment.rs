@@ -7,8 +7,8 @@ use sampan_join::{Enrollment, JoinToken, Joined, enroll, joined};
 use sampan_pki::MachineRole;
 
 use crate::error::{CommandError, Doing};
-use crate::settings::{AgentSettings, Join};
 use crate::machine;
+use crate::settings::{AgentSettings, Join};
 
 /// The pause between two attempts to join.
 const ASK_AGAIN: Duration = Duration::from_secs(1);

@@ -17,7 +17,9 @@ pub(super) async fn ready(
 ) -> Result<(), CommandError> {
     tracing::info!(url, kubeconfig = %settings.kubeconfig.display(), "ready");
     settings.node.supervisor.ready();
-if !settings.node.supervisor.owns_process() { return Ok(()); }
+    if !settings.node.supervisor.owns_process() {
+        return Ok(());
+    }
     if settings.mode == Mode::Dev {
         let file = settings.kubeconfig.display();
         // Users who give manifests do not need the example.

@@ -17,7 +17,10 @@ impl Stop {
     /// Listens for the signals.
     pub(crate) fn new() -> Result<Self, CommandError> {
         let listen = |kind| signal(kind).doing(|| "signals cannot be listened to".to_owned());
-        Ok(Self::Signals { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+        Ok(Self::Signals {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+        })
     }
 
     /// Waits for the next request to stop.

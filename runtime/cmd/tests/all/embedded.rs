@@ -32,7 +32,8 @@ async fn a_program_runs_a_server_and_an_agent_and_starts_the_server_again() {
     let pod = json!({"metadata": {"name": "hello"},
         "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "sampan/hello"}]}});
     pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-    let ended = await_condition(pods.clone(), "hello", |pod: Option<&Pod>| pod.map(phase_of) == Some("Succeeded"));
+    let ended =
+        await_condition(pods.clone(), "hello", |pod: Option<&Pod>| pod.map(phase_of) == Some("Succeeded"));
     tokio::time::timeout(TEST_TIMEOUT, ended).await.unwrap().unwrap();
     assert!(pods.logs("hello", &LogParams::default()).await.unwrap().contains("Hello"));
     let own: Api<Pod> = Api::default_namespaced(agent.client().await.unwrap());

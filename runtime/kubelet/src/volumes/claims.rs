@@ -109,7 +109,9 @@ fn volume_of<'a>(pod: &Pod, name: &str, claim: &'a PersistentVolumeClaim) -> Res
     if claim.metadata.deletion_timestamp.is_some() {
         return Err(format!("persistentvolumeclaim \"{name}\" is being deleted"));
     }
-    let made_for_pod = claims_of_pod(&pod.metadata, pod.spec.as_ref()).iter().any(|used| used.name == name && used.made_for_pod);
+    let made_for_pod = claims_of_pod(&pod.metadata, pod.spec.as_ref())
+        .iter()
+        .any(|used| used.name == name && used.made_for_pod);
     if made_for_pod && !is_owned_by(claim, &pod.metadata) {
         return Err(format!("persistentvolumeclaim \"{name}\" was not made for the pod"));
     }

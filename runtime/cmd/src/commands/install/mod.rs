@@ -250,7 +250,9 @@ impl Machine {
             ),
         };
         let kubectl = match role {
-            ServiceRole::Server => format!("  export KUBECONFIG={}\n", options.kubeconfig().unwrap_or("/etc/sampan/sampan.yaml")),
+            ServiceRole::Server => {
+                format!("  export KUBECONFIG={}\n", options.kubeconfig().unwrap_or("/etc/sampan/sampan.yaml"))
+            }
             ServiceRole::Agent => String::new(),
         };
         match (&self.root, no_start) {

@@ -41,7 +41,8 @@ impl ServiceOptions {
     /// Lets the service run as `user`, who can write to the data directory only.
     pub(super) fn run_as(&mut self, user: String, role: ServiceRole) {
         if role == ServiceRole::Server && self.kubeconfig().is_none() {
-            self.arguments.push(format!("--write-kubeconfig={}", self.data_dir.join("kubeconfig.yaml").display()));
+            self.arguments
+                .push(format!("--write-kubeconfig={}", self.data_dir.join("kubeconfig.yaml").display()));
         }
         self.user = Some(user);
     }

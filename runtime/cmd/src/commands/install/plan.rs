@@ -51,10 +51,8 @@ pub(super) fn install(
     options: &ServiceOptions,
     start: bool,
 ) -> Vec<Step> {
-    let mut steps = vec![
-        Step::Folder(CONFIGURATION.into(), 0o755),
-        Step::Folder(options.data_dir.clone(), 0o700),
-    ];
+    let mut steps =
+        vec![Step::Folder(CONFIGURATION.into(), 0o755), Step::Folder(options.data_dir.clone(), 0o700)];
     steps.extend(options.user.clone().map(|user| Step::Give(options.data_dir.clone(), user)));
     steps.push(Step::Write(units::VARIABLES.into(), units::variables(options), 0o600));
     if program.is_none() {

@@ -9,10 +9,15 @@ use crate::error::{CommandError, Doing};
 /// Refuses names that are not portable, or that would need quoting in a service definition.
 pub(super) fn validate(name: &str) -> Result<(), CommandError> {
     let begins = |c: char| c.is_ascii_lowercase() || c == '_';
-    if name.len() <= 31 && name.starts_with(begins) && name.chars().all(|c| begins(c) || c.is_ascii_digit() || c == '-') {
+    if name.len() <= 31
+        && name.starts_with(begins)
+        && name.chars().all(|c| begins(c) || c.is_ascii_digit() || c == '-')
+    {
         return Ok(());
     }
-    Err(CommandError::new(format!("--user {name:?}: must be up to 31 of a-z, 0-9, _ and -, beginning with a letter")))
+    Err(CommandError::new(format!(
+        "--user {name:?}: must be up to 31 of a-z, 0-9, _ and -, beginning with a letter"
+    )))
 }
 
 /// Makes the user `name` of the root file system `root` the owner of `folder`; creates the user if it is missing.
@@ -21,7 +26,10 @@ pub(super) fn give(root: &Path, name: &str, folder: &Path) -> Result<(), Command
     let known = look_up(root, name);
     let is_own = known.map(|(user, _)| user) == Some(folder.metadata().doing(cannot)?.uid());
     if !is_own && folder.read_dir().doing(cannot)?.next().is_some() {
-        return Err("it has another user's data; create the user and change their owner with 'chown -R' first").doing(cannot);
+        return Err(
+            "it has another user's data; create the user and change their owner with 'chown -R' first",
+        )
+        .doing(cannot);
     }
     let (user, group) = match known {
         Some(ids) => ids,
