@@ -16,7 +16,7 @@ pub struct Options {
     /// How often progress is sent to quiet watches that asked for it.
     pub progress_interval: Duration,
     /// How long a stream that wants a leader waits for one before it ends.
-    pub leader_patience: Duration,
+    pub leader_timeout: Duration,
     /// The most steps, or conditions, that a transaction may have.
     pub max_txn_ops: usize,
 }
@@ -26,7 +26,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             progress_interval: Duration::from_secs(600),
-            leader_patience: Duration::from_secs(3),
+            leader_timeout: Duration::from_secs(3),
             max_txn_ops: 128,
         }
     }

@@ -192,18 +192,6 @@ impl Gateway {
         all
     }
 
-    /// Ends the connection of a node whose key was revoked. Returns whether there was one.
-    pub fn disconnect(&self, key: KeyId, why: &str) -> bool {
-        let nodes = self.shared.nodes.lock();
-        let mut ended = false;
-        let all = nodes.by_name.values().flatten().map(|entry| &entry.connection);
-        for connection in all.chain(nodes.lines.values()).filter(|connection| connection.peer().key == key) {
-            connection.close(why);
-            ended = true;
-        }
-        ended
-    }
-
     /// Serves a node's connection until it ends. One of another role is closed.
     pub async fn serve(&self, connection: Connection) {
         let peer = connection.peer().clone();

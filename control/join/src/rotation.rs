@@ -35,7 +35,7 @@ pub struct Observed<'a> {
     pub life: SignedDuration,
     /// How long to wait for nodes that are off. (A node that comes back later trusts the new authority
     /// because the old one signed it.)
-    pub patience: SignedDuration,
+    pub node_timeout: SignedDuration,
 }
 
 /// How far a change is.
@@ -87,7 +87,7 @@ pub enum Step {
 /// authorities a server could not take part any more: start it, or remove it), and for nodes only so
 /// long.
 pub fn plan(observed: &Observed<'_>) -> (Phase, Step) {
-    let Observed { authorities, holders, now, life, patience } = observed;
+    let Observed { authorities, holders, now, life, node_timeout } = observed;
     let in_stage = |stage| {
         let all = authorities.server.iter().chain(&authorities.client);
         all.filter(move |root| root.stage == stage).map(|root| root.since).max()
@@ -97,7 +97,7 @@ pub fn plan(observed: &Observed<'_>) -> (Phase, Step) {
         let missing: Vec<String> = holders
             .iter()
             .filter(|holder| holder.generation < authorities.generation)
-            .filter(|holder| holder.role == MachineRole::Server || waited < patience.as_secs())
+            .filter(|holder| holder.role == MachineRole::Server || waited < node_timeout.as_secs())
             .map(|holder| holder.role.user(&holder.name))
             .collect();
         let step = if missing.is_empty() { Step::Switch } else { Step::Wait };
@@ -129,7 +129,7 @@ mod tests {
             holders,
             now: at(now),
             life: SignedDuration::from_secs(2400),
-            patience: SignedDuration::from_secs(100),
+            node_timeout: SignedDuration::from_secs(100),
         })
     }
 

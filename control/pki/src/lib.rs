@@ -206,11 +206,6 @@ impl Pki {
         self.current.read().authorities.server_pem()
     }
 
-    /// The certificates of the authorities that sign clients, PEM, the one that signs now first.
-    pub fn client_ca_pem(&self) -> String {
-        self.current.read().authorities.client_pem()
-    }
-
     /// All authorities with their keys: only for other servers.
     pub fn authorities(&self) -> Authorities {
         self.current.read().authorities.clone()
@@ -406,7 +401,7 @@ mod tests {
         let first = Pki::load_or_create(&tls, names()).unwrap();
         let second = Pki::load_or_create(&tls, names()).unwrap();
         assert_eq!(first.ca_pem(), second.ca_pem());
-        assert_eq!(first.client_ca_pem(), second.client_ca_pem());
+        assert_eq!(first.authorities().client_pem(), second.authorities().client_pem());
         assert_eq!(first.admin(), second.admin());
         assert_eq!(first.token_key(), second.token_key());
         assert_eq!(first.serving.identity(), second.serving.identity());

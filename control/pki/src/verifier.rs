@@ -214,7 +214,7 @@ mod tests {
         let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let machine = pki.issue_machine(MachineRole::Node, "n1", &request).unwrap();
         let person = pki.issue_client("jane", &["devs"]).unwrap().certificate_pem;
-        let verifier = LiveVerifier::new(&pki.client_ca_pem()).unwrap();
+        let verifier = LiveVerifier::new(&pki.authorities().client_pem()).unwrap();
         let now = Timestamp::now();
         let check = |pem: &str, floor: i64, likely: i64| {
             let after = |years: i64| now + jiff::SignedDuration::from_secs(years * YEAR);
@@ -234,7 +234,7 @@ mod tests {
         let foreign = other.issue_machine(MachineRole::Node, "n1", &request).unwrap();
         assert!(!check(&foreign, -1, 5) && !check(&foreign, 0, 0));
         // Without anything but the system's clock, dates are dates.
-        let plain = LiveVerifier::new(&pki.client_ca_pem()).unwrap();
+        let plain = LiveVerifier::new(&pki.authorities().client_pem()).unwrap();
         let der = CertificateDer::from_pem_slice(machine.as_bytes()).unwrap();
         let late = second(now.as_second() + 5 * YEAR);
         assert!(plain.verify_client_cert(&der, &[], late).is_err());

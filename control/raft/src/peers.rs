@@ -195,9 +195,9 @@ pub(crate) struct Unanswered<'a> {
 }
 
 impl<'a> Unanswered<'a> {
-    /// Begins to wait; a missing answer does not count before `patience` is over.
-    pub(crate) fn new(peers: &'a dyn Peers, member: MemberId, patience: Duration) -> Self {
-        Self { peers, member, from: Instant::now() + patience, answered: false }
+    /// Begins to wait; a missing answer does not count before `grace` is over.
+    pub(crate) fn new(peers: &'a dyn Peers, member: MemberId, grace: Duration) -> Self {
+        Self { peers, member, from: Instant::now() + grace, answered: false }
     }
 
     /// An answer came, whatever it says.

@@ -49,13 +49,13 @@ impl Informed {
         on_change: impl Fn() + Clone + Send + Sync + 'static,
     ) -> Self {
         let (counter, changes) = watch::channel(0);
-        let tell = on_change.clone();
+        let notify = on_change.clone();
         informers.on_change(move |_: &Change<PersistentVolumeClaim>| {
             counter.send_modify(|count: &mut u64| *count = count.wrapping_add(1));
-            tell();
+            notify();
         });
-        let tell = on_change.clone();
-        informers.on_change(move |_: &Change<PersistentVolume>| tell());
+        let notify = on_change.clone();
+        informers.on_change(move |_: &Change<PersistentVolume>| notify());
         informers.on_change(move |_: &Change<StorageClass>| on_change());
         Self {
             claims: informers.reader(),

@@ -262,8 +262,8 @@ mod tests {
     #[tokio::test]
     async fn a_stream_without_a_purpose_does_not_delay_others() {
         let (a, b) = tokio::io::duplex(64 * 1024);
-        let patience = (Duration::from_secs(2), Duration::from_secs(6));
-        let settings = Settings::new(patience.0, patience.1, 8);
+        let timeouts = (Duration::from_secs(2), Duration::from_secs(6));
+        let settings = Settings::new(timeouts.0, timeouts.1, 8);
         let begin =
             |io, side| mux::start(io, side, "127.0.0.1:1".parse().unwrap(), settings, &TaskTracker::new());
         let (opener, acceptor) = (begin(a, Side::Dialler), begin(b, Side::Acceptor));

@@ -88,7 +88,7 @@ pub(crate) async fn connect(
     };
     race(attempts, failures, |attempt| {
         let (core, endpoint) = (Arc::clone(core), endpoint.clone());
-        let patience = core.config.handshake_timeout;
+        let time_limit = core.config.handshake_timeout;
         Box::pin(async move {
             let name = format!("{} ({})", attempt.name, attempt.address);
             let tried = async {
@@ -100,7 +100,9 @@ pub(crate) async fn connect(
                     Kind::Tcp => dial_tcp(&core, &name, attempt.address, expected).await,
                 }
             };
-            timeout(patience, tried).await.unwrap_or_else(|_| Err(TransportError::Unreachable(name.clone())))
+            timeout(time_limit, tried)
+                .await
+                .unwrap_or_else(|_| Err(TransportError::Unreachable(name.clone())))
         })
     })
     .await

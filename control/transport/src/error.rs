@@ -164,13 +164,6 @@ impl TransportError {
         matches!(self, Self::Unreachable(_))
     }
 
-    /// Whether our own certificate was refused because it has expired: time to renew it by proof of
-    /// the key.
-    #[must_use]
-    pub fn is_expired_here(&self) -> bool {
-        matches!(self, Self::Refused { code: RefusalCode::Expired, .. })
-    }
-
     /// How much an error says about the target; of several attempts the most informative one is reported.
     pub(crate) fn weight(&self) -> u8 {
         match self {

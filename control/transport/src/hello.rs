@@ -298,7 +298,7 @@ mod tests {
         let acceptor = (ProtocolRange::default(), Fixed(at(500), at(500)), peer(1000));
         let (dialled, accepted) = exchange(dialler, acceptor).await;
         let dialled = dialled.unwrap_err();
-        assert!(dialled.is_expired_here(), "{dialled}");
+        assert!(matches!(dialled, TransportError::Refused { code: RefusalCode::Expired, .. }), "{dialled}");
         assert!(matches!(accepted, Err(TransportError::Expired { .. })));
     }
 

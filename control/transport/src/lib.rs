@@ -39,4 +39,4 @@ pub use hello::{PROTOCOL, PROTOCOL_OLDEST, ProtocolRange};
 pub use identity::{Credentials, Identity, KeyId, PeerIdentity, Role};
 pub use purpose::{Purpose, UnknownPurpose};
 pub use stream::{ReadHalf, Stream, WriteHalf};
-pub use tls::{ALPN, server_tls_config, speaks_sampan};
+pub use tls::{ALPN, server_tls_config};

@@ -24,12 +24,6 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
 }
 
-/// Whether a client that offers these protocols wants to speak ours: for a listener that serves others
-/// too and looks at the offer before it chooses its settings.
-pub fn speaks_sampan<'a>(offered: impl IntoIterator<Item = &'a [u8]>) -> bool {
-    offered.into_iter().any(|protocol| protocol == ALPN)
-}
-
 /// The settings with which a TCP listener accepts our connections: this machine's certificate, and
 /// machines' certificates only from the other side. The stream then goes to
 /// [`crate::Endpoint::adopt`].

@@ -24,8 +24,7 @@ use serde_json::Value;
 use crate::scheme::Resource;
 
 pub use image::{ImageReference, always_pulled};
-pub use kinds::token_request;
-pub use pod::{pod_template, service_account_alias};
+pub use pod::pod_template;
 pub(crate) use resources::aggregate;
 
 /// Fills in an object's defaults and brings it into canonical form.

@@ -49,14 +49,6 @@ fn pod_spec(spec: &mut Object) {
     }
 }
 
-/// A pod's service account stands in its spec under two names; the older one follows. To be called
-/// again where `serviceAccountName` is set later (in admission).
-pub fn service_account_alias(pod: &mut Value) {
-    if let Some(spec) = pod.as_object_mut().and_then(|pod| child(pod, "spec")) {
-        alias(spec);
-    }
-}
-
 fn alias(spec: &mut Object) {
     let (name, old) = ("serviceAccountName", "serviceAccount");
     let account = match fill::text(spec, name) {

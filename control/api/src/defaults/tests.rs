@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{apply, pod_template, service_account_alias, token_request};
+use super::{apply, pod_template};
 use crate::scheme;
 
 fn defaulted(plural: &str, mut object: Value) -> Value {
@@ -233,9 +233,6 @@ fn the_service_account_stands_under_both_names() {
         assert_eq!(spec.get("serviceAccount").and_then(Value::as_str), expected, "{given}");
         assert_eq!(spec.get("serviceAccountName").and_then(Value::as_str), expected, "{given}");
     }
-    let mut pod = json!({"spec": {"serviceAccountName": "late"}});
-    service_account_alias(&mut pod);
-    assert_eq!(pod["spec"]["serviceAccount"], "late");
 }
 
 #[test]
@@ -276,9 +273,6 @@ fn other_kinds_stay_as_they_are() {
     ] {
         assert_eq!(defaulted(plural, object.clone()), object);
     }
-    let mut request = json!({"spec": {"audiences": ["a"]}});
-    token_request(&mut request);
-    assert_eq!(request, json!({"spec": {"audiences": ["a"], "expirationSeconds": 3600}}));
 }
 
 #[test]

@@ -46,13 +46,13 @@ pub(crate) async fn publish(state: &Arc<ServerState>, pki: &Pki) {
 
 /// Writes the ConfigMap and its role; tries again until the store accepts the writes.
 async fn tell_all(state: &ServerState, clients: &str) {
-    while let Err(status) = tell(state, clients).await {
+    while let Err(status) = write_config_map(state, clients).await {
         tracing::debug!(%status, "the front proxy's authority is published later");
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-async fn tell(state: &ServerState, clients: &str) -> Result<(), Status> {
+async fn write_config_map(state: &ServerState, clients: &str) -> Result<(), Status> {
     let front_proxy = authority(state).await?;
     let data = authentication(clients, &front_proxy);
     let known = state.objects.core("configmaps", NAMESPACE, TOLD).await?;

@@ -39,7 +39,7 @@ const USUALLY: Duration = Duration::from_secs(30);
 const SOON: Duration = Duration::from_secs(2);
 
 /// The timeout of a discovery request, and the maximum size of its response in bytes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST: usize = 8 << 20;
 
 /// The result of checking a server, as its `Available` condition has it.
@@ -122,7 +122,7 @@ async fn look(state: &ServerState, leads: bool) -> Option<Duration> {
 async fn ask(state: &ServerState, mut remote: Remote) -> (Remote, Finding) {
     let finding = match behind(state, &remote).await {
         Err(finding) => finding,
-        Ok(()) => match tokio::time::timeout(PATIENCE, resources(state, &remote)).await {
+        Ok(()) => match tokio::time::timeout(DISCOVERY_TIMEOUT, resources(state, &remote)).await {
             Ok(Ok(resources)) => {
                 remote.resources = Some(resources);
                 Finding { available: true, reason: "Passed", message: "all checks passed".to_owned() }

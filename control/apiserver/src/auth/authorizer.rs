@@ -196,17 +196,17 @@ mod tests {
 
     #[tokio::test]
     async fn the_routes_of_this_project_are_for_administrators_but_those_to_join_by() {
-        let nobody = UserInfo::anonymous();
+        let anonymous = UserInfo::anonymous();
         let server = UserInfo::server("s1");
         let node = UserInfo::node("n1");
         let root = UserInfo::admin("root");
         for (user, path, expected) in [
-            (&nobody, "/sampan/v1/ca", true),
-            (&nobody, "/sampan/v1/enroll", true),
-            (&nobody, "/sampan/v1/renew", true),
-            (&nobody, "/sampan/v1/time", true),
-            (&nobody, "/sampan/v1/ca/x", false),
-            (&nobody, "/sampan/v1/tokens", false),
+            (&anonymous, "/sampan/v1/ca", true),
+            (&anonymous, "/sampan/v1/enroll", true),
+            (&anonymous, "/sampan/v1/renew", true),
+            (&anonymous, "/sampan/v1/time", true),
+            (&anonymous, "/sampan/v1/ca/x", false),
+            (&anonymous, "/sampan/v1/tokens", false),
             (&node, "/sampan/v1/tokens", false),
             (&node, "/sampan/v1/snapshot", false),
             (&node, "/sampan/v1/members", false),
@@ -222,12 +222,12 @@ mod tests {
     #[tokio::test]
     async fn everyone_may_ask_for_health_and_the_authenticated_for_discovery() {
         let jane = UserInfo::new("jane", []);
-        let nobody = UserInfo::anonymous();
+        let anonymous = UserInfo::anonymous();
         for (user, path, expected) in [
-            (&nobody, "/healthz", true),
-            (&nobody, "/readyz/ping", true),
-            (&nobody, "/healthzz", false),
-            (&nobody, "/apis", false),
+            (&anonymous, "/healthz", true),
+            (&anonymous, "/readyz/ping", true),
+            (&anonymous, "/healthzz", false),
+            (&anonymous, "/apis", false),
             (&jane, "/apis", true),
             (&jane, "/openapi/v3/api/v1", true),
             (&jane, "/metrics", false),

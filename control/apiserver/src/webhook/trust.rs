@@ -67,7 +67,8 @@ fn verifier(
         None => {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             if roots.is_empty() {
-                return Err("the webhook has no caBundle, and this machine trusts nobody".to_owned());
+                return Err("the webhook has no caBundle, and this machine trusts no certificate authority"
+                    .to_owned());
             }
         }
     }

@@ -339,14 +339,14 @@ struct Leaders {
 impl Leaders {
     fn of(context: &Context, required: bool) -> Self {
         let changes = required.then(|| context.view.leadership_changes());
-        Self { changes, timeout: context.options.leader_patience, ends: None }
+        Self { changes, timeout: context.options.leader_timeout, ends: None }
     }
 
     /// Returns once there has been no leader for too long.
     async fn lost(&mut self) {
         let Some(changes) = &mut self.changes else { return std::future::pending().await };
         loop {
-            let out_of_patience = async {
+            let timed_out = async {
                 match self.ends {
                     Some(ends) => tokio::time::sleep_until(ends).await,
                     None => std::future::pending().await,
@@ -360,7 +360,7 @@ impl Leaders {
                     // The store was closed; its watches will end with that.
                     None => return std::future::pending().await,
                 },
-                () = out_of_patience => return,
+                () = timed_out => return,
             }
         }
     }

@@ -229,7 +229,7 @@ async fn the_clusters_own_keys_are_not_shown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_that_want_a_leader_end_without_one() {
     let view = Fickle::new(true);
-    let options = Options { leader_patience: Duration::from_millis(200), ..Options::default() };
+    let options = Options { leader_timeout: Duration::from_millis(200), ..Options::default() };
     let ours = ours_with(Arc::new(MemoryStore::new()), view.clone(), options).await;
     let clients = clients(ours.address).await;
     let open = || {

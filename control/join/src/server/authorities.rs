@@ -199,7 +199,7 @@ async fn decide(inner: &Inner, authorities: &Authorities) -> Result<(Phase, Step
         holders: &holders,
         now: inner.past().await,
         life: inner.config.pki.life(),
-        patience: inner.config.patience,
+        node_timeout: inner.config.node_timeout,
     }))
 }
 

@@ -70,7 +70,7 @@ pub struct JoinConfig {
     /// Returns the time as far as it is known from other machines' clocks, too, not only from this server's own.
     pub time: Time,
     /// For how long a change of authorities waits for nodes that do not show up.
-    pub patience: SignedDuration,
+    pub node_timeout: SignedDuration,
     /// How often a change of authorities is looked at.
     pub step_every: Duration,
     /// How often expired tokens are deleted.
@@ -96,7 +96,7 @@ impl JoinConfig {
             node_parts: 256,
             sealing_keys: None,
             time: Arc::new(own_clock),
-            patience: SignedDuration::from_hours(7 * 24),
+            node_timeout: SignedDuration::from_hours(7 * 24),
             step_every: Duration::from_secs(60),
             sweep_every: Duration::from_secs(3600),
         }

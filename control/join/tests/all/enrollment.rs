@@ -128,7 +128,7 @@ async fn a_server_of_another_cluster_is_detected() {
     // Such a server does not get the token either, where it claims to be one of ours.
     let ca = serde_json::json!({
         "cluster_id": "the-cluster", "generation": 0, "successions": [],
-        "server_pem": ours.pki.ca_pem(), "client_pem": ours.pki.client_ca_pem(),
+        "server_pem": ours.pki.ca_pem(), "client_pem": ours.pki.authorities().client_pem(),
     });
     let pki = Arc::new(Pki::in_memory(ServingNames::new([], [])).unwrap());
     let mut config = sampan_apiserver::Config::new(Arc::new(MemoryStore::new()), pki, "127.0.0.1:6443");

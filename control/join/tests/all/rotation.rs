@@ -102,7 +102,7 @@ async fn sleeper_tells(cluster: &Cluster) {
 #[tokio::test]
 async fn a_node_that_does_not_show_up_is_waited_for_so_long() {
     let cluster = cluster_with(short(3600), |config: &mut JoinConfig| {
-        config.patience = jiff::SignedDuration::from_secs(2);
+        config.node_timeout = jiff::SignedDuration::from_secs(2);
     })
     .await;
     cluster.node("asleep").await;

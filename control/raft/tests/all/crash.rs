@@ -35,8 +35,8 @@ async fn a_writer_killed_at_any_moment_loses_no_acknowledged_write() {
     let dir = tempfile::tempdir().unwrap();
     let mut told = Told::default();
     for round in 0..ROUNDS {
-        let patience = rand::rng().random_range(0..120);
-        let heard = kill_after(dir.path(), patience).await;
+        let delay = rand::rng().random_range(0..120);
+        let heard = kill_after(dir.path(), delay).await;
         told.add(&heard);
         let store = open(&config(dir.path())).await;
         told.check(&store, round).await;

@@ -41,8 +41,8 @@ impl Sim {
                 let action = Action::Txn { tests: vec![], success: vec![step], failure: vec![] };
                 if self.hosts[host].store().is_some() {
                     self.ask(op, host, action);
-                    let patience = self.now + CLIENT_TIMEOUT;
-                    while self.ops[op].answer.is_none() && !self.ops[op].void && self.now < patience {
+                    let deadline = self.now + CLIENT_TIMEOUT;
+                    while self.ops[op].answer.is_none() && !self.ops[op].void && self.now < deadline {
                         self.step()?;
                     }
                     if self.ops[op].answer.is_some() {

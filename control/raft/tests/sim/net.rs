@@ -103,7 +103,7 @@ struct Stream {
     answerer: Option<Link>,
     breaks_at: Option<u64>,
     /// How long nothing may get through.
-    patience: u64,
+    time_limit: u64,
 }
 
 enum Packet {
@@ -241,7 +241,7 @@ impl Net {
         let opener = end(there.id, 0, from_answerer);
         let answerer = end(here.id, 1, from_opener);
         self.trace.add(self.now, format_args!("{from} opens {:?} {id} to {to}", open.kind));
-        let patience = self.rng.random_range(800..3_000);
+        let time_limit = self.rng.random_range(800..3_000);
         self.streams.insert(
             id,
             Stream {
@@ -250,7 +250,7 @@ impl Net {
                 pipes,
                 answerer: Some(answerer),
                 breaks_at: None,
-                patience,
+                time_limit,
             },
         );
         let due = self.now + self.weather.delay(&mut self.rng, &self.counts);
@@ -361,7 +361,7 @@ impl Net {
         let stuck = stream
             .pipes
             .iter()
-            .any(|pipe| pipe.under_way.front().is_some_and(|(due, _)| due + stream.patience < now));
+            .any(|pipe| pipe.under_way.front().is_some_and(|(due, _)| due + stream.time_limit < now));
         if stuck || stream.breaks_at.is_some_and(|at| at <= now) {
             self.trace.add(now, format_args!("stream {id} between {} and {} breaks", ends[0], ends[1]));
             self.counts.note(Happened::BrokenStream);
@@ -558,8 +558,8 @@ impl Peers for SimPeers {
             }
         };
         if attempt.is_err() {
-            let patience = self.net.lock().rng.random_range(1..500);
-            tokio::time::sleep(within.min(Duration::from_millis(patience))).await;
+            let time_limit = self.net.lock().rng.random_range(1..500);
+            tokio::time::sleep(within.min(Duration::from_millis(time_limit))).await;
         }
         attempt
     }

@@ -29,8 +29,8 @@ impl Scheduler {
         let Need::Ask(images) = self.cache.need(pod) else { return false };
         for image in images {
             let (sender, asked) = (self.sender.clone(), image.clone());
-            let tell = move |platform| drop(sender.send(Message::Learnt(asked, platform)));
-            self.asking.ask(&self.client, &image, &pod.pod, tell);
+            let notify = move |platform| drop(sender.send(Message::Learnt(asked, platform)));
+            self.asking.ask(&self.client, &image, &pod.pod, notify);
         }
         true
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sampan_transport::{Clock, Endpoint, FloorFile, Role, SystemClock, Target, TransportError};
+use sampan_transport::{Clock, Endpoint, FloorFile, RefusalCode, Role, SystemClock, Target, TransportError};
 
 use crate::support::{Authority, KINDS, Kind, Machine, TODAY, TestClock, config, day, listen_tcp, target};
 
@@ -111,7 +111,7 @@ async fn wrong_clocks_lock_no_machine_out_and_the_floor_refuses_expired_ones() {
             let outcome = match node.connect(&target).await {
                 Ok(_) => Outcome::Connected,
                 Err(TransportError::Expired { .. }) => Outcome::ServerExpired,
-                Err(error) if error.is_expired_here() => Outcome::NodeExpired,
+                Err(TransportError::Refused { code: RefusalCode::Expired, .. }) => Outcome::NodeExpired,
                 Err(error) => panic!("{kind:?}: {what}: {error:?}"),
             };
             assert_eq!(outcome, *expected, "{kind:?}: {what}");

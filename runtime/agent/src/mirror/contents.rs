@@ -81,7 +81,7 @@ fn without_heartbeats(status: &mut Value) {
 
 /// The least time that a change of a kind may wait: endpoints change very often, and the node's own
 /// pods rarely move.
-pub(crate) fn patience(plural: &str) -> Duration {
+pub(crate) fn save_delay(plural: &str) -> Duration {
     if plural == "endpointslices" { Duration::from_secs(60) } else { Duration::ZERO }
 }
 

@@ -309,7 +309,7 @@ impl Mirror {
         }
         // Leases are only valid for a short time, so they are not written.
         if let Some(due) = due.filter(|_| resource.plural != "leases") {
-            self.hurry(due.max(contents::patience(&resource.plural)));
+            self.hurry(due.max(contents::save_delay(&resource.plural)));
         }
     }
 

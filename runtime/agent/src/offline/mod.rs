@@ -58,7 +58,7 @@ struct Shared {
     doubt: Arc<Notify>,
     mirror: Arc<Mirror>,
     /// Until then the first connection is awaited.
-    patience: Instant,
+    connect_deadline: Instant,
     /// Whether any response came from the mirror since the start.
     cached: AtomicBool,
     api_link: watch::Sender<ApiLink>,
@@ -139,7 +139,7 @@ impl NodeApi {
             link: link.clone(),
             doubt,
             mirror,
-            patience: Instant::now() + first_wait,
+            connect_deadline: Instant::now() + first_wait,
             cached: AtomicBool::new(false),
             api_link: watch::Sender::new(ApiLink::default()),
         };
@@ -163,7 +163,7 @@ impl NodeApi {
             let state = self.shared.link.borrow();
             (state.connected.is_some(), state.generation)
         };
-        let waited = Instant::now() >= self.shared.patience;
+        let waited = Instant::now() >= self.shared.connect_deadline;
         phase(connected, generation, waited, || self.shared.mirror.is_usable())
     }
 
@@ -180,7 +180,7 @@ impl NodeApi {
                     Err(_) if parts.method == Method::GET && self.phase() != Phase::Online => continue,
                     answered => return answered,
                 },
-                Phase::Starting => (self.shared.patience, true),
+                Phase::Starting => (self.shared.connect_deadline, true),
                 Phase::Nothing => (begun + SERVER_WAIT_WITHOUT_MIRROR, false),
                 Phase::Offline(absence) => match self.offline(absence, &parts, &body, ask.as_ref()) {
                     Answer::Now(answer) => return Ok(answer),

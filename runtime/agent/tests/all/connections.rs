@@ -78,8 +78,6 @@ async fn a_server_reaches_the_kubelet_through_the_nodes_connection() {
     let connected = one.gateway.connected();
     assert_eq!(connected.len(), 1);
     assert_eq!((connected[0].node.as_str(), connected[0].quic), ("n1", true));
-    assert!(one.gateway.disconnect(connected[0].key, "removed"));
-    assert!(!one.gateway.disconnect(one.key, "no node has this key"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
