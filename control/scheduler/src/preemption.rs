@@ -266,7 +266,9 @@ mod tests {
         let on = [("a", pod("x", 1, "2")), ("b", pod("y", 1, "2"))];
         let mut polite = pod("new", 100, "1");
         let spec = Arc::make_mut(&mut polite.pod).spec.as_mut().unwrap();
-        spec.preemption_policy = Some("Never".to_owned());
+        let mut never = (**spec).clone();
+        never.preemption_policy = Some("Never".to_owned());
+        *spec = never.into();
         assert_eq!(plan(&polite, &on, &[]), "not eligible due to preemptionPolicy=Never.");
         assert_eq!(
             plan(&pod("new", 100, "3"), &on, &[]),

@@ -184,7 +184,7 @@ fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     fn web() -> Service {
         serde_json::from_value(json!({
@@ -234,9 +234,8 @@ mod tests {
 
     #[test]
     fn a_pod_that_is_ending_is_not_listed() {
-        let mut pod: Value = serde_json::to_value(&*pods([true])[0]).unwrap();
-        pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
+        let mut pods = pods([true]);
+        Arc::make_mut(&mut pods[0]).metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH.into());
         assert_eq!(made(&web(), &pods).subsets, None);
         let mut all = web();
         all.spec.as_mut().unwrap().publish_not_ready_addresses = Some(true);

@@ -1,6 +1,6 @@
 //! The pods that run before scheduling is measured, and the memory that they take.
 //!
-//! The server's process cannot tell the memory of its scheduler and controllers from that of its store. So a second
+//! The server's process cannot separate the memory of its scheduler and controllers from that of its store. So a second
 //! set of them runs in this process, reads everything and writes nothing.
 
 use std::net::Ipv4Addr;
@@ -98,7 +98,7 @@ fn start_readers(client: &Client, shutdown: &CancellationToken) -> Reader<Cached
     let client = Client::new(reads, "default");
     let config = ControllersConfig {
         root_ca: watch::channel(String::new()).1,
-        api: ApiService { address: Ipv4Addr::LOCALHOST.into(), servers: watch::channel(Vec::new()).1 },
+        api: ApiService { address: Ipv4Addr::LOCALHOST, servers: watch::channel(Vec::new()).1 },
         dns: None,
         signer: None,
         load_balancers: Default::default(),
