@@ -81,7 +81,8 @@ fn apply_limits(memory: u64) -> io::Result<()> {
     // Without the permission for it the kernel's own choice applies.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let limit = Rlimit { current: Some(memory), maximum: Some(memory) };
-    Ok(rustix::process::setrlimit(Resource::As, limit)?)
+    // This limit counts writable memory, and neither code nor address space that is only reserved.
+    Ok(rustix::process::setrlimit(Resource::Data, limit)?)
 }
 
 /// Compiles a module or a component for this node's engines.

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, Command};
 
 use super::{ArtifactError, Digest, ModuleBytes};
-use super::{child, count};
+use super::{child, count, spare};
 use crate::together::Stage;
 
 /// The time limit for one module.
@@ -24,8 +24,8 @@ const SUMMARY: usize = 400;
 /// The least and the largest memory limit of the compiler, in bytes.
 const MEMORY: (u64, u64) = (1 << 30, 4 << 30);
 
-/// Address space that the compiler reserves without using it (its code, its threads' stacks), in bytes.
-const RESERVED: u64 = 512 << 20;
+/// The limit on a node with even less to spare, in bytes: the stacks of its threads count, though they are hardly used.
+const LEAST: u64 = 96 << 20;
 /// The largest number of threads of one compiler.
 const THREADS: usize = 8;
 /// The memory that each thread of the compiler needs, in bytes.
@@ -50,7 +50,7 @@ pub struct CompilerProcess {
     pub arguments: Vec<OsString>,
     /// Its whole environment.
     pub environment: Vec<(OsString, OsString)>,
-    /// The limit of its address space in bytes; it is lower if the machine has less free memory.
+    /// The limit of its memory in bytes; it is lower if the node has less to spare.
     pub memory: u64,
 }
 
@@ -128,8 +128,8 @@ impl CompilerProcess {
                 (Stdio::from(opened), &[][..])
             }
         };
-        let spare = spare_memory();
-        let memory = self.memory.min(spare.saturating_add(RESERVED));
+        let spare = spare::memory(Path::new("/"));
+        let memory = self.memory.min(spare.max(LEAST));
         let mut child = self.spawn(digest, input, output, memory, threads(spare)).map_err(|error| {
             ArtifactError::Compiler(format!("starting {}: {error}", self.program.display()))
         })?;
@@ -153,7 +153,6 @@ impl CompilerProcess {
             .arg(memory.to_string())
             .arg(output)
             .env_clear()
-            // Each thread reserves address space, which the limit includes.
             .env("RAYON_NUM_THREADS", threads.to_string())
             .env("MALLOC_ARENA_MAX", "2")
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
@@ -163,14 +162,6 @@ impl CompilerProcess {
             .kill_on_drop(true)
             .spawn()
     }
-}
-
-/// The memory that is available without swapping; the maximum if the system does not report it.
-fn spare_memory() -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let available = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kibibytes = available.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
-    kibibytes.map_or(u64::MAX, |kibibytes| kibibytes.saturating_mul(1024))
 }
 
 /// The compiler's number of threads: one for each core, fewer if memory is scarce.
@@ -233,6 +224,10 @@ fn interpret(status: ExitStatus, message: &str, memory: u64) -> Result<(), Artif
     };
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),
+        _ if message.contains("memory allocation of") => Err(ArtifactError::Compiler(format!(
+            "the module needs more than the {} MiB of memory that this node can spare; free some, or use a larger node",
+            memory >> 20
+        ))),
         (Some(code), _) if code == i32::from(child::REFUSED) => {
             Err(ArtifactError::Refused(message.to_owned()))
         }
@@ -260,6 +255,8 @@ mod tests {
     fn the_compilers_exit_status_says_whether_the_module_is_invalid() {
         let exit = |code: i32| ExitStatus::from_raw(code << 8);
         assert_eq!(interpret(exit(0), "chatter", 0), Ok(()));
+        let short = interpret(ExitStatus::from_raw(6), "memory allocation of 8 bytes failed", 96 << 20);
+        assert!(short.unwrap_err().to_string().contains("needs more than the 96 MiB"));
         assert_eq!(interpret(exit(65), "bad\nmodule", 0), Err(ArtifactError::Refused("bad\nmodule".into())));
         assert_eq!(
             interpret(exit(101), "\nthread panicked at x:\nno memory\nnote: run with a backtrace", 0),

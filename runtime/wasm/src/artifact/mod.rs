@@ -13,6 +13,7 @@ mod entries;
 mod error;
 mod key;
 mod native;
+mod spare;
 mod types;
 
 pub use self::cache::{ArtifactCache, ModuleBytes, ModuleSource};

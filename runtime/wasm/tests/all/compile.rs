@@ -126,13 +126,13 @@ async fn embedded_bytes_reach_the_compiler_too() {
 }
 
 #[tokio::test]
-async fn a_gibibyte_is_enough_to_compile_the_shipped_modules() {
+async fn the_least_limit_is_enough_to_compile_the_shipped_modules() {
     let bench = Bench::new();
     for file in ["hello-http.wasm", "testguest.wasm"] {
         let bytes = fs::read(super::node::modules().join(file)).unwrap();
         let source = ModuleSource { flavor: detect(&bytes).unwrap(), ..bench.source(&bytes) };
         let program = std::env::current_exe().unwrap();
-        let compiler = process(program.to_str().unwrap(), own_arguments(), 1 << 30);
+        let compiler = process(program.to_str().unwrap(), own_arguments(), 96 << 20);
         bench.cache(compiler).load(&source).await.unwrap();
     }
 }
