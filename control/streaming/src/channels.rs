@@ -41,6 +41,8 @@ impl Framing {
                 let channel = bytes.split_to(1).first().copied()?;
                 (channel, bytes)
             }
+            // The Python client sends strings so.
+            Message::Text(text) if !self.text => return self.read(Message::Binary(text.into())),
             Message::Text(text) => {
                 let (digit, encoded) = text.as_bytes().split_first()?;
                 (digit.checked_sub(b'0')?, STANDARD.decode(encoded).ok()?.into())

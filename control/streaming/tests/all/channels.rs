@@ -20,7 +20,8 @@ async fn channels_are_apart_and_the_connection_ends_with_the_last() {
     let (mut streams, running) = channels::serve(far, Framing::of("v5.channel.k8s.io"), 2);
     let running = tokio::spawn(running);
     let (mut second, mut first) = (streams.pop().unwrap(), streams.pop().unwrap());
-    for message in [&b"\x01b"[..], b"\x00a", b"\x00", b"\x07?", b"\xff\x00"] {
+    client.send(Message::text("\x00a")).await.unwrap();
+    for message in [&b"\x01b"[..], b"\x00", b"\x07?", b"\xff\x00"] {
         client.send(Message::binary(message)).await.unwrap();
     }
     let mut heard = String::new();
