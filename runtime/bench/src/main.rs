@@ -2,6 +2,7 @@
 //! nothing here asserts. Build with `cargo build --release` first.
 #![allow(clippy::print_stdout, reason = "a benchmark's output is its purpose")]
 
+mod api;
 mod application;
 mod density;
 mod disk;
@@ -50,6 +51,12 @@ struct Args {
     /// The etcd to compare with
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
+    /// The kube-apiserver to compare the API with; without one, only sampan is measured
+    #[arg(long)]
+    kube_apiserver: Option<PathBuf>,
+    /// Pods that the API holds while it is measured
+    #[arg(long, default_value_t = 10_000)]
+    api_pods: usize,
     /// Members of the clusters that are compared
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3])]
     members: Vec<usize>,
@@ -100,6 +107,10 @@ enum Section {
     Scheduling,
     /// The store beside etcd; needs root and etcd
     Store,
+    /// The CPU usage of three idle servers, beside three members of etcd; needs root and etcd
+    IdleServers,
+    /// Requests, watches and memory of the API, beside kube-apiserver on etcd
+    Api,
     /// Servers on machines of their own (network namespaces; needs root) survive what can happen
     Faults,
 }
@@ -153,6 +164,11 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
             faults::run(&faults::Options { sampan, rounds, only, logs, agent }).await
         }
         Section::Scheduling => scheduling::run(&args.sampan).await,
+        Section::Api => {
+            let peer = args.kube_apiserver.as_deref().map(|apiserver| (apiserver, args.etcd.as_path()));
+            api::run(&args.sampan, peer, args.api_pods).await
+        }
+        Section::IdleServers => rivals::idle_cpu::run(&args.rivals()).await,
         Section::Store => rivals::run(&args.rivals()).await,
     }
 }

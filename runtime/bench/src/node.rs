@@ -117,9 +117,16 @@ impl NodeProcess {
     }
 
     pub(crate) async fn client(&self) -> Result<kube::Client, BenchError> {
+        Ok(kube::Client::try_from(self.config().await?)?)
+    }
+
+    pub(crate) async fn config(&self) -> Result<kube::Config, BenchError> {
         let config = Kubeconfig::read_from(self.data.join("kubeconfig.yaml"))?;
-        let config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
-        Ok(kube::Client::try_from(config)?)
+        Ok(kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?)
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
     }
 
     /// Resident memory in bytes.

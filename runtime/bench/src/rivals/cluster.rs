@@ -253,8 +253,13 @@ impl Cluster {
 
     /// The CPU time of all running members so far.
     pub(crate) fn cpu(&self) -> Result<Duration, BenchError> {
+        Ok(self.cpu_of_each()?.iter().sum())
+    }
+
+    /// The CPU time of each running member so far.
+    pub(crate) fn cpu_of_each(&self) -> Result<Vec<Duration>, BenchError> {
         let running = self.members.iter().filter_map(|member| member.child.as_ref());
-        running.map(|child| process::cpu(child.id())).sum()
+        running.map(|child| process::cpu(child.id())).collect()
     }
 
     pub(crate) fn stop(mut self) -> Result<(), BenchError> {
@@ -277,7 +282,7 @@ impl Drop for Cluster {
 }
 
 /// A port that is free at present for both TCP and UDP.
-fn free_port() -> Result<u16, BenchError> {
+pub(crate) fn free_port() -> Result<u16, BenchError> {
     loop {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         if std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok() {

@@ -4,6 +4,7 @@
 mod client;
 mod cluster;
 mod failover;
+pub(crate) mod idle_cpu;
 mod load;
 
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use crate::node::BenchError;
 use crate::report::{self, megabytes};
+pub(crate) use cluster::free_port;
 use cluster::{Cluster, System};
 use load::Load;
 
