@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use sampan_api::custom::Definition;
 use sampan_api::scheme::{Resource, Scheme};
-use sampan_store::{Storage, StorageError};
+use sampan_store::StorageError;
 
 use crate::cacher::Caches;
+use crate::encryption::EncryptedStorage;
 use crate::kinds::custom_resource::CustomResources;
 use crate::registry::Registry;
 use crate::strategy::Strategy;
@@ -30,7 +31,7 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// The built-in resources, kept by these strategies.
     pub(crate) fn built_in(
-        storage: &Arc<dyn Storage>,
+        storage: &Arc<EncryptedStorage>,
         caches: &Arc<Caches>,
         strategies: Vec<(Arc<Resource>, Arc<dyn Strategy>)>,
         webhooks: &WebhookClient,
@@ -56,7 +57,7 @@ impl Catalog {
     pub(crate) async fn define(
         &mut self,
         definitions: &[Definition],
-        storage: &Arc<dyn Storage>,
+        storage: &Arc<EncryptedStorage>,
         caches: &Arc<Caches>,
         webhooks: &WebhookClient,
     ) -> Result<Vec<String>, StorageError> {

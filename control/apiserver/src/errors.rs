@@ -10,7 +10,9 @@ pub(crate) fn storage_status(error: &StorageError) -> Status {
             Status::expired("The resourceVersion for the provided list is too old.")
         }
         StorageError::Future { requested, current } => too_large_resource_version(requested.0, current.0),
-        StorageError::TooLarge { .. } => Status::too_large(format!("Request entity too large: {error}")),
+        StorageError::TooLarge { size, limit } => {
+            Status::too_large(format!("the object has {size} bytes, limit is {limit}"))
+        }
         StorageError::NoSpace => Status::failure(507, "InsufficientStorage", error.to_string()),
         // Without `retryAfterSeconds`: with it, kubectl would wait and try again many times without showing the
         // error.

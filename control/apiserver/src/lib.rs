@@ -17,6 +17,7 @@ mod catalog;
 mod conversion;
 mod definitions;
 mod discovery;
+mod encryption;
 mod endpoints;
 mod errors;
 mod filters;
@@ -45,6 +46,7 @@ pub use auth::{
     Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, UserInfo, revoked,
 };
 pub use body::Body;
+pub use encryption::{EncryptionError, EncryptionSettings};
 pub use filters::take_websocket_token;
 pub use kinds::pod::local::{LocalPod, examine as examine_local_pod};
 pub use nodes::{NodeConnector, NodeError};

@@ -1,14 +1,18 @@
 //! Metrics: one recorder for the process, rendered as Prometheus text.
 
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use http::StatusCode;
-use metrics::{counter, gauge, histogram};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, Response};
+use http_body_util::BodyExt;
+use metrics::{Gauge, Label, counter, gauge, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use sampan_api::scheme::{Scheme, Verb};
+use sampan_store::Storage;
 
-use crate::request::RequestInfo;
+use crate::body::Body;
+use crate::request::{Query, RequestInfo};
 use crate::state::ServerState;
 
 const REQUESTS: &str = "apiserver_request_total";
@@ -48,9 +52,11 @@ pub(crate) fn render(state: &ServerState) -> String {
     gauge!("sampan_watch_cache_revision").set(float(state.caches.progress()));
     for registry in state.catalog().registries() {
         let (objects, watchers) = registry.cacher().counts();
-        let resource = registry.resource().plural.clone();
-        gauge!("apiserver_resource_objects", "resource" => resource.clone()).set(float(objects as u64));
-        gauge!("apiserver_registered_watchers", "resource" => resource).set(float(watchers as u64));
+        let resource = registry.resource();
+        let labels = [("group", resource.group.clone()), ("resource", resource.plural.clone())];
+        gauge!("apiserver_resource_objects", &labels).set(float(objects as u64));
+        gauge!("apiserver_storage_objects", "resource" => resource.qualified()).set(float(objects as u64));
+        gauge!("apiserver_registered_watchers", &labels).set(float(watchers as u64));
     }
     let mut text = handle().map(PrometheusHandle::render).unwrap_or_default();
     if let Some(figures) = &state.figures {
@@ -59,44 +65,90 @@ pub(crate) fn render(state: &ServerState) -> String {
     text
 }
 
-/// What a request is counted as. Only names that we serve become labels, so that no client can make
-/// up new ones.
-pub(crate) struct Labels {
-    verb: &'static str,
-    resource: String,
-    subresource: String,
-    group: String,
+/// A request that is being served, with the labels that Kubernetes gives it. Only names that we serve become labels,
+/// so that no client can make up new ones.
+pub(crate) struct Running {
+    labels: Vec<Label>,
+    begun: Instant,
     long_running: bool,
+    counted: Counted,
 }
 
-impl Labels {
-    /// The labels of a request.
-    pub(crate) fn of(scheme: &Scheme, info: &RequestInfo) -> Self {
-        let verb = Verb::parse(&info.verb).map_or("other", Verb::as_str);
+/// Counts as one in a gauge until it is dropped.
+struct Counted(Gauge);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.decrement(1);
+    }
+}
+
+impl Running {
+    /// Counts a request as running.
+    pub(crate) fn begin(scheme: &Scheme, info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Self {
+        let long_running = info.is_long_running(query);
+        let verb = if long_running && info.verb != "watch" { "CONNECT" } else { verb(info, headers) };
         let resource = scheme.by_gvr(&info.group, &info.version, &info.resource);
         let subresource = resource.and_then(|r| r.subresource(&info.subresource)).map(|s| s.name.clone());
-        Self {
-            verb,
-            resource: resource.map(|r| r.plural.clone()).unwrap_or_default(),
-            subresource: subresource.unwrap_or_default(),
-            group: resource.map(|r| r.group.clone()).unwrap_or_default(),
-            long_running: info.verb == "watch",
-        }
+        let mut labels = vec![
+            Label::new("component", resource.map_or("", |_| "apiserver")),
+            Label::new("group", resource.map(|r| r.group.clone()).unwrap_or_default()),
+            Label::new("resource", resource.map(|r| r.plural.clone()).unwrap_or_default()),
+            Label::new("scope", resource.map_or("", |_| scope(info))),
+            Label::new("subresource", subresource.unwrap_or_default()),
+            Label::new("verb", verb),
+            Label::new("version", resource.map(|r| r.version.clone()).unwrap_or_default()),
+        ];
+        let gauge = match verb {
+            _ if long_running => gauge!("apiserver_longrunning_requests", labels.clone()),
+            "GET" | "LIST" => gauge!("apiserver_current_inflight_requests", "request_kind" => "readOnly"),
+            _ => gauge!("apiserver_current_inflight_requests", "request_kind" => "mutating"),
+        };
+        gauge.increment(1);
+        labels.insert(1, Label::new("dry_run", query.get("dryRun").map_or("", |_| "All")));
+        Self { labels, begun: Instant::now(), long_running, counted: Counted(gauge) }
     }
 
-    /// Counts an answer.
-    pub(crate) fn record(&self, code: StatusCode, took: Duration) {
-        let labels = [
-            ("verb", self.verb.to_owned()),
-            ("group", self.group.clone()),
-            ("resource", self.resource.clone()),
-            ("subresource", self.subresource.clone()),
-        ];
-        let mut counted = labels.to_vec();
-        counted.push(("code", code.as_u16().to_string()));
-        counter!(REQUESTS, &counted).increment(1);
-        if !self.long_running {
-            histogram!(LATENCY, &labels).record(took.as_secs_f64());
+    /// Counts the answer. A long-running request goes on until its body is dropped.
+    pub(crate) fn answered(self, response: Response<Body>) -> Response<Body> {
+        let Self { labels, begun, long_running, counted } = self;
+        let code = Label::new("code", response.status().as_u16().to_string());
+        counter!(REQUESTS, [std::slice::from_ref(&code), &labels].concat()).increment(1);
+        if !long_running {
+            histogram!(LATENCY, labels).record(begun.elapsed());
+            return response;
         }
+        response.map(|body| {
+            Body::new(body.map_err(move |error| {
+                let _owned_by_the_body = &counted;
+                error
+            }))
+        })
+    }
+}
+
+fn verb(info: &RequestInfo, headers: &HeaderMap) -> &'static str {
+    let applies =
+        || headers.get(CONTENT_TYPE).is_some_and(|ty| ty.as_bytes().starts_with(b"application/apply-patch"));
+    match Verb::parse(&info.verb) {
+        Some(Verb::Create) => "POST",
+        Some(Verb::Delete | Verb::DeleteCollection) => "DELETE",
+        Some(Verb::Get) => "GET",
+        Some(Verb::List) => "LIST",
+        Some(Verb::Patch) if applies() => "APPLY",
+        Some(Verb::Patch) => "PATCH",
+        Some(Verb::Update) => "PUT",
+        Some(Verb::Watch) => "WATCH",
+        None => "other",
+    }
+}
+
+fn scope(info: &RequestInfo) -> &'static str {
+    if !info.name.is_empty() || info.verb == "create" {
+        "resource"
+    } else if info.namespace.is_empty() {
+        "cluster"
+    } else {
+        "namespace"
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Response;
 use parking_lot::RwLock;
 use sampan_api::custom::Definition;
-use sampan_store::{Storage, StorageError};
+use sampan_store::StorageError;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +17,7 @@ use crate::auth::{
 use crate::body::Body;
 use crate::cacher::Caches;
 use crate::catalog::Catalog;
+use crate::encryption::EncryptedStorage;
 use crate::flow::Flows;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
@@ -33,7 +34,7 @@ pub type Pages = Arc<dyn Fn(&str) -> Option<Response<Body>> + Send + Sync>;
 
 /// The server's state; made once, then shared.
 pub(crate) struct ServerState {
-    pub(crate) storage: Arc<dyn Storage>,
+    pub(crate) storage: Arc<EncryptedStorage>,
     pub(crate) caches: Arc<Caches>,
     /// What is served now; see [`ServerState::catalog`].
     pub(crate) catalog: RwLock<Arc<Catalog>>,

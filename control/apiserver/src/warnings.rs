@@ -2,6 +2,11 @@
 
 use parking_lot::Mutex;
 
+/// The most warnings of one answer. Each is a header, and Python and hyper refuse answers with more than 100 of those.
+const MOST: usize = 64;
+/// The most bytes of one warning.
+const LONGEST: usize = 4 << 10;
+
 /// Warnings that go to the client beside the answer.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
@@ -12,10 +17,12 @@ pub(crate) struct Warnings {
 impl Warnings {
     /// Adds one; the same one twice is one.
     pub(crate) fn add(&self, text: impl Into<String>) {
-        let text = text.into();
+        let mut text = text.into();
+        text.truncate(text.floor_char_boundary(LONGEST));
         let mut all = self.texts.lock();
-        if !all.contains(&text) {
-            all.push(text);
+        if all.len() <= MOST && !all.contains(&text) {
+            let full = all.len() == MOST;
+            all.push(if full { "further warnings are left out".to_owned() } else { text });
         }
     }
 

@@ -31,7 +31,12 @@ impl std::fmt::Debug for Secret {
 
 /// What seals a backup; never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Passphrase(Secret);
+pub struct Passphrase {
+    text: Secret,
+    /// The file's text with its byte-order mark and inner line ends, where it has any: earlier versions sealed with
+    /// that.
+    verbatim: Option<Secret>,
+}
 
 impl Passphrase {
     /// Refuses an empty passphrase.
@@ -40,14 +45,17 @@ impl Passphrase {
         if text.is_empty() {
             return Err(BackupError::setting("the passphrase is empty"));
         }
-        Ok(Self(Secret(text)))
+        Ok(Self { text: Secret(text), verbatim: None })
     }
 
     /// The text of a file without the line end that editors add.
     pub fn from_file(path: &std::path::Path) -> Result<Self, BackupError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| BackupError::io("reading the passphrase in", &path.display(), source))?;
-        Self::new(text.trim_end_matches(['\r', '\n']))
+        let unreadable = |source| BackupError::io("reading the passphrase in", &path.display(), source);
+        let bytes = std::fs::read(path).map_err(unreadable)?;
+        let text = sampan_util::text::decode(&bytes).map_err(std::io::Error::other).map_err(unreadable)?;
+        let text = text.trim_end_matches('\n');
+        let verbatim = std::str::from_utf8(&bytes).ok().map(|raw| raw.trim_end_matches(['\r', '\n']));
+        Ok(Self { verbatim: verbatim.filter(|raw| *raw != text).map(Secret::new), ..Self::new(text)? })
     }
 }
 
@@ -102,7 +110,7 @@ impl Derivation {
     ) -> Result<(Self, SealingKey), BackupError> {
         let mut salt = [0; SALT_BYTES];
         random(&mut salt)?;
-        let (key, proof) = derive(passphrase.clone(), cost, salt.to_vec()).await?;
+        let (key, proof) = derive(passphrase.text.clone(), cost, salt.to_vec()).await?;
         Ok((Self { function: FUNCTION.into(), cost, salt: hex::encode(&salt), proof }, key))
     }
 
@@ -114,23 +122,24 @@ impl Derivation {
             return Err(strange());
         }
         let salt = hex::decode(&self.salt).filter(|salt| salt.len() == SALT_BYTES).ok_or_else(strange)?;
-        let (key, proof) = derive(passphrase.clone(), self.cost, salt).await?;
-        if proof == self.proof { Ok(key) } else { Err(BackupError::PassphraseWrong) }
+        for text in std::iter::once(&passphrase.text).chain(&passphrase.verbatim) {
+            let (key, proof) = derive(text.clone(), self.cost, salt.clone()).await?;
+            if proof == self.proof {
+                return Ok(key);
+            }
+        }
+        Err(BackupError::PassphraseWrong)
     }
 }
 
 /// On a thread of its own: it keeps a processor busy.
-async fn derive(
-    passphrase: Passphrase,
-    cost: Cost,
-    salt: Vec<u8>,
-) -> Result<(SealingKey, String), BackupError> {
+async fn derive(passphrase: Secret, cost: Cost, salt: Vec<u8>) -> Result<(SealingKey, String), BackupError> {
     let failed = |why: String| BackupError::Sealing { why };
     let derived = tokio::task::spawn_blocking(move || {
         let params = Params::new(cost.memory_kib, cost.passes, 1, Some(2 * KEY_BYTES))?;
         let mut out = [0; 2 * KEY_BYTES];
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-            .hash_password_into(passphrase.0.reveal().as_bytes(), &salt, &mut out)
+            .hash_password_into(passphrase.reveal().as_bytes(), &salt, &mut out)
             .map(|()| out)
     });
     let out = derived
@@ -191,5 +200,23 @@ mod tests {
         }
         std::fs::write(&path, "\n").unwrap();
         assert_eq!(Passphrase::from_file(&path).unwrap_err().to_string(), "the passphrase is empty");
+    }
+
+    #[tokio::test]
+    async fn a_passphrase_opens_its_backups_in_any_encoding() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let marked = "\u{feff}ab\r\n".as_bytes();
+        for (sealed_with, saved) in
+            [("ab", &b"\xff\xfea\0b\0\r\0\n\0"[..]), ("ab", marked), ("\u{feff}ab", marked)]
+        {
+            let cost = Cost { memory_kib: 8, passes: 1 };
+            let (derivation, key) =
+                Derivation::begin(&Passphrase::new(sealed_with).unwrap(), cost).await.unwrap();
+            std::fs::write(file.path(), saved).unwrap();
+            assert_eq!(
+                derivation.repeat(&Passphrase::from_file(file.path()).unwrap()).await.unwrap().0,
+                key.0
+            );
+        }
     }
 }

@@ -159,7 +159,7 @@ impl S3Text {
             )),
             (given, None) => Ok(given.clone()),
             (None, Some(path)) => {
-                let text = std::fs::read_to_string(path)
+                let text = sampan_util::text::read(path)
                     .map_err(|source| BackupError::io("reading", &path.display(), source))
                     .map_err(of("--snapshot-s3-secret-key-file"))?;
                 Ok(Some(Secret::new(text.trim())))

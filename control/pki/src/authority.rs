@@ -118,7 +118,13 @@ impl Authority {
     ) -> Result<String, PkiError> {
         let bad = |source| PkiError::Certificate { what: "a new certificate".to_owned(), source };
         let params = leaf_params(subject, now, life).map_err(bad)?;
-        Ok(params.signed_by(key, &self.issuer).map_err(bad)?.pem())
+        let certificate = params.signed_by(key, &self.issuer).map_err(bad)?;
+        match subject {
+            Subject::Client { user, groups } => {
+                crate::subject::replace(certificate.der(), user, groups, self.issuer.key()).map_err(bad)
+            }
+            Subject::Server { .. } | Subject::Machine { .. } => Ok(certificate.pem()),
+        }
     }
 
     /// Whether this authority signed the certificate and the key fits it.
@@ -156,17 +162,9 @@ fn leaf_params(
             }
             params.subject_alt_names.extend(ips.iter().copied().map(SanType::IpAddress));
         }
-        Subject::Client { user, groups } => {
+        Subject::Client { user, .. } => {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             params.distinguished_name.push(DnType::CommonName, *user);
-            // A distinguished name holds one value of a type here: several groups need several
-            // certificates' worth of attributes, which the library does not write.
-            if let [first, rest @ ..] = groups {
-                params.distinguished_name.push(DnType::OrganizationName, *first);
-                if !rest.is_empty() {
-                    return Err(rcgen::Error::UnsupportedExtension);
-                }
-            }
         }
         Subject::Machine { user, group } => {
             params.extended_key_usages =

@@ -13,6 +13,7 @@ mod kubeconfig;
 mod roots;
 mod serving;
 mod stored;
+mod subject;
 mod verifier;
 
 use std::path::Path;
@@ -30,7 +31,7 @@ pub use front_proxy::{FRONT_PROXY, FrontProxy};
 pub use kubeconfig::kubeconfig;
 pub use roots::{Authorities, Root, Stage, Succession, fingerprint};
 pub use serving::ServingNames;
-pub use stored::{shared_files, stored_admin_kubeconfig};
+pub use stored::{shared_files, stored_admin_kubeconfig, user_kubeconfig};
 pub use verifier::{Moment, Time};
 
 use authority::Authority;
@@ -247,33 +248,24 @@ impl Pki {
         self.client_authority().issue(&Subject::Client { user, groups }, self.now(), self.life.0)
     }
 
-    /// A new certificate (PEM) for the user and group that `request` (a PKCS #10 request, PEM) names, over the
+    /// A new certificate (PEM) for the user and groups that `request` (a PKCS #10 request, PEM) names, over the
     /// key whose possession it proves; valid for `life`, or as long as others where that is shorter.
     ///
     /// Errors: the request does not parse, its signature is not by its key, it names no user, or the group of
     /// those who may do everything.
     pub fn issue_requested(&self, request: &str, life: Option<SignedDuration>) -> Result<String, PkiError> {
         let bad = |source| PkiError::Certificate { what: "the certificate request".to_owned(), source };
-        let request = rcgen::CertificateSigningRequestParams::from_pem(request).map_err(bad)?;
+        let key = rcgen::CertificateSigningRequestParams::from_pem(request).map_err(bad)?.public_key;
         let refuse = |why: &str| PkiError::Unusable { what: why.to_owned() };
-        let named = |kind: &rcgen::DnType| {
-            request.params.distinguished_name.get(kind).and_then(|value| match value {
-                rcgen::DnValue::Utf8String(text) => Some(text.clone()),
-                rcgen::DnValue::PrintableString(text) => Some(text.as_str().to_owned()),
-                rcgen::DnValue::Ia5String(text) => Some(text.as_str().to_owned()),
-                _ => None,
-            })
-        };
-        let user =
-            named(&rcgen::DnType::CommonName).ok_or_else(|| refuse("the request names no user (CN)"))?;
-        let group = named(&rcgen::DnType::OrganizationName);
-        if group.as_deref() == Some(groups::MASTERS) {
+        let (user, groups) =
+            subject::requested(request).ok_or_else(|| refuse("the request names no user (CN)"))?;
+        let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
+        if groups.contains(&groups::MASTERS) {
             return Err(refuse("certificates of system:masters are not signed on request"));
         }
-        let groups: Vec<&str> = group.as_deref().into_iter().collect();
         let subject = Subject::Client { user: &user, groups: &groups };
         let life = life.map_or(self.life.0, |life| life.min(self.life.0));
-        self.client_authority().certify(&subject, &request.public_key, self.now(), life)
+        self.client_authority().certify(&subject, &key, self.now(), life)
     }
 
     /// A new certificate (PEM) for a machine, over the key whose possession `request` (a PKCS #10

@@ -89,6 +89,28 @@ pub fn stored_admin_kubeconfig(dir: &Path, server: &str) -> Result<String, PkiEr
     Ok(kubeconfig(server, &ca, ADMIN, &admin))
 }
 
+/// A kubeconfig with a new certificate for a user, valid for `life` and signed by the authority in `dir`.
+///
+/// Errors: `dir` lacks the cluster's authorities, or they cannot be read.
+pub fn user_kubeconfig(
+    dir: &Path,
+    server: &str,
+    user: &str,
+    groups: &[&str],
+    life: SignedDuration,
+) -> Result<String, PkiError> {
+    let (vault, now) = (Vault::existing(dir), Timestamp::now());
+    for file in [SERVER_FILE, CLIENT_FILE] {
+        let missing =
+            || PkiError::Unusable { what: format!("{file}.key in {}: it is missing", dir.display()) };
+        vault.read_identity(file)?.ok_or_else(missing)?;
+    }
+    let authorities = load_or_create_authorities(&vault, now)?;
+    let authority = crate::roots::authority(authorities.signing_client()?, CLIENT_FILE)?;
+    let identity = authority.issue(&Subject::Client { user, groups }, now, life)?;
+    Ok(kubeconfig(server, &authorities.server_pem(), user, &identity))
+}
+
 pub(crate) fn load_or_create_key(vault: &Vault, file: &str) -> Result<KeyPair, PkiError> {
     let bad = |source| PkiError::Certificate { what: file.to_owned(), source };
     if let Some(pem) = vault.read(file)? {

@@ -393,11 +393,12 @@ impl RaftStore {
         View::of(&self.core).joint
     }
 
-    /// Which servers must run so that they can elect a leader, as a sentence; `None` while this member knows no
-    /// voters.
+    /// Which servers must run so that they can elect a leader, as a sentence; `None` if there is a leader with a
+    /// quorum, and while this member knows no voters. The leader that a member remembers from before its restart does
+    /// not count.
     pub fn who_must_run(&self) -> Option<String> {
         let known = !View::of(&self.core).voters.is_empty();
-        known.then(|| without_quorum(&self.core).to_string())
+        (known && !crate::quorum::is_led(&self.core)).then(|| without_quorum(&self.core).to_string())
     }
 
     /// Takes a member in, without a vote, and returns once it has caught up with the log. A member

@@ -86,7 +86,7 @@ async fn lost(core: &Core) -> NoQuorum {
 
 /// Whether there is a leader with a quorum: this member leads and a quorum has answered it recently, or it has heard
 /// from the leader recently.
-fn is_led(core: &Core) -> bool {
+pub(crate) fn is_led(core: &Core) -> bool {
     match forward::leader(core) {
         Some(leader) if leader == core.id => membership::has_quorum(core),
         Some(leader) => !is_lost(core.timing, core.forward.heard.silence(leader)),

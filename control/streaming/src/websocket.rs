@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures::{Sink, SinkExt, StreamExt};
+use futures::{Sink, SinkExt, Stream, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -86,6 +86,33 @@ where
         .with(|bytes: Bytes| ready(Ok::<_, Error>(Message::Binary(bytes))))
         .sink_map_err(broken);
     tokio::io::join(StreamReader::new(read), SinkWriter::new(CopyToBytes::new(write)))
+}
+
+/// The content of one message.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Payload {
+    /// A text message.
+    Text(String),
+    /// A binary message.
+    Binary(Bytes),
+}
+
+/// Sends messages on a connection that was upgraded to WebSocket, until they end or the client leaves. The client's
+/// pings are answered, and its messages are dropped.
+pub async fn send_all<C>(connection: C, payloads: impl Stream<Item = Payload>)
+where
+    C: AsyncRead + AsyncWrite + Unpin,
+{
+    let (write, mut read) = accept(connection).await.split();
+    let messages = payloads.map(|payload| match payload {
+        Payload::Text(text) => Ok(Message::text(text)),
+        Payload::Binary(bytes) => Ok(Message::Binary(bytes)),
+    });
+    tokio::select! {
+        // An error means that the client has left.
+        _ = messages.forward(ClosesInOrder::new(write)) => {}
+        () = async { while let Some(Ok(_)) = read.next().await {} } => {}
+    }
 }
 
 pub(crate) fn broken(error: Error) -> io::Error {

@@ -4,3 +4,4 @@ pub mod backoff;
 pub mod error;
 pub mod file;
 pub mod hex;
+pub mod text;

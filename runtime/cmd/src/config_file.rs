@@ -23,7 +23,7 @@ pub(crate) fn expand(
     let Some(file) = named_file(arguments.get(at + 1..).unwrap_or_default(), subcommand.get_name()) else {
         return Ok(arguments);
     };
-    let text = crate::text::read(&file)
+    let text = sampan_util::text::read(&file)
         .doing(|| format!("the configuration file {} cannot be read", file.display()))?;
     let given: Vec<OsString> = arguments.split_off(at + 1);
     let (options, others) = options(&text, &file, (command, subcommand), &given)?;
@@ -72,7 +72,8 @@ fn options(
     given: &[OsString],
 ) -> Result<(Vec<OsString>, Vec<Foreign>), CommandError> {
     let wrong = |what: String| CommandError::new(format!("configuration file {}: {what}", file.display()));
-    let content: Value = serde_saphyr::from_str(text).map_err(|error| {
+    let text = crate::manifests::without_empty_documents(text);
+    let content: Value = serde_saphyr::from_str(&text).map_err(|error| {
         wrong(format!("not YAML: {}", error.to_string().lines().next().unwrap_or_default()))
     })?;
     let content = match content {

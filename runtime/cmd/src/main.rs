@@ -31,7 +31,6 @@ mod sources;
 mod static_pods;
 mod store;
 mod supervisor;
-mod text;
 mod ui;
 
 use std::process::ExitCode;

@@ -167,6 +167,7 @@ pub(crate) struct Settings {
     /// Whether the API server also serves the dashboard.
     pub(crate) ui: bool,
     pub(crate) audit_policy: Option<PathBuf>,
+    pub(crate) encryption: Option<sampan_apiserver::EncryptionSettings>,
     pub(crate) oidc: Option<OidcSettings>,
     pub(crate) etcd_listen: Option<SocketAddr>,
     pub(crate) etcd_progress_interval: Duration,
@@ -246,6 +247,10 @@ impl Settings {
             audit_log: args.audit_log_path,
             ui: args.ui,
             audit_policy: args.audit_policy_file,
+            encryption: args.encryption_provider_config.map(|file| sampan_apiserver::EncryptionSettings {
+                file,
+                reload: args.encryption_provider_config_automatic_reload.then_some(Duration::from_secs(5)),
+            }),
             oidc: args.oidc.settings(),
             etcd_listen: args.etcd_listen,
             etcd_progress_interval: args.etcd_watch_progress_notify_interval,
@@ -279,7 +284,8 @@ impl AgentSettings {
 
 /// Reads a secret from a file, without the line feed that editors add at the end.
 pub(crate) fn read_secret(file: &Path, option: &str) -> Result<String, CommandError> {
-    let text = crate::text::read(file).doing(|| format!("{option} {} cannot be read", file.display()))?;
+    let text =
+        sampan_util::text::read(file).doing(|| format!("{option} {} cannot be read", file.display()))?;
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(CommandError::new(format!("{option} {} is empty", file.display()))),
         secret => Ok(secret.to_owned()),

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::names::TYPES;
 use super::parse::{Binding, Each, Expr, What};
 use super::rights::Question;
-use super::value::{Fields, Val};
+use super::value::{Fields, Items, Val};
 use super::{functions, operators};
 
 /// Why an expression has no value.
@@ -47,7 +47,13 @@ pub(super) fn evaluate<'a>(
     variables: Vec<(&'a str, Val<'a>)>,
     left: &mut u64,
 ) -> Outcome<'a> {
-    Evaluation { variables, left }.eval(expr)
+    let mut evaluation = Evaluation { variables, left };
+    let value = evaluation.eval(expr)?;
+    if matches!(value, Val::List(Items::Made(_)) | Val::Map(Fields::Made(_)) | Val::Maybe(_)) {
+        // The caller goes through it.
+        evaluation.pay(operators::weight(&value))?;
+    }
+    Ok(value)
 }
 
 struct Evaluation<'a, 'b> {
@@ -71,7 +77,7 @@ impl<'a> Evaluation<'a, '_> {
 
     fn eval(&mut self, expr: &'a Expr) -> Outcome<'a> {
         self.pay(1)?;
-        Ok(match expr {
+        let value = match expr {
             Expr::Null => Val::Null,
             Expr::Bool(flag) => Val::Bool(*flag),
             Expr::Int(number) => Val::Int(*number),
@@ -119,7 +125,12 @@ impl<'a> Evaluation<'a, '_> {
             }
             Expr::Each(each) => self.each(each)?,
             Expr::Let { name, value, body, how } => self.bind(name, value, body, *how)?,
-        })
+        };
+        if matches!(value, Val::Text(Cow::Owned(_)) | Val::Bytes(Cow::Owned(_))) {
+            // It was copied.
+            self.pay(operators::size(&value))?;
+        }
+        Ok(value)
     }
 
     fn truth(&mut self, expr: &'a Expr) -> Result<bool, Fault> {
@@ -237,6 +248,7 @@ impl<'a> Evaluation<'a, '_> {
 
     fn each(&mut self, each: &'a Each) -> Outcome<'a> {
         let over = self.eval(&each.over)?;
+        self.pay(operators::size(&over))?;
         // Of one name it is the element of a list and the key of a map.
         let pairs: Vec<(Val<'a>, Val<'a>)> = match &over {
             Val::List(items) => {

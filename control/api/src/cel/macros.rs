@@ -22,10 +22,10 @@ pub(super) fn macro_of(on: Expr, name: Box<str>, mut arguments: Vec<Expr>) -> Pa
         ("exists", count @ (2 | 3)) => (What::Exists, count - 1, false),
         ("exists_one" | "existsOne", count @ (2 | 3)) => (What::ExistsOne, count - 1, false),
         ("filter", 2) => (What::Filter, 1, false),
-        ("map", 2) => (What::Map, 1, false),
+        ("map" | "sortBy", 2) => (What::Map, 1, false),
         ("map", 3) => (What::Map, 1, true),
-        ("transformList", 3) => (What::Map, 2, false),
-        ("transformList", 4) => (What::Map, 2, true),
+        ("transformList" | "transformMapEntry", 3) => (What::Map, 2, false),
+        ("transformList" | "transformMapEntry", 4) => (What::Map, 2, true),
         ("transformMap", 3) => (What::Values, 2, false),
         ("transformMap", 4) => (What::Values, 2, true),
         _ => return Ok(Expr::Call { on: Some(Box::new(on)), name, arguments }),
@@ -35,7 +35,28 @@ pub(super) fn macro_of(on: Expr, name: Box<str>, mut arguments: Vec<Expr>) -> Pa
     let mut rest = rest.into_iter();
     let filter = if filtered { rest.next() } else { None };
     let body = rest.next().ok_or("a macro lacks an expression")?;
-    Ok(Expr::Each(Box::new(Each { over: on, what, names, filter, body })))
+    let element = Expr::Variable(names.first().cloned().unwrap_or_default());
+    let each = |body| Expr::Each(Box::new(Each { over: on, what, names, filter, body }));
+    Ok(match &*name {
+        "sortBy" => call("@sortPairs", each(Expr::List(vec![body, element]))),
+        "transformMapEntry" => call("@mergeMaps", each(body)),
+        _ => each(body),
+    })
+}
+
+/// A list or map that `build` makes of values, each with whether it is marked as optional (`[?a]`, `{?k: a}`): such
+/// a value is left out if it is missing.
+pub(super) fn literal(values: Vec<(bool, Expr)>, build: impl FnOnce(Vec<Expr>) -> Expr) -> Expr {
+    if !values.iter().any(|(optional, _)| *optional) {
+        return build(values.into_iter().map(|(_, value)| value).collect());
+    }
+    let optionals =
+        values.into_iter().map(|(optional, value)| if optional { value } else { call("optional.of", value) });
+    call("optional.unwrap", build(optionals.collect()))
+}
+
+fn call(name: &str, argument: Expr) -> Expr {
+    Expr::Call { on: None, name: name.into(), arguments: vec![argument] }
 }
 
 fn variable(expr: Expr) -> Result<Box<str>, String> {

@@ -19,6 +19,7 @@ mod value;
 use parse::Expr;
 
 pub use eval::Fault;
+pub use functions::duration;
 pub use rights::{Answer, Question, Rights};
 pub use types::Ty;
 pub use value::{Fields, Items, Val};

@@ -21,19 +21,30 @@ pub(super) fn size(value: &Val<'_>) -> usize {
     }
 }
 
-/// What it costs to compare with a value, all that is in it counted.
-fn weight(value: &Val<'_>) -> usize {
-    let inner = match value {
-        Val::List(items) => items.iter().map(|item| weight(&item)).sum(),
-        Val::Map(fields) => fields.iter().map(|(_, value)| weight(&value)).sum(),
-        value => size(value),
-    };
-    inner.saturating_add(1)
+/// What it costs to go through a value, all that is in it counted. Values share their parts, so one can be far larger
+/// than what it cost to make: counting stops where no budget would suffice.
+pub(super) fn weight(value: &Val<'_>) -> usize {
+    fn count(value: &Val<'_>, sum: &mut usize) -> bool {
+        *sum += 1;
+        *sum as u64 <= super::MOST_AT_ONCE
+            && match value {
+                Val::List(items) => items.iter().all(|item| count(&item, sum)),
+                Val::Map(fields) => fields.iter().all(|(key, value)| count(&key, sum) && count(&value, sum)),
+                Val::Maybe(Some(value)) => count(value, sum),
+                value => {
+                    *sum += size(value);
+                    true
+                }
+            }
+    }
+    let mut sum = 0;
+    count(value, &mut sum);
+    sum
 }
 
 /// What an operator costs.
 pub(super) fn cost(operator: Operator, left: &Val<'_>, right: &Val<'_>) -> usize {
-    let composite = |value: &Val<'_>| matches!(value, Val::List(_) | Val::Map(_));
+    let composite = |value: &Val<'_>| matches!(value, Val::List(_) | Val::Map(_) | Val::Maybe(_));
     let compares = matches!(operator, Operator::Equal | Operator::NotEqual | Operator::In);
     if compares && composite(left) && composite(right) {
         // The keys of maps that expressions made are looked for one by one.
@@ -44,14 +55,21 @@ pub(super) fn cost(operator: Operator, left: &Val<'_>, right: &Val<'_>) -> usize
     size(left).saturating_add(size(right))
 }
 
-/// What a function costs: some compare every element of a list with every other one.
+/// What a function costs: some compare every element of a list with every other one, and some make results
+/// that are much larger than their arguments.
 pub(super) fn cost_of_call(name: &str, arguments: &[Val<'_>]) -> usize {
     let all: usize = arguments.iter().map(size).sum();
-    match name {
-        "distinct" | "sets.contains" | "sets.equivalent" | "sets.intersects" => {
-            all.saturating_mul(arguments.iter().map(weight).sum())
+    let whole = || arguments.iter().map(weight).sum::<usize>();
+    match (name, arguments) {
+        ("distinct" | "sets.contains" | "sets.equivalent" | "sets.intersects" | "@mergeMaps", _) => {
+            all.saturating_mul(whole())
         }
-        "indexOf" | "lastIndexOf" => arguments.iter().map(weight).sum(),
+        ("replace", [Val::Text(text), Val::Text(from), to, ..]) => {
+            text.matches(&**from).count().saturating_mul(size(to)).saturating_add(all)
+        }
+        ("join", [list, between]) => size(list).saturating_mul(size(between)).saturating_add(whole()),
+        ("lists.range", [Val::Int(count)]) => usize::try_from((*count).max(0)).unwrap_or(usize::MAX),
+        ("indexOf" | "lastIndexOf" | "flatten" | "format" | "join" | "sum", _) => whole(),
         _ => all,
     }
 }

@@ -1,7 +1,7 @@
 //! Expressions as trees.
 
 use super::lex::{Token, lex};
-use super::macros::macro_of;
+use super::macros::{literal, macro_of};
 use super::value::plain_name;
 
 /// Expressions within expressions, at most so deep.
@@ -338,7 +338,7 @@ impl Parser {
                 let maybe = self.accept("?");
                 let name = self.name()?;
                 expr = if !maybe && self.accept("(") {
-                    let arguments = self.list(")")?;
+                    let arguments = self.arguments()?;
                     macro_of(expr, name, arguments)?
                 } else {
                     Expr::Select { of: Box::new(expr), name, maybe }
@@ -371,18 +371,11 @@ impl Parser {
     }
 
     fn fields(&mut self) -> Result<Vec<(Box<str>, bool, Expr)>, String> {
-        let mut fields = Vec::new();
-        while !self.accept("}") {
-            let maybe = self.accept("?");
-            let name = self.name()?;
-            self.expect(":")?;
-            fields.push((plain_name(&name).into(), maybe, self.expression()?));
-            if !self.accept(",") {
-                self.expect("}")?;
-                break;
-            }
-        }
-        Ok(fields)
+        self.separated("}", |parser| {
+            let (maybe, name) = (parser.accept("?"), parser.name()?);
+            parser.expect(":")?;
+            Ok((plain_name(&name).into(), maybe, parser.expression()?))
+        })
     }
 
     fn primary(&mut self) -> Parsed {
@@ -392,7 +385,7 @@ impl Parser {
             return Ok(inner);
         }
         if self.accept("[") {
-            return self.list("]").map(Expr::List);
+            return self.elements();
         }
         if self.accept("{") {
             return self.map();
@@ -408,12 +401,12 @@ impl Parser {
                 "true" => Ok(Expr::Bool(true)),
                 "false" => Ok(Expr::Bool(false)),
                 "null" => Ok(Expr::Null),
-                "has" if self.accept("(") => match self.list(")")?.pop() {
+                "has" if self.accept("(") => match self.arguments()?.pop() {
                     Some(Expr::Select { of, name, .. }) => Ok(Expr::Has { of, name }),
                     _ => Err("invalid argument to has() macro".to_owned()),
                 },
                 _ if self.accept("(") => {
-                    Ok(Expr::Call { on: None, name: name.into(), arguments: self.list(")")? })
+                    Ok(Expr::Call { on: None, name: name.into(), arguments: self.arguments()? })
                 }
                 _ => Ok(Expr::Variable(name.into())),
             },
@@ -424,30 +417,38 @@ impl Parser {
         }
     }
 
-    /// Expressions with commas between them, up to a symbol.
-    fn list(&mut self, end: &str) -> Result<Vec<Expr>, String> {
-        let mut list = Vec::new();
+    /// Items with commas between them, up to a symbol.
+    fn separated<T>(
+        &mut self,
+        end: &str,
+        item: fn(&mut Self) -> Result<T, String>,
+    ) -> Result<Vec<T>, String> {
+        let mut items = Vec::new();
         while !self.accept(end) {
-            list.push(self.expression()?);
+            items.push(item(self)?);
             if !self.accept(",") {
                 self.expect(end)?;
                 break;
             }
         }
-        Ok(list)
+        Ok(items)
+    }
+
+    fn arguments(&mut self) -> Result<Vec<Expr>, String> {
+        self.separated(")", Self::expression)
+    }
+
+    fn elements(&mut self) -> Parsed {
+        Ok(literal(self.separated("]", |parser| Ok((parser.accept("?"), parser.expression()?)))?, Expr::List))
     }
 
     fn map(&mut self) -> Parsed {
-        let mut entries = Vec::new();
-        while !self.accept("}") {
-            let key = self.expression()?;
-            self.expect(":")?;
-            entries.push((key, self.expression()?));
-            if !self.accept(",") {
-                self.expect("}")?;
-                break;
-            }
-        }
-        Ok(Expr::Map(entries))
+        let entries = self.separated("}", |parser| {
+            let (optional, key) = (parser.accept("?"), parser.expression()?);
+            parser.expect(":")?;
+            Ok((key, (optional, parser.expression()?)))
+        })?;
+        let (keys, values): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+        Ok(literal(values, |values| Expr::Map(keys.into_iter().zip(values).collect())))
     }
 }

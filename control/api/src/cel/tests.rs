@@ -229,3 +229,33 @@ fn expressions_are_checked_against_the_fields_of_objects() {
         assert_eq!(complaints, expected, "{text}");
     }
 }
+
+#[test]
+fn lists_and_maps_are_rebuilt_and_times_have_zones() {
+    for text in [
+        "[0, ?self.?a, ?self.?b] == [0, 1]",
+        "{'x': 0, ?'a': self.?a, ?'b': self.?b} == {'x': 0, 'a': 1}",
+        "['bb', 'c', 'aaa'].sortBy(s, size(s)) == ['c', 'bb', 'aaa']",
+        "self.transformMapEntry(k, v, {v: k}) == {1: 'a'}",
+        "timestamp('2020-07-01T00:00:00Z').getHours('Europe/Berlin') == 2",
+        "timestamp('2020-07-01T00:00:00Z').getHours('+05:00') == 5",
+    ] {
+        assert_eq!(run(text, &json!({"a": 1})).as_deref(), Ok("true"), "{text}");
+    }
+    assert!(run("[1, 'a'].sort()", &json!({})).is_err());
+}
+
+#[test]
+fn results_that_would_be_huge_are_refused_before_they_are_made() {
+    let doubled = format!("[1]{}", ".map(a, [a, a])".repeat(40));
+    for text in [
+        "self.replace('x', self)",
+        "self.split('').join(self)",
+        "lists.range(9000000000)",
+        "cel.bind(copy, self + 'y', lists.range(90000).map(i, copy))",
+        &format!("'%s'.format({doubled})"),
+        &doubled,
+    ] {
+        assert_eq!(run(text, &json!("x".repeat(200_000))), Err(Fault::TooCostly.to_string()), "{text}");
+    }
+}

@@ -1,6 +1,9 @@
 //! Static types of expressions, as far as they can be determined without evaluation: expressions on built-in objects
 //! are checked against the fields of these. An unknown type fits everywhere, so that no valid expression is rejected.
 
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
 use super::parse::{Binding, Each, Expr, Operator, What};
 use crate::schema::{Field, Kind, Message, Shape};
 
@@ -17,6 +20,8 @@ pub enum Ty {
     Map(Box<Ty>),
     /// A built-in object.
     Object(&'static Message),
+    /// An object of a custom resource, with the types of its fields.
+    Fields(Rc<BTreeMap<String, Ty>>),
 }
 
 impl PartialEq for Ty {
@@ -26,6 +31,7 @@ impl PartialEq for Ty {
             (Self::Plain(a), Self::Plain(b)) => a == b,
             (Self::List(a), Self::List(b)) | (Self::Map(a), Self::Map(b)) => a == b,
             (Self::Object(a), Self::Object(b)) => a.name == b.name,
+            (Self::Fields(a), Self::Fields(b)) => Rc::ptr_eq(a, b),
             _ => false,
         }
     }
@@ -39,6 +45,7 @@ impl Ty {
             Self::List(of) => format!("list({})", of.name()),
             Self::Map(of) => format!("map(string, {})", of.name()),
             Self::Object(message) => message.short_name().to_owned(),
+            Self::Fields(_) => "object".to_owned(),
         }
     }
 
@@ -72,6 +79,7 @@ impl Ty {
             | (_, Self::Plain("null_type")) => true,
             (Self::List(a), Self::List(b)) | (Self::Map(a), Self::Map(b)) => a.meets(b),
             (Self::Object(_), Self::Map(_)) | (Self::Map(_), Self::Object(_)) => true,
+            (Self::Fields(_) | Self::Map(_), Self::Fields(_) | Self::Map(_)) => true,
             (a, b) => a == b || a.is_number() && b.is_number(),
         }
     }
@@ -179,7 +187,8 @@ impl<'a> Check<'a> {
                     self.ty(key);
                     self.ty(value);
                 });
-                Ty::Map(Box::new(Ty::Any))
+                // Its keys need not be strings.
+                Ty::Any
             }
             Expr::Made { fields, .. } => {
                 fields.iter().for_each(|(_, _, value)| drop(self.ty(value)));
@@ -193,11 +202,12 @@ impl<'a> Check<'a> {
         match of {
             Ty::Object(message) => match message.field(&super::value::plain_name(name)) {
                 Some(field) => Ty::of_field(field),
-                None => {
-                    self.complaints.push(format!("undefined field '{name}'"));
-                    Ty::Any
-                }
+                None => self.undefined(name),
             },
+            Ty::Fields(fields) => {
+                let found = fields.get(name).or_else(|| fields.get(&super::value::plain_name(name)));
+                found.cloned().unwrap_or_else(|| self.undefined(name))
+            }
             Ty::Map(of) => (**of).clone(),
             Ty::Any => Ty::Any,
             other => {
@@ -205,6 +215,11 @@ impl<'a> Check<'a> {
                 Ty::Any
             }
         }
+    }
+
+    fn undefined(&mut self, field: &str) -> Ty {
+        self.complaints.push(format!("undefined field '{field}'"));
+        Ty::Any
     }
 
     fn expect_bool(&mut self, expr: &'a Expr) {
@@ -251,12 +266,10 @@ impl<'a> Check<'a> {
             _ => (Ty::Any, Ty::Any),
         };
         let depth = self.known.len();
+        let element = if key == Ty::Plain("string") { key.clone() } else { value.clone() };
         match each.names.as_slice() {
-            [name] => {
-                let is_map = key == Ty::Plain("string");
-                self.known.push((name, if is_map { key } else { value.clone() }));
-            }
-            [first, second] => self.known.extend([(&**first, key), (&**second, value.clone())]),
+            [name] => self.known.push((name, element.clone())),
+            [first, second] => self.known.extend([(&**first, key), (&**second, value)]),
             _ => {}
         }
         if let Some(filter) = &each.filter {
@@ -266,9 +279,9 @@ impl<'a> Check<'a> {
         self.known.truncate(depth);
         match each.what {
             What::All | What::Exists | What::ExistsOne => Ty::Plain("bool"),
-            What::Filter => Ty::List(Box::new(value)),
+            What::Filter => Ty::List(Box::new(element)),
             What::Map => Ty::List(Box::new(body)),
-            What::Values => Ty::Map(Box::new(body)),
+            What::Values => Ty::Any,
         }
     }
 }

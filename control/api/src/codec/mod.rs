@@ -1,10 +1,12 @@
-//! Request bodies to `serde_json::Value`: JSON with its duplicates noticed, and protobuf.
+//! Request bodies to `serde_json::Value`: JSON and YAML with their duplicates noticed, and protobuf.
 //!
 //! Objects are JSON inside. Nothing is encoded here: answers are JSON, which every client accepts.
 
+pub mod extent;
 pub mod json;
 pub mod protobuf;
 mod wire;
+pub mod yaml;
 
 /// A body that cannot be read. `Display` is the sentence as Kubernetes words it; answers are
 /// 400 `BadRequest` with more words around it.

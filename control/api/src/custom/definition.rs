@@ -46,7 +46,7 @@ impl Definition {
         let conversion = conversion(spec);
         let row = |version: &Value| -> Option<Arc<Resource>> {
             let kind = name("kind");
-            let custom = custom(version, group, &kind, conversion.as_ref())?;
+            let custom = custom(version, group, (&kind, &name("listKind")), conversion.as_ref())?;
             Some(Arc::new(Resource {
                 group: group.to_owned(),
                 version: version.get("name")?.as_str()?.to_owned(),
@@ -119,13 +119,14 @@ fn conversion(spec: &Value) -> Option<Arc<Conversion>> {
 fn custom(
     version: &Value,
     group: &str,
-    kind: &str,
+    (kind, list_kind): (&str, &str),
     conversion: Option<&Arc<Conversion>>,
 ) -> Option<Arc<Custom>> {
     let name = version.get("name")?.as_str()?;
     let nothing = Value::Null;
     let schema = version.pointer("/schema/openAPIV3Schema").unwrap_or(&nothing);
-    let text = format!("{version}{}", conversion.map(|of| of.client.to_string()).unwrap_or_default());
+    let text =
+        format!("{version}{list_kind}{}", conversion.map(|of| of.client.to_string()).unwrap_or_default());
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
     let reversed: Vec<&str> = group.rsplit('.').collect();
@@ -143,6 +144,7 @@ fn custom(
     let custom = Arc::new(Custom {
         name: intern::text(&full_name),
         kind: (intern::text(group), intern::text(name), intern::text(kind)),
+        list_kind: list_kind.to_owned(),
         schema: Schema::read(schema),
         has_status: version.pointer("/subresources/status").is_some_and(|status| !status.is_null()),
         scale: version.pointer("/subresources/scale").and_then(scale),

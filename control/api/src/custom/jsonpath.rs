@@ -169,6 +169,11 @@ fn bracket(inner: &str) -> Result<Step, String> {
     if inner == "*" {
         return Ok(Step::All);
     }
+    // A column shows only the first value, so a slice is as good as its first element.
+    let first = inner.split(':').next().unwrap_or_default();
+    if let Ok(index) = if first.is_empty() { Ok(0) } else { first.parse() } {
+        return Ok(Step::Element(index));
+    }
     if let Some(name) = unquoted(inner) {
         return Ok(Step::Member(name.into()));
     }
@@ -177,7 +182,7 @@ fn bracket(inner: &str) -> Result<Step, String> {
         let path = path.trim().strip_prefix('@').ok_or("a filter begins with @")?;
         return Ok(Step::Where(JsonPath::parse(path)?, condition));
     }
-    inner.parse().map(Step::Element).map_err(|_| format!("invalid array index {inner}"))
+    Err(format!("invalid array index {inner}"))
 }
 
 /// A filter's path, and what the value there is compared with.

@@ -28,6 +28,8 @@ pub struct Custom {
     /// The name of its type in the schema table. It is of this very schema: another one has another name.
     name: &'static str,
     kind: (&'static str, &'static str, &'static str),
+    /// The kind of its lists; empty if the definition names none.
+    pub(crate) list_kind: String,
     /// What its objects hold.
     pub schema: Schema,
     /// Whether statuses are written through `/status` alone.

@@ -4,12 +4,15 @@
 //! Called by the API server's PATCH endpoint. Decoding the body and checking the patched object are
 //! the caller's; nothing here knows about kinds beyond what the schema table says.
 
+mod operations;
 pub mod strategic;
 pub mod three_way;
 
 use serde_json::Value;
 
 use crate::status::Status;
+
+pub use operations::json_patch;
 
 /// How many operations one JSON patch may have.
 pub const MAX_OPERATIONS: usize = 10_000;
@@ -36,21 +39,6 @@ impl From<PatchError> for Status {
             PatchError::TooLarge(text) => Self::too_large(text),
         }
     }
-}
-
-/// Applies the operations of a JSON patch, all or none.
-pub fn json_patch(object: &mut Value, operations: &Value) -> Result<(), PatchError> {
-    if let Some(list) = operations.as_array()
-        && list.len() > MAX_OPERATIONS
-    {
-        let count = list.len();
-        return Err(PatchError::TooLarge(format!(
-            "The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}"
-        )));
-    }
-    let patch: json_patch::Patch = serde_json::from_value(operations.clone())
-        .map_err(|error| PatchError::Malformed(format!("error decoding patch: {error}")))?;
-    json_patch::patch(object, &patch).map_err(|error| PatchError::Unprocessable(error.to_string()))
 }
 
 /// Applies a merge patch: members replace members, `null` removes them, lists are replaced whole.
@@ -96,7 +84,7 @@ mod tests {
         let mut object = json!({});
         let mut code = |patch: Value| Status::from(json_patch(&mut object, &patch).unwrap_err()).code;
         assert_eq!(code(json!({"op": "add"})), 400);
-        assert_eq!(code(json!([{"op": "grow", "path": "/a"}])), 400);
+        assert_eq!(code(json!([{"op": "grow", "path": "/a"}])), 422);
         assert_eq!(code(json!([{"op": "remove", "path": "/a"}])), 422);
         assert_eq!(code(json!([{"op": "add", "path": "/a/b", "value": 1}])), 422);
         let many = vec![json!({"op": "add", "path": "/a", "value": 1}); MAX_OPERATIONS + 1];

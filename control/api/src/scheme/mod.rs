@@ -121,6 +121,13 @@ impl Resource {
         if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
     }
 
+    /// The kind of its lists: `PodList`, or what the definition of a custom resource says.
+    pub fn list_kind(&self) -> String {
+        let named =
+            self.custom.as_ref().map(|custom| custom.list_kind.clone()).filter(|kind| !kind.is_empty());
+        named.unwrap_or_else(|| format!("{}List", self.kind))
+    }
+
     /// Whether the verb is served.
     pub fn serves(&self, verb: Verb) -> bool {
         self.verbs.contains(&verb)

@@ -4,6 +4,7 @@
 
 mod control;
 mod parts;
+mod removed;
 
 use std::sync::Arc;
 
@@ -352,7 +353,9 @@ const POD_ADDRESS: Row = Row {
 
 /// Every built-in resource.
 pub(super) fn resources() -> Vec<Arc<Resource>> {
-    ROWS.iter().chain(control::ROWS).chain(parts::ROWS).map(|row| Arc::new(row.resource())).collect()
+    let current = ROWS.iter().chain(control::ROWS).chain(parts::ROWS);
+    let removed = removed::rows(current.clone()).map(|row| row.resource());
+    current.map(Row::resource).chain(removed).map(Arc::new).collect()
 }
 
 static ROWS: &[Row] = &[

@@ -71,10 +71,6 @@ fn structure(schema: &Value, path: &FieldPath, place: Place, out: &mut Vec<Field
         let known = Type::ALL.map(Type::as_str);
         out.push(FieldError::not_supported(&path.child("type"), ty, &known));
     }
-    if !ty.is_empty() && flag("x-kubernetes-int-or-string") {
-        let why = "must be empty if x-kubernetes-int-or-string is true";
-        out.push(FieldError::invalid(&path.child("type"), ty, why));
-    }
     if flag("x-kubernetes-embedded-resource") && ty != "object" {
         let why = "must be object if x-kubernetes-embedded-resource is true";
         out.push(FieldError::invalid(&path.child("type"), ty, why));
@@ -117,9 +113,7 @@ fn words(schema: &Value, path: &FieldPath, out: &mut Vec<FieldError>) {
     }
     let additional = schema.get("additionalProperties").filter(|value| !value.is_null());
     let at = path.child("additionalProperties");
-    if additional == Some(&Value::Bool(false)) {
-        out.push(FieldError::forbidden(&at, "additionalProperties cannot be set to false"));
-    } else if additional.is_some()
+    if additional.is_some_and(|additional| *additional != Value::Bool(true))
         && schema
             .get("properties")
             .and_then(Value::as_object)

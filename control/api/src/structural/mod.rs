@@ -9,9 +9,11 @@ mod check;
 mod conform;
 mod expressions;
 pub(crate) mod formats;
+mod go_regex;
 mod node;
 pub(crate) mod patterns;
 mod read;
+mod rule_types;
 mod validate;
 
 use serde_json::Value;
@@ -19,6 +21,7 @@ use serde_json::Value;
 pub use check::{check, unenforced};
 pub use conform::{complete, conform};
 pub use expressions::Expression;
+pub use rule_types::check_rule_types;
 pub use validate::validate;
 
 pub(crate) use node::message;

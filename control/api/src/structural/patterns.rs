@@ -1,31 +1,38 @@
 //! Regular expressions of schemas. Compiled when they are needed; those needed last stay at hand, because one
 //! takes more memory than the rest of its schema.
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use regex::{Regex, RegexBuilder};
+
+use super::go_regex;
 
 /// How many are kept.
 const KEPT: usize = 32;
 /// How large one may become, in bytes.
-const LARGEST: usize = 1 << 20;
+const LARGEST: usize = 4 << 20;
+/// How many bytes one may use to match more quickly.
+const LARGEST_CACHE: usize = 1 << 20;
 
-static PATTERNS: LazyLock<Mutex<Vec<Arc<Regex>>>> = LazyLock::new(Mutex::default);
+static PATTERNS: Mutex<Vec<(String, Arc<Regex>)>> = Mutex::new(Vec::new());
 
-/// Compiles a pattern; the error says why it is invalid.
+/// Compiles a pattern in Go's syntax; the error says why it is invalid.
 pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
     let mut patterns = PATTERNS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(at) = patterns.iter().position(|known| known.as_str() == pattern) {
-        let known = patterns.remove(at);
-        patterns.push(Arc::clone(&known));
-        return Ok(known);
-    }
-    let compiled = RegexBuilder::new(pattern).size_limit(LARGEST).dfa_size_limit(LARGEST).build();
-    let compiled = Arc::new(compiled.map_err(|error| error.to_string())?);
+    let (pattern, compiled) = match patterns.iter().position(|(known, _)| known == pattern) {
+        Some(at) => patterns.remove(at),
+        None => {
+            let mut builder = RegexBuilder::new(&go_regex::translate(pattern));
+            let compiled = builder.octal(true).size_limit(LARGEST).dfa_size_limit(LARGEST_CACHE).build();
+            // The lines before the last show the translated pattern.
+            let why = |error: regex::Error| error.to_string().lines().last().unwrap_or_default().to_owned();
+            (pattern.to_owned(), Arc::new(compiled.map_err(why)?))
+        }
+    };
     if patterns.len() == KEPT {
         patterns.remove(0);
     }
-    patterns.push(Arc::clone(&compiled));
+    patterns.push((pattern, Arc::clone(&compiled)));
     Ok(compiled)
 }
 

@@ -154,7 +154,7 @@ fn only_structural_schemas_are_taken() {
         (field(json!({"type": "array"})), "s.properties[f].items: Required value: must be specified"),
         (
             field(
-                json!({"type": "object", "properties": {"a": {"type": "string"}}, "additionalProperties": true}),
+                json!({"type": "object", "properties": {"a": {"type": "string"}}, "additionalProperties": false}),
             ),
             "s.properties[f].additionalProperties: Forbidden: additionalProperties and properties are mutual exclusive",
         ),

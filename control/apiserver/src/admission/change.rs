@@ -58,8 +58,8 @@ pub(super) fn shown(review: &Review<'_>, resource: &Resource, object: &Value) ->
         return scale_of(resource, object);
     }
     let mut object = object.clone();
-    // The options of a connection are no object of `resource` and are not converted.
-    if review.operation != Operation::Connect {
+    // The options of a connection, an eviction and the like are no objects of `resource` and are not converted.
+    if review.subresource.is_empty() || !matches!(review.operation, Operation::Connect | Operation::Create) {
         conversion::from_stored(resource, &mut object);
     }
     object

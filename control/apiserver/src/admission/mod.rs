@@ -172,7 +172,7 @@ impl Admission {
                 Box::new(node_restriction::NodeRestriction::new(objects.clone())),
                 Box::new(certificate_request::CertificateRequest::new(Arc::clone(roles))),
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
-                Box::new(role_escalation::RoleEscalation::new(Arc::clone(roles))),
+                Box::new(role_escalation::RoleEscalation::new(Arc::clone(roles), objects.clone())),
                 Box::new(service_ranges::UsedRanges::new(objects.clone(), ranges.clone())),
                 Box::new(ParamRights::new(objects.clone(), Arc::clone(authorizer))),
             ],
@@ -233,6 +233,18 @@ impl Admission {
         self.webhooks.mutate(&review, &mut options).await?;
         self.policies.validate(&review, Some(&options)).await?;
         self.webhooks.validate(&review, Some(&options)).await
+    }
+
+    /// Reviews a deletion. Policies and webhooks do not see one that an eviction causes: they saw the eviction.
+    pub(crate) async fn deletion(&self, review: &Review<'_>) -> Result<(), Status> {
+        if review.subresource.is_empty() {
+            self.webhooks.before_deletion(review).await?;
+            return self.validate(review, None).await;
+        }
+        for plugin in &self.plugins {
+            plugin.validate(review, None).await?;
+        }
+        Ok(())
     }
 
     /// Lets every plugin refuse the object.

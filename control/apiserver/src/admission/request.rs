@@ -3,8 +3,8 @@
 use sampan_api::scheme::{Resource, split_api_version};
 use serde_json::{Map, Value, json};
 
-use super::Review;
-use crate::validation::view::text;
+use super::{Operation, Review};
+use crate::validation::view::{set, text};
 
 /// The `AdmissionRequest` without its objects. `resource` is the version in which the webhook or policy gets the
 /// object; `object` is the new object in that version, or the old one if there is no new one.
@@ -27,14 +27,14 @@ pub(super) fn request(uid: &str, review: &Review<'_>, resource: &Resource, objec
         "operation": review.operation.as_str(),
         "userInfo": user(review),
         "dryRun": review.dry_run,
-        "options": review.options,
+        "options": options(review),
     });
     if let Some(members) = request.as_object_mut() {
         for (name, text) in [
             ("subResource", review.subresource),
             ("requestSubResource", review.subresource),
             ("name", review.name),
-            ("namespace", review.namespace),
+            ("namespace", if requested.is_core("namespaces") { review.name } else { review.namespace }),
         ] {
             if !text.is_empty() {
                 members.insert(name.to_owned(), text.into());
@@ -42,6 +42,16 @@ pub(super) fn request(uid: &str, review: &Review<'_>, resource: &Resource, objec
         }
     }
     request
+}
+
+/// The options; those of a patch are shown as the options of the creation or update that it causes.
+fn options(review: &Review<'_>) -> Value {
+    let mut options = review.options.clone();
+    if text(&options, "kind") == "PatchOptions" {
+        let kind = if review.operation == Operation::Create { "CreateOptions" } else { "UpdateOptions" };
+        set(&mut options, &["kind"], kind.into());
+    }
+    options
 }
 
 fn user(review: &Review<'_>) -> Value {

@@ -110,7 +110,7 @@ fn names(list: &[String], name: &str) -> bool {
 impl Policy {
     /// Reads a policy file. The error is a text for the administrator.
     pub(crate) fn read(path: &Path) -> Result<Self, String> {
-        Self::parse(&std::fs::read_to_string(path).map_err(|error| error.to_string())?)
+        Self::parse(&sampan_util::text::read(path).map_err(|error| error.to_string())?)
     }
 
     fn parse(text: &str) -> Result<Self, String> {

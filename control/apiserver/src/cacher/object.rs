@@ -1,6 +1,5 @@
 //! One cached object: the bytes that clients get, and what selectors ask for.
 
-use bytes::Bytes;
 use serde_json::Value;
 
 use crate::strategy::Strategy;
@@ -15,7 +14,9 @@ use crate::strategy::Strategy;
 pub(crate) struct Object {
     key: Box<str>,
     revision: u64,
-    tail: Bytes,
+    tail: Box<[u8]>,
+    /// Where the metadata ends in `tail`.
+    metadata_end: usize,
     labels: Box<[(Box<str>, Box<str>)]>,
     /// Values of the strategy's field labels, in their order.
     fields: Box<[Box<str>]>,
@@ -41,7 +42,8 @@ impl Object {
         let fields = strategy.field_labels().iter().map(|l| strategy.field_value(&value, l).into()).collect();
         let references = strategy.references(&value).join("\n").into();
         let version = strategy.stored_version(&value);
-        Ok(Self { key: key.into(), revision, tail: tail(&mut value), labels, fields, references, version })
+        let (tail, metadata_end) = tail(&mut value);
+        Ok(Self { key: key.into(), revision, tail, metadata_end, labels, fields, references, version })
     }
 
     /// Where the object lies among those of its kind: `namespace/name`, or the name alone.
@@ -99,6 +101,19 @@ impl Object {
     /// Appends the JSON as of `revision`, with its type where one is given.
     pub(crate) fn write(&self, out: &mut Vec<u8>, of: Option<TypeMeta<'_>>, revision: u64) {
         out.reserve(self.tail.len() + 128);
+        self.write_head(out, of, revision);
+        out.extend_from_slice(&self.tail);
+    }
+
+    /// Appends its metadata alone, as a `PartialObjectMetadata` of this version of `meta.k8s.io`.
+    pub(crate) fn write_partial(&self, out: &mut Vec<u8>, version: &str, revision: u64) {
+        let of = TypeMeta { api_version: &format!("meta.k8s.io/{version}"), kind: "PartialObjectMetadata" };
+        self.write_head(out, Some(of), revision);
+        out.extend_from_slice(self.tail.get(..self.metadata_end).unwrap_or_default());
+        out.push(b'}');
+    }
+
+    fn write_head(&self, out: &mut Vec<u8>, of: Option<TypeMeta<'_>>, revision: u64) {
         out.push(b'{');
         if let Some(TypeMeta { api_version, kind }) = of {
             out.extend_from_slice(b"\"kind\":\"");
@@ -113,7 +128,6 @@ impl Object {
         if self.tail.first() != Some(&b'}') {
             out.push(b',');
         }
-        out.extend_from_slice(&self.tail);
     }
 
     /// The object as a tree, as of `revision`.
@@ -135,10 +149,10 @@ pub(crate) struct TypeMeta<'a> {
 }
 
 /// The JSON after `{"metadata":{"resourceVersion":"N",`: the rest of the metadata first, then the
-/// other members without the type.
-fn tail(value: &mut Value) -> Bytes {
+/// other members without the type. Also returns where the metadata ends.
+fn tail(value: &mut Value) -> (Box<[u8]>, usize) {
     let mut out = Vec::new();
-    let Value::Object(members) = value else { return Bytes::from_static(b"}}") };
+    let Value::Object(members) = value else { return (Box::new(*b"}}"), 1) };
     members.remove("apiVersion");
     members.remove("kind");
     let mut metadata = members.remove("metadata").unwrap_or_default();
@@ -148,6 +162,7 @@ fn tail(value: &mut Value) -> Bytes {
     // Each of the two begins with a brace that is not wanted; writing to memory cannot fail.
     let metadata = serde_json::to_vec(&metadata).unwrap_or_default();
     out.extend_from_slice(metadata.get(1..).unwrap_or(b"}"));
+    let metadata_end = out.len();
     if members.is_empty() {
         out.push(b'}');
     } else {
@@ -155,8 +170,8 @@ fn tail(value: &mut Value) -> Bytes {
         let rest = serde_json::to_vec(&members).unwrap_or_default();
         out.extend_from_slice(rest.get(1..).unwrap_or(b"}"));
     }
-    out.shrink_to_fit();
-    out.into()
+    // A copy of the exact size: shrinking in place would leave a gap behind each object.
+    (out.as_slice().into(), metadata_end)
 }
 
 #[cfg(test)]
@@ -166,10 +181,12 @@ mod tests {
     use super::*;
 
     fn written(mut value: Value) -> Value {
+        let (tail, metadata_end) = tail(&mut value);
         let object = Object {
             key: "ns/a".into(),
             revision: 3,
-            tail: tail(&mut value),
+            tail,
+            metadata_end,
             labels: [].into(),
             fields: [].into(),
             references: "".into(),

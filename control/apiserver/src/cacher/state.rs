@@ -163,6 +163,7 @@ impl Cacher {
                     .filter(|o| selection.matches(&*self.strategy, o));
                 (wanted.map(|o| Delivery::added(Arc::clone(o))).collect(), now)
             }
+            Start::Latest => (Vec::new(), now),
             Start::After(revision) => {
                 if revision < state.oldest {
                     return Err(too_old(revision, state.oldest));

@@ -19,6 +19,8 @@ pub(crate) enum Start {
     Now,
     /// With the first change after a revision.
     After(u64),
+    /// With the next change.
+    Latest,
 }
 
 /// What happened to an object, as a watcher with its selection sees it.
@@ -128,9 +130,12 @@ impl Subscription {
         Self { cacher, id, initial, revision, queue }
     }
 
-    /// A revision up to which everything has been queued (though perhaps not yet taken out).
-    pub(crate) fn progress(&self) -> u64 {
-        self.cacher.progress()
+    /// A revision up to which everything has been queued (though perhaps not yet taken out); `None` once the
+    /// watcher is cut off, as it has missed events since.
+    pub(crate) fn progress(&self) -> Option<u64> {
+        // In this order: the cache cuts a watcher off before it advances.
+        let reached = self.cacher.progress();
+        (!self.queue.is_closed()).then_some(reached)
     }
 }
 

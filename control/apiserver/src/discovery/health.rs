@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{Response, StatusCode};
 use sampan_api::status::Status;
-use sampan_store::{RangeRequest, StorageError};
+use sampan_store::{RangeRequest, Storage, StorageError};
 
 use crate::body::Body;
 use crate::call::Call;
@@ -36,6 +36,11 @@ impl Check {
             Self::WatchCache => "watch-cache",
             Self::Shutdown => "shutdown",
         }
+    }
+
+    /// Whether a name means this check; probes that were written for Kubernetes call the store `etcd`.
+    fn is_called(self, name: &str) -> bool {
+        name == self.name() || (self == Self::Store && name == "etcd")
     }
 
     /// The checks behind an endpoint: a server that is only behind or going down must not be killed.
@@ -75,9 +80,9 @@ pub(super) async fn serve(call: &Call, endpoint: &str, rest: &[&str]) -> Result<
     let checks: Vec<Check> = match rest {
         [] => {
             let excluded: Vec<&str> = call.query.all("exclude").collect();
-            all.iter().copied().filter(|check| !excluded.contains(&check.name())).collect()
+            all.iter().copied().filter(|check| !excluded.iter().any(|name| check.is_called(name))).collect()
         }
-        [name] => vec![*all.iter().find(|check| check.name() == *name).ok_or_else(Status::no_such_resource)?],
+        [name] => vec![*all.iter().find(|check| check.is_called(name)).ok_or_else(Status::no_such_resource)?],
         _ => return Err(Status::no_such_resource()),
     };
     let mut lines = String::new();

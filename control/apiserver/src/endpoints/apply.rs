@@ -4,18 +4,17 @@
 use http::{Response, StatusCode};
 use sampan_api::apply::Owned;
 use sampan_api::field::{FieldError, FieldPath};
-use sampan_api::scheme::{Resource, Verb};
+use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use sampan_api::{codec, meta};
 use serde_json::{Value, json};
 
 use crate::admission::{Manager, Write};
 use crate::body::Body;
-use crate::call::{Call, Target, authz};
+use crate::call::{Call, Target};
 use crate::conversion;
 use crate::kinds;
 use crate::registry::Updated;
-use crate::request::RequestInfo;
 use crate::request::decode::{self, Duplicates};
 use crate::request::options::{WriteOptions, invalid_options};
 use crate::strategy::Part;
@@ -44,12 +43,10 @@ impl Configuration {
             let error = FieldError::required(&FieldPath::new("fieldManager"), "is required for apply patch");
             return Err(invalid_options("PatchOptions", &[error]));
         }
-        let decoded = if call.body.trim_ascii_start().starts_with(b"{") {
-            let decoded = codec::json::decode(&call.body)
-                .map_err(|error| Status::bad_request(format!("error decoding YAML: {error}")))?;
-            decode::Decoded::from(decoded)
-        } else {
-            decode::body("application/yaml", &call.body, ("", ""))?
+        // Most clients send JSON, which is quicker to read.
+        let decoded = match codec::json::decode(&call.body) {
+            Ok(decoded) => decode::Decoded::from(decoded),
+            Err(_) => decode::body("application/yaml", &call.body, ("", ""))?,
         };
         let owned = if call.query.flag("force") { Owned::Take } else { Owned::Refuse };
         Ok(Self { value: decoded.value, duplicates: decoded.duplicates, options, owned })
@@ -110,19 +107,7 @@ pub(super) async fn write(
     let write = call.write(target, part, options.dry_run, &options.object);
     let write = Write { manager: Manager::Given, ..write };
     let wanted = |current: Option<&Value>| applied(call, target, &write, current, configuration);
-    let existing = |current: Option<&Value>| {
-        current.ok_or_else(|| Status::not_found(target.resource, &call.info.name))?;
-        wanted(current)
-    };
-    match target.registry.update(&write, &call.info.name, &existing).await {
-        Err(status) if status.code == 404 && part == Part::Main && call.info.subresource.is_empty() => {
-            // A user who may patch may not always create.
-            let create = RequestInfo { verb: Verb::Create.as_str().to_owned(), ..call.info.clone() };
-            authz::may(call, &create).await?;
-            target.registry.update(&write, &call.info.name, &wanted).await
-        }
-        done => done,
-    }
+    super::update::update_or_create(call, target, &write, &wanted).await
 }
 
 /// The object that the configuration makes of the current one, in the stored shape.

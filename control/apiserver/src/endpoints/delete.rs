@@ -21,7 +21,20 @@ const SCHEMA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const POLICIES: [&str; 3] = ["Foreground", "Background", "Orphan"];
 
 /// Kinds whose deletion is answered with the object even when it is deleted at once.
-const RETURNED: [&str; 2] = ["pods", "serviceaccounts"];
+const RETURNED: [&str; 12] = [
+    "csidrivers",
+    "csinodes",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "pods",
+    "podtemplates",
+    "resourcequotas",
+    "serviceaccounts",
+    "services",
+    "storageclasses",
+    "volumeattachments",
+    "volumeattributesclasses",
+];
 
 /// Deletes one object.
 pub(super) async fn delete(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
@@ -29,7 +42,8 @@ pub(super) async fn delete(call: &Call, target: Target<'_>) -> Result<Response<B
     let Options { deletion, dry_run, object } = options(call)?;
     let write = call.write(target, Part::Main, dry_run, &object);
     let deleted = target.registry.delete(&write, &call.info.name, &deletion).await?;
-    if deleted.gone && !RETURNED.contains(&target.resource.plural.as_str()) {
+    let returned = target.resource.custom.is_none() && RETURNED.contains(&target.resource.plural.as_str());
+    if deleted.gone && !returned {
         return Ok(respond::status(&Status::success(StatusDetails {
             name: call.info.name.clone(),
             group: target.resource.group.clone(),
@@ -54,7 +68,7 @@ pub(super) async fn delete_collection(call: &Call, target: Target<'_>) -> Result
         conversion::from_stored(target.resource, item);
     }
     let list = json!({
-        "kind": format!("{}List", target.resource.kind), "apiVersion": target.resource.api_version(),
+        "kind": target.resource.list_kind(), "apiVersion": target.resource.api_version(),
         "metadata": {"resourceVersion": call.state.caches.progress().to_string()}, "items": items,
     });
     Ok(respond::json(StatusCode::OK, &list))

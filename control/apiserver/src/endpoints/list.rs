@@ -1,6 +1,11 @@
 //! `list`: many objects.
 
-use http::Response;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use http::{Response, StatusCode};
+use sampan_api::selector::fields::FieldSelector;
 use sampan_api::status::Status;
 
 use crate::body::Body;
@@ -8,10 +13,12 @@ use crate::cacher::Selection;
 use crate::call::{Call, Target};
 use crate::conversion;
 use crate::request::ContinueToken;
+use crate::request::negotiate::Format;
 use crate::request::options::ListOptions;
+use crate::respond::{self, ListWriter};
 
 /// Answers the selected objects, or the part of them that the limit allows.
-pub(super) async fn list(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
+pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Response<Body>, Status> {
     let renderer = call.renderer(target)?;
     let options = ListOptions::parse(&call.query)?;
     let request = options.list_request(selection(call, target, &options)?, call.now)?;
@@ -20,12 +27,41 @@ pub(super) async fn list(call: &Call, target: Target<'_>) -> Result<Response<Bod
         _ => status,
     })?;
     listing.objects = target.registry.converted(target.resource, listing.objects).await?;
-    Ok(renderer.list(&listing))
+    let mut writer = ListWriter::new(&renderer, listing);
+    if renderer.output.format == Format::Yaml {
+        let json: Vec<u8> = std::iter::from_fn(|| writer.next(&renderer)).flatten().collect();
+        let list = serde_json::from_slice(&json).map_err(|error| Status::internal(error.to_string()))?;
+        return Ok(respond::value_as(StatusCode::OK, renderer.output, &list));
+    }
+    let first = writer.next(&renderer).unwrap_or_default();
+    let body = if writer.is_done() { first.into() } else { streamed(call, target, first, writer) };
+    Ok(respond::bytes(StatusCode::OK, renderer.output.content_type(), "").map(|_| body))
+}
+
+/// A body whose chunks after the first are written as the client reads them.
+fn streamed(call: &Arc<Call>, target: Target<'_>, first: Vec<u8>, mut writer: ListWriter) -> Body {
+    let (call, resource) = (Arc::clone(call), Arc::clone(target.resource));
+    let rest = std::iter::from_fn(move || {
+        let target = Target { resource: &resource, registry: call.catalog.registry(&resource)? };
+        writer.next(&call.renderer(target).ok()?)
+    });
+    Body::from_stream(stream::iter(std::iter::once(first).chain(rest)).then(|chunk| async {
+        tokio::task::yield_now().await;
+        Ok::<_, Infallible>(chunk)
+    }))
 }
 
 /// Which objects a list, watch or deletion is about; refuses field labels that the kind has not.
 pub(super) fn selection(call: &Call, target: Target<'_>, options: &ListOptions) -> Result<Selection, Status> {
-    let fields = conversion::selector_to_stored(target.resource, options.fields.clone());
+    let mut fields = conversion::selector_to_stored(target.resource, options.fields.clone());
+    // `/watch/…/NAME` names its object in the path, and was authorized for that object alone.
+    let name = call.info.name.as_str();
+    if !name.is_empty() && fields.exact("metadata.name") != Some(name) {
+        if !fields.is_everything() {
+            return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
+        }
+        fields = FieldSelector::equals("metadata.name", name);
+    }
     let known = target.registry.strategy().field_labels();
     let unknown = fields.requirements().iter().find(|r| {
         !known.contains(&r.field.as_str())

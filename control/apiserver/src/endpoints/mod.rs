@@ -26,6 +26,7 @@ mod unstored;
 mod update;
 mod usage;
 mod watch;
+mod websocket;
 
 use std::sync::Arc;
 
@@ -36,6 +37,7 @@ use sampan_api::status::Status;
 use crate::body::Body;
 use crate::call::{Call, Target};
 use crate::strategy::Part;
+use websocket::Content;
 
 /// Serves a request for a resource.
 pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> {
@@ -53,6 +55,13 @@ pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> 
     let verb = Verb::parse(&info.verb).ok_or_else(Status::method_not_allowed)?;
     let collective = matches!(verb, Verb::List | Verb::Watch);
     if resource.namespaced && info.namespace.is_empty() && !collective && !reviewable(resource) {
+        return Err(if info.name.is_empty() {
+            Status::method_not_allowed()
+        } else {
+            Status::no_such_resource()
+        });
+    }
+    if matches!(verb, Verb::Update | Verb::Patch) && info.name.is_empty() {
         return Err(Status::method_not_allowed());
     }
     if verb == Verb::Create && info.subresource.is_empty() && !info.name.is_empty() {
@@ -82,7 +91,7 @@ pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> 
         connect::review(&call, target).await?;
     }
     match (verb, info.subresource.as_str()) {
-        (Verb::Get, "log") => log::get(&call).await,
+        (Verb::Get, "log") => websocket::if_asked(&call, Content::Log, log::get(&call).await?),
         (Verb::Get | Verb::Create, "portforward") => port_forward::serve(&call).await,
         (Verb::Get | Verb::Create, "exec") => remote_command::exec(&call).await,
         (Verb::Get | Verb::Create, "attach") => remote_command::attach(&call).await,
@@ -95,7 +104,7 @@ pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> 
         (Verb::Patch, "scale") => scale::patch(&call, target).await,
         (Verb::Get, _) => get::get(&call, target).await,
         (Verb::List, _) => list::list(&call, target).await,
-        (Verb::Watch, _) => watch::watch(&call, target).await,
+        (Verb::Watch, _) => websocket::if_asked(&call, Content::Events, watch::watch(&call, target).await?),
         (Verb::Create, _) => create::create(&call, target).await,
         (Verb::Update, subresource) => update::update(&call, target, part(subresource)?).await,
         (Verb::Patch, subresource) => patch::patch(&call, target, part(subresource)?).await,

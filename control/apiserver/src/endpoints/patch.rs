@@ -98,7 +98,14 @@ fn patched(
 ) -> Result<Value, Status> {
     let mut object = current.clone();
     conversion::from_stored(resource, &mut object);
-    let mut object = patch.apply(object, warnings).map_err(|why| decode::undecodable(resource, why))?;
+    let mut object = patch.apply(object, warnings).map_err(|why| match why {
+        decode::Refusal::Type(why) | decode::Refusal::Strict(why) => Status::invalid(
+            &Resource::default(),
+            "",
+            &[FieldError::invalid(&FieldPath::new("patch"), "", why)],
+        ),
+        decode::Refusal::Status(status) => *status,
+    })?;
     kinds::complete(resource, &mut object);
     Ok(object)
 }

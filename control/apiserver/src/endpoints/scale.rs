@@ -4,17 +4,18 @@ use http::{Response, StatusCode};
 use sampan_api::field::FieldPath;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::apply;
 use super::patch::Patch;
 use crate::body::Body;
 use crate::call::{Call, Target};
 use crate::request::decode;
+use crate::request::negotiate::Form;
 use crate::request::options::WriteOptions;
 use crate::respond;
 use crate::scale::{SCALE, places, scale_of, scaled};
-use crate::strategy::Part;
+use crate::strategy::{Part, columns};
 use crate::validation::checks::{Errors, not_negative};
 use crate::validation::view::{int, member};
 
@@ -23,7 +24,26 @@ pub(super) async fn get(call: &Call, target: Target<'_>) -> Result<Response<Body
     let output = call.output()?;
     let namespace = call.namespace(target.resource);
     let found = target.registry.get(target.resource, namespace, &call.info.name).await?;
-    Ok(respond::value_as(StatusCode::OK, output, &scale_of(target.resource, &found.value)))
+    let scale = scale_of(target.resource, &found.value);
+    let answer = match output.form {
+        Form::Plain => scale,
+        Form::Partial(version) => respond::partial(scale, version),
+        Form::Table(version) => table(scale, version, call.now),
+    };
+    Ok(respond::value_as(StatusCode::OK, output, &answer))
+}
+
+/// What `kubectl get --subresource=scale` prints.
+fn table(scale: Value, version: &str, now: jiff::Timestamp) -> Value {
+    let [desired, available] =
+        ["spec", "status"].map(|part| int(member(&scale, part), "replicas").unwrap_or_default());
+    let cells = json!([columns::name(&scale), desired, available, columns::age(&scale, now)]);
+    let columns = [("Name", "string", "name"), ("Desired", "integer", ""), ("Available", "integer", ""), ("Age", "string", "")]
+        .map(|(name, ty, format)| json!({"name": name, "type": ty, "format": format, "description": "", "priority": 0}));
+    json!({
+        "kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": {}, "columnDefinitions": columns,
+        "rows": [{"cells": cells, "object": respond::partial(scale, version)}],
+    })
 }
 
 /// Sets the scale to that of the body.
@@ -39,7 +59,7 @@ pub(super) async fn update(call: &Call, target: Target<'_>) -> Result<Response<B
 /// Changes the scale by the body's patch.
 pub(super) async fn patch(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
     if apply::is_asked(call) {
-        let output = call.output()?;
+        let output = call.output_without_table()?;
         let scale = apply::Configuration::read(call)?;
         scale.check(SCALE.0, SCALE.1)?;
         let replicas = int(member(&scale.value, "spec"), "replicas").unwrap_or_default();
@@ -67,7 +87,7 @@ async fn write(
     options: &WriteOptions,
     wanted: &(dyn Fn(&Value) -> Result<Value, Status> + Send + Sync),
 ) -> Result<Response<Body>, Status> {
-    let output = call.output()?;
+    let output = call.output_without_table()?;
     let name = &call.info.name;
     let change = |current: Option<&Value>| {
         let current = current.ok_or_else(|| Status::not_found(target.resource, name))?;

@@ -1,5 +1,6 @@
 //! `watch`: a stream of changes, one JSON object a line.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use rand::Rng;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::list::selection;
 use crate::body::Body;
@@ -24,6 +26,9 @@ const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 
 /// How long before its end a watch sends its last bookmark.
 const FINAL_BOOKMARK_LEAD: Duration = Duration::from_secs(2);
+
+/// No watch lasts longer, whatever its client asks for.
+const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The maximum number of converted events that wait to be sent to a client.
 const QUEUE: usize = 64;
@@ -47,10 +52,9 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         }
         WatchStart::Latest => {
             call.state.caches.wait_current().await?;
-            let now = call.state.caches.progress();
-            target.registry.cacher().subscribe(selection, Start::After(now))
+            target.registry.cacher().subscribe(selection, Start::Latest)
         }
-        WatchStart::After(revision) => target.registry.cacher().subscribe(selection, Start::After(revision)),
+        WatchStart::After(revision) => target.registry.resume(selection, revision).await,
     };
     let mut subscription = match subscribed {
         Ok(subscription) => subscription,
@@ -62,13 +66,14 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         convert(call, target.resource, &mut subscription).await?;
     }
     let now = Instant::now();
-    let deadline = now + options.timeout.unwrap_or_else(default_timeout);
+    let deadline = now + options.timeout.unwrap_or_else(default_timeout).min(LONGEST);
     let final_bookmark = deadline.checked_sub(FINAL_BOOKMARK_LEAD).filter(|at| *at > now);
     let stream = Watch {
         call: Arc::clone(call),
         resource: Arc::clone(target.resource),
         output,
         position: subscription.revision,
+        initial: Some(std::mem::take(&mut subscription.initial).into_iter()),
         subscription,
         headers: true,
         // No bookmarks if a webhook converts the events: a bookmark could overtake an event that is still being
@@ -78,7 +83,8 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         next_bookmark: final_bookmark.map_or(deadline, |at| at.min(now + BOOKMARK_EVERY)),
         final_bookmark,
         deadline,
-        started: false,
+        timer: Box::pin(sleep_until(deadline)),
+        shutdown: Box::pin(call.state.shutdown.clone().cancelled_owned()),
         done: false,
     };
     Ok(streaming(output, Body::from_stream(futures::stream::unfold(stream, Watch::next))))
@@ -151,6 +157,8 @@ struct Watch {
     resource: Arc<Resource>,
     output: Output,
     subscription: Subscription,
+    /// The events that come first, until all of them are written.
+    initial: Option<std::vec::IntoIter<Delivery>>,
     /// Everything up to this revision has been written.
     position: u64,
     /// Whether the next table names its columns.
@@ -160,39 +168,42 @@ struct Watch {
     next_bookmark: Instant,
     final_bookmark: Option<Instant>,
     deadline: Instant,
-    started: bool,
+    /// For the next bookmark or the deadline. Like `shutdown` it is kept, so that an event does not register it anew.
+    timer: Pin<Box<Sleep>>,
+    shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     done: bool,
 }
 
 impl Watch {
     /// The next chunk of the stream.
     async fn next(mut self) -> Option<(Result<Bytes, std::convert::Infallible>, Self)> {
-        let shutdown = self.call.state.shutdown.clone();
-        let mut chunk = if self.started { Vec::new() } else { self.begin() };
+        let mut chunk = self.begin();
         while chunk.is_empty() && !self.done {
+            let due = if self.bookmarks { self.next_bookmark.min(self.deadline) } else { self.deadline };
+            if self.timer.deadline() != due {
+                self.timer.as_mut().reset(due);
+            }
             chunk = tokio::select! {
-                delivery = self.subscription.queue.recv() => match delivery {
-                    Some(delivery) => self.deliver(delivery),
-                    None => return None,
-                },
-                () = sleep_until(self.next_bookmark), if self.bookmarks => self.mark(),
-                () = sleep_until(self.deadline) => self.end(),
-                () = shutdown.cancelled() => self.end(),
+                delivery = self.subscription.queue.recv() => self.deliver(delivery?),
+                () = &mut self.timer => if self.bookmarks && due == self.next_bookmark { self.mark() } else { self.end() },
+                () = &mut self.shutdown => self.end(),
             };
         }
         (!chunk.is_empty()).then(|| (Ok(chunk.into()), self))
     }
 
-    /// The objects that are there, and where they end.
+    /// The next chunk of the events that come first, and the bookmark at their end; nothing after that.
     fn begin(&mut self) -> Vec<u8> {
-        self.started = true;
         let mut out = Vec::new();
-        for delivery in std::mem::take(&mut self.subscription.initial) {
-            self.write(&mut out, &delivery);
-        }
-        self.position = self.subscription.revision;
-        if self.initial_end {
-            self.write_bookmark(&mut out, true);
+        while let Some(initial) = self.initial.as_mut().filter(|_| out.len() < CHUNK) {
+            if let Some(delivery) = initial.next() {
+                self.write(&mut out, &delivery);
+            } else {
+                self.initial = None;
+                if self.initial_end {
+                    self.write_bookmark(&mut out, true);
+                }
+            }
         }
         out
     }
@@ -222,7 +233,7 @@ impl Watch {
             _ => self.deadline + BOOKMARK_EVERY,
         };
         let mut out = Vec::new();
-        let reached = self.subscription.progress();
+        let Some(reached) = self.subscription.progress() else { return self.end() };
         self.drain(&mut out, usize::MAX);
         self.position = self.position.max(reached);
         self.write_bookmark(&mut out, false);

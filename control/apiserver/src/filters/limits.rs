@@ -20,21 +20,33 @@ pub(super) async fn read(body: Body) -> Result<Bytes, Status> {
     match Limited::new(body, MAX_BODY).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
-            Err(Status::too_large(format!("Request entity too large: limit is {MAX_BODY}")))
+            Err(Status::too_large(format!("limit is {MAX_BODY}")))
         }
         Err(error) => Err(Status::bad_request(format!("the request's body cannot be read: {error}"))),
     }
 }
 
-/// Ends work that takes too long, unless the request has no time limit.
+/// Ends work that takes too long, unless the request has no time limit. `timeout` is the parameter with which
+/// a client shortens the limit.
 pub(super) async fn within_deadline<T>(
     long_running: bool,
+    timeout: Option<&str>,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     if long_running {
         return work.await;
     }
-    tokio::time::timeout(DEADLINE, work).await.unwrap_or_else(|_| {
+    let invalid = |text| {
+        Status::bad_request(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))
+    };
+    let asked =
+        timeout.map(|text| sampan_api::cel::duration(text).ok_or_else(|| invalid(text))).transpose()?;
+    let limit = asked
+        .filter(|asked| asked.is_positive())
+        .map_or(DEADLINE, |asked| asked.unsigned_abs().min(DEADLINE));
+    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
         Err(Status::timeout("Timeout: request did not complete within the allotted timeout"))
     })
 }

@@ -12,7 +12,6 @@ mod websocket_token;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures::FutureExt;
 use http::{HeaderValue, Method, Request, Response};
@@ -39,13 +38,12 @@ pub(crate) async fn handle(
     caller: Caller,
     request: Request<Body>,
 ) -> Response<Body> {
-    let started = Instant::now();
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
     let id = request_id(&request);
     let head = request.method() == http::Method::HEAD;
     let catalog = state.catalog();
-    let labels = metrics::Labels::of(&catalog.scheme, &info);
+    let running = metrics::Running::begin(&catalog.scheme, &info, &query, request.headers());
     let work = Box::pin(chain(state, caller, request, info, query, id.clone()));
     let mut response = match AssertUnwindSafe(work).catch_unwind().await {
         Ok(response) => response,
@@ -61,11 +59,10 @@ pub(crate) async fn handle(
         .headers_mut()
         .entry(http::header::CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("no-cache, private"));
-    labels.record(response.status(), started.elapsed());
     if head {
         *response.body_mut() = Body::empty();
     }
-    response
+    running.answered(response)
 }
 
 /// The client's own id for the request, if it is a decent one; else a new one.
@@ -131,7 +128,10 @@ async fn chain(
             let head = (parts.method, parts.uri, parts.version);
             extension::serve(call, router, head, body).await
         }
-        None => limits::within_deadline(long_running, serve(call, body, level)).await,
+        None => {
+            let timeout = call.query.get("timeout").map(str::to_owned);
+            limits::within_deadline(long_running, timeout.as_deref(), serve(call, body, level)).await
+        }
     };
     let (mut response, mut remarks) =
         answered.unwrap_or_else(|status| (respond::status(&status), Remarks::default()));
@@ -165,6 +165,10 @@ async fn serve(mut call: Call, body: Body, level: Level) -> Result<(Response<Bod
         discovery::serve(&call).await
     };
     let mut response = answered.unwrap_or_else(|status| respond::status(&status));
+    if call.query.flag("pretty") && !call.info.is_long_running(&call.query) && call.info.subresource != "log"
+    {
+        response = indented(response).await;
+    }
     if let Some(class) = &class {
         class.name(response.headers_mut());
     }
@@ -184,12 +188,22 @@ fn sent(call: &Call) -> Option<Value> {
         .or_else(|| decode::body(call.content_type(), &call.body, ("", "")).ok().map(|decoded| decoded.value))
 }
 
-/// Reads the body of a response for the audit log. Returns the response, complete again, and the object in it.
+/// Reads the body of a response. Returns the response, complete again, and the object in it.
 async fn read_answer(response: Response<Body>) -> (Response<Body>, Option<Value>) {
     let (head, body) = response.into_parts();
     let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     let object = serde_json::from_slice(&bytes).ok();
     (Response::from_parts(head, Body::from(bytes)), object)
+}
+
+/// The response with its JSON indented; other bodies stay as they are.
+async fn indented(response: Response<Body>) -> Response<Body> {
+    let (mut response, object) = read_answer(response).await;
+    if let Some(object) = object {
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+        *response.body_mut() = format!("{object:#}").into();
+    }
+    response
 }
 
 /// Impersonation and authorization. The user that was impersonated, if one was.

@@ -149,6 +149,7 @@ fn strategy(resource: &Resource, settings: &Settings) -> Option<Arc<dyn Strategy
         ("networking.k8s.io", "networkpolicies") => Arc::new(network_policy::NetworkPolicies),
         ("node.k8s.io", "runtimeclasses") => Arc::new(runtime_class::RuntimeClasses),
         ("scheduling.k8s.io", "priorityclasses") => Arc::new(priority_class::PriorityClasses),
+        ("policy", "podsecuritypolicies") => Arc::new(old::POD_SECURITY_POLICIES),
         ("policy", "poddisruptionbudgets") => Arc::new(pod_disruption_budget::PodDisruptionBudgets),
         ("admissionregistration.k8s.io", _) => {
             match admission_policy::AdmissionPolicies::of(&resource.kind) {
@@ -197,7 +198,7 @@ pub(crate) fn complete(resource: &Resource, object: &mut Value) {
             ("admissionregistration.k8s.io", _) => {
                 match admission_policy::AdmissionPolicies::of(&resource.kind) {
                     Some(policies) => policies.complete(members),
-                    None => webhook_configuration::complete(&resource.kind, members),
+                    None => webhook_configuration::complete(version, &resource.kind, members),
                 }
             }
             ("storage.k8s.io", "csidrivers") => csi::complete_driver(members),

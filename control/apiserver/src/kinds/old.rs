@@ -2,14 +2,28 @@
 //! deployments and replica sets of `extensions/v1beta1` and the betas of `apps`, cron jobs of
 //! `batch/v1beta1`, disruption budgets of `policy/v1beta1`, autoscalers of `autoscaling/v2beta2`, roles and
 //! their bindings of `rbac.authorization.k8s.io/v1beta1`, definitions of `apiextensions.k8s.io/v1beta1`, ingresses
-//! of `networking.k8s.io/v1beta1`, policies of `admissionregistration.k8s.io/v1beta1`.
+//! of `networking.k8s.io/v1beta1`, policies and webhooks of `admissionregistration.k8s.io/v1beta1`, and the betas of
+//! API services, priority classes, storage classes and CSI drivers.
 //!
 //! They are accepted with a warning, completed as their version was, and stored as the stable version,
 //! from which they differ in nothing but defaults (definitions and ingresses are rewritten).
 
 use sampan_api::scheme::Resource;
 
+use super::plain::{PLAIN, Plain};
 use crate::strategy::Dependents;
+
+/// Pod security policies have no successor to be stored as: they are kept as they are, and restrict nothing.
+pub(super) const POD_SECURITY_POLICIES: Plain = Plain {
+    warnings: |_, _| {
+        vec![
+            "spec: has no effect: Kubernetes removed PodSecurityPolicy in v1.25; label namespaces with \
+             pod-security.kubernetes.io/enforce instead"
+                .to_owned(),
+        ]
+    },
+    ..PLAIN
+};
 
 /// Which version of a kind an object is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +50,8 @@ pub(crate) enum Version {
     NetworkingBeta1,
     /// `admissionregistration.k8s.io/v1beta1`.
     AdmissionBeta1,
+    /// The `v1beta1` of another group, with its successor.
+    OtherBeta1(&'static str),
 }
 
 impl Version {
@@ -46,12 +62,15 @@ impl Version {
             ("apps", "v1beta1") => Self::AppsBeta1,
             ("apps", "v1beta2") => Self::AppsBeta2,
             ("batch", "v1beta1") => Self::BatchBeta1,
-            ("policy", "v1beta1") => Self::PolicyBeta1,
+            ("policy", "v1beta1") if resource.plural != "podsecuritypolicies" => Self::PolicyBeta1,
             ("autoscaling", "v2beta2") => Self::AutoscalingBeta2,
             ("rbac.authorization.k8s.io", "v1beta1") => Self::RbacBeta1,
             ("apiextensions.k8s.io", "v1beta1") => Self::DefinitionsBeta1,
             ("networking.k8s.io", "v1beta1") => Self::NetworkingBeta1,
             ("admissionregistration.k8s.io", "v1beta1") => Self::AdmissionBeta1,
+            ("apiregistration.k8s.io", "v1beta1") => Self::OtherBeta1("apiregistration.k8s.io/v1"),
+            ("scheduling.k8s.io", "v1beta1") => Self::OtherBeta1("scheduling.k8s.io/v1"),
+            ("storage.k8s.io", "v1beta1") => Self::OtherBeta1("storage.k8s.io/v1"),
             _ => Self::Stable,
         }
     }
@@ -60,6 +79,12 @@ impl Version {
     fn end(self, plural: &str) -> Option<[&'static str; 3]> {
         match self {
             Self::Stable => None,
+            Self::OtherBeta1(successor) if plural == "priorityclasses" => Some(["v1.14", "v1.22", successor]),
+            Self::OtherBeta1(successor) => Some(["v1.19", "v1.22", successor]),
+            Self::AdmissionBeta1 if plural.ends_with("webhookconfigurations") => {
+                Some(["v1.16", "v1.22", "admissionregistration.k8s.io/v1"])
+            }
+            Self::Extensions if plural == "podsecuritypolicies" => Some(["v1.11", "v1.16", "policy/v1beta1"]),
             Self::Extensions if plural == "ingresses" => Some(["v1.14", "v1.22", "networking.k8s.io/v1"]),
             Self::Extensions if plural == "networkpolicies" => {
                 Some(["v1.9", "v1.16", "networking.k8s.io/v1"])

@@ -40,7 +40,7 @@ impl Keys {
         if !is_https {
             return Err(format!("the issuer {issuer:?} is no https URL"));
         }
-        let pem = authorities.map(std::fs::read).transpose();
+        let pem = authorities.map(sampan_util::text::read_pem).transpose();
         let pem = pem.map_err(|error| format!("its authorities cannot be read: {error}"))?;
         Ok(Self { issuer: issuer.to_owned(), trust: trusting(pem.as_deref())?, known: Mutex::default() })
     }

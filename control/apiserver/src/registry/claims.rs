@@ -6,7 +6,7 @@
 
 use sampan_api::field::FieldError;
 use sampan_api::status::Status;
-use sampan_store::{Compare, Op, OpResult, RangeRequest, Revision};
+use sampan_store::{Compare, Op, OpResult, RangeRequest, Revision, Storage};
 use serde_json::Value;
 
 use super::Registry;

@@ -8,14 +8,11 @@ use serde_json::Value;
 use super::claims::Put;
 use super::deletion::{Plan, plan};
 use super::update::Modification;
-use super::{Registry, Stored};
+use super::{ATTEMPTS, Registry, Stored, back_off};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
 use crate::cacher::{Page, Selection};
 use crate::strategy::claims::Draw;
-
-/// How often a deletion is tried against newer states of the object.
-const ATTEMPTS: usize = 32;
 
 /// How many objects of a collection are deleted at a time.
 const WORKERS: usize = 8;
@@ -62,15 +59,15 @@ impl Registry {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             let current = self.get(&write.cx.requested, write.namespace, name).await?;
             check_preconditions(write, name, &current.value, options)?;
             let review = Review::new(write, Operation::Delete, name, Some(&current.value));
-            write.admission.validate(&review, None).await?;
+            write.admission.deletion(&review).await?;
             if let Some(deleted) = self.try_delete(write, name, current, options).await? {
                 return Ok(deleted);
             }
-            tokio::task::yield_now().await;
+            back_off(attempt).await;
         }
         Err(Status::conflict(&write.cx.requested, name, "the object keeps changing; please try again"))
     }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use sampan_api::status::Status;
-use sampan_store::{RangeRequest, Revision};
+use sampan_store::{RangeRequest, Revision, Storage};
 
 use super::Registry;
-use crate::cacher::{Listing, Object, Page, Selection};
+use crate::cacher::{Listing, Object, Page, Selection, Subscription};
 use crate::errors::storage_status;
 
 /// How many objects are read from the store at a time where a selector may drop some.
@@ -41,17 +41,29 @@ pub(crate) struct ListRequest {
 impl Registry {
     /// Lists objects.
     pub(crate) async fn list(&self, request: &ListRequest) -> Result<Listing, Status> {
+        let page = Page { limit: request.limit, from: request.from.as_deref() };
         match request.consistency {
             Consistency::Any => {}
             Consistency::Newest => self.caches.wait_current().await?,
             Consistency::NotOlderThan(revision) => self.caches.wait_for(revision).await?,
             Consistency::Exact(revision) => {
                 self.caches.wait_for(revision).await?;
+                // The following pages of a list come from the cache too, as long as no object of the kind changes.
+                if page.from.is_some() && self.cacher.changed() <= revision {
+                    let listing = self.cacher.list(&request.selection, page);
+                    if self.cacher.changed() <= revision {
+                        return Ok(Listing { revision, ..listing });
+                    }
+                }
                 return self.list_at(request, revision).await;
             }
         }
-        let page = Page { limit: request.limit, from: request.from.as_deref() };
         Ok(self.cacher.list(&request.selection, page))
+    }
+
+    /// Follows the changes after a revision; 410 if they are no longer known.
+    pub(crate) async fn resume(&self, selection: Selection, revision: u64) -> Result<Subscription, Status> {
+        self.caches.resume(&self.cacher, &self.prefix, selection, revision).await
     }
 
     async fn list_at(&self, request: &ListRequest, revision: u64) -> Result<Listing, Status> {

@@ -16,6 +16,7 @@ mod update;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sampan_api::codec::extent::{Extent, MAX_DEPTH};
 use sampan_api::meta;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
@@ -24,6 +25,7 @@ use serde_json::Value;
 
 use crate::admission::Write;
 use crate::cacher::{Cacher, Caches};
+use crate::encryption::EncryptedStorage;
 use crate::errors::storage_status;
 use crate::stored::{ROOT, relative_key};
 use crate::strategy::Strategy;
@@ -33,13 +35,24 @@ use claims::Put;
 
 pub(crate) use delete::{DeleteOptions, Propagation, check_preconditions};
 pub(crate) use list::{Consistency, ListRequest};
-pub(crate) use update::Updated;
+pub(crate) use update::{Change, Updated};
+
+/// How often a write that names no resourceVersion is tried against newer states of its object.
+const ATTEMPTS: u64 = 500;
+
+/// Waits before the next attempt, for longer after each: writers of one object then get their turns.
+async fn back_off(attempt: u64) {
+    if attempt < 2 {
+        return tokio::task::yield_now().await;
+    }
+    tokio::time::sleep(std::time::Duration::from_millis(rand::random_range(0..2 * attempt.min(100)))).await;
+}
 
 /// One resource's objects.
 pub(crate) struct Registry {
     resource: Arc<Resource>,
     strategy: Arc<dyn Strategy>,
-    storage: Arc<dyn Storage>,
+    storage: Arc<EncryptedStorage>,
     caches: Arc<Caches>,
     cacher: Arc<Cacher>,
     prefix: String,
@@ -61,7 +74,7 @@ impl Registry {
     pub(crate) fn new(
         resource: Arc<Resource>,
         strategy: Arc<dyn Strategy>,
-        storage: &Arc<dyn Storage>,
+        storage: &Arc<EncryptedStorage>,
         caches: &Arc<Caches>,
         webhooks: &WebhookClient,
     ) -> Option<Self> {
@@ -107,6 +120,12 @@ impl Registry {
         self.strategy.renew(&mut value);
         meta::set_resource_version(&mut value, revision);
         Ok(Some(Stored { value, revision }))
+    }
+
+    /// Whether an object is encrypted with a former key. An update then writes it even if it changes nothing, which
+    /// is how keys are rotated.
+    async fn is_stale(&self, namespace: &str, name: &str) -> Result<bool, Status> {
+        self.storage.is_stale(self.key(namespace, name)).await.map_err(|e| storage_status(&e))
     }
 
     /// An object, or 404.
@@ -169,6 +188,11 @@ impl Registry {
 
     /// The bytes that are stored: everything but the resourceVersion, which the store knows.
     fn encode(&self, value: &Value) -> Result<Bytes, Status> {
+        if Extent::of(value).depth > MAX_DEPTH {
+            return Err(Status::bad_request(format!(
+                "the object is nested more than {MAX_DEPTH} levels deep"
+            )));
+        }
         let mut value = value.clone();
         meta::remove(&mut value, "resourceVersion");
         set_type(&mut value, &self.resource);

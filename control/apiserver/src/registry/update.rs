@@ -7,14 +7,11 @@ use serde_json::Value;
 
 use super::claims::Put;
 use super::managed::unchanged;
-use super::{Registry, Stored, set_type};
+use super::{ATTEMPTS, Registry, Stored, back_off, set_type};
 use crate::admission::{Manager, Operation, Review, Write};
 use crate::stored::relative_key;
 use crate::strategy::Part;
 use crate::strategy::claims::Draw;
-
-/// How often an update that does not name a resourceVersion is tried against newer states.
-const ATTEMPTS: usize = 32;
 
 const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
@@ -44,15 +41,19 @@ impl Registry {
         change: Change<'_>,
     ) -> Result<Updated, Status> {
         let mut draw = Draw::default();
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             let Some(current) = self.read_as(&write.cx.requested, write.namespace, name).await? else {
-                return self.create_by_update(write, name, change).await;
+                match self.create_by_update(write, name, change).await {
+                    // Another request created it meanwhile.
+                    Err(status) if status.reason == "AlreadyExists" => continue,
+                    done => return done,
+                }
             };
             let object = change(Some(&current.value))?;
             if let Some(object) = self.try_update(write, name, &current, object, &mut draw).await? {
                 return Ok(Updated { object, created: false });
             }
-            tokio::task::yield_now().await;
+            back_off(attempt).await;
         }
         Err(Status::conflict(&write.cx.requested, name, MODIFIED))
     }
@@ -64,7 +65,7 @@ impl Registry {
         name: &str,
         change: Modification<'_>,
     ) -> Result<Value, Status> {
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             let current = self.get(&write.cx.requested, write.namespace, name).await?;
             let mut object = change(&current.value)?;
             if object == current.value || write.dry_run {
@@ -75,9 +76,15 @@ impl Registry {
                 meta::set_resource_version(&mut object, revision);
                 return Ok(object);
             }
-            tokio::task::yield_now().await;
+            back_off(attempt).await;
         }
         Err(Status::conflict(&write.cx.requested, name, MODIFIED))
+    }
+
+    /// Whether this update creates its object if that is missing.
+    pub(crate) fn creates_on_update(&self, write: &Write<'_>) -> bool {
+        write.subresource.is_empty()
+            && (write.manager == Manager::Given || self.strategy.allow_create_on_update())
     }
 
     async fn create_by_update(
@@ -87,8 +94,7 @@ impl Registry {
         change: Change<'_>,
     ) -> Result<Updated, Status> {
         let missing = || Status::not_found(&write.cx.requested, name);
-        let allowed = write.manager == Manager::Given || self.strategy.allow_create_on_update();
-        if !allowed || write.cx.part != Part::Main {
+        if !self.creates_on_update(write) {
             return Err(missing());
         }
         let object = change(None)?;
@@ -135,7 +141,7 @@ impl Registry {
         for warning in self.strategy.warnings_on_update(&write.cx, &object, &current.value) {
             write.warnings.add(warning);
         }
-        if unchanged(&object, &current.value) {
+        if unchanged(&object, &current.value) && !self.is_stale(write.namespace, name).await? {
             return Ok(Some(current.value.clone()));
         }
         if write.dry_run {
@@ -206,7 +212,7 @@ impl Registry {
             "" | "0" if self.strategy.allow_unconditional_update() => Ok(()),
             "" | "0" => {
                 let path = FieldPath::new("metadata").child("resourceVersion");
-                let error = FieldError::invalid(&path, "", "must be specified for an update");
+                let error = FieldError::invalid(&path, 0, "must be specified for an update");
                 Err(Status::invalid(&write.cx.requested, name, &[error]))
             }
             version if version == current.revision.to_string() => Ok(()),

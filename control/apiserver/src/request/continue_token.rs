@@ -72,7 +72,7 @@ impl ContinueToken {
             return Err(bad("encoded start key is not of this list"));
         }
         let issued = wire.at.unwrap_or(now.as_second());
-        if revision.is_some() && now.as_second() - issued > LIFETIME {
+        if revision.is_some() && now.as_second().saturating_sub(issued) > LIFETIME {
             return Err(Self::expired(wire.start, now));
         }
         Ok(Self { issued, revision, from: wire.start })

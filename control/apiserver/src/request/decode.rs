@@ -9,7 +9,6 @@ use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use sampan_api::strict;
 use serde_json::Value;
-use serde_saphyr::DuplicateKeyPolicy;
 
 use crate::kinds;
 use crate::request::options::FieldValidation;
@@ -71,23 +70,10 @@ pub(crate) fn body(
 
 fn yaml(body: &Bytes) -> Result<Decoded, Status> {
     let refuse = |why: String| Status::bad_request(format!("error converting YAML to JSON: {why}"));
-    let text = std::str::from_utf8(body).map_err(|_| refuse("not UTF-8".to_owned()))?;
-    let read = |duplicate_keys| {
-        // Kubernetes reads YAML 1.1: `defaultMode: 0644` is octal.
-        let options = serde_saphyr::options! { legacy_octal_numbers: true, duplicate_keys: duplicate_keys };
-        serde_saphyr::from_str_with_options::<Value>(text, options)
-    };
-    let error = match read(DuplicateKeyPolicy::Error) {
-        Ok(value) => return Ok(Decoded { value, duplicates: Duplicates::default() }),
-        Err(error) => error,
-    };
-    let serde_saphyr::Error::DuplicateMappingKey { key, location } = error.without_snippet() else {
-        return Err(refuse(error.to_string()));
-    };
-    let (line, key) = (location.line(), key.as_deref().unwrap_or_default());
-    let complaint = format!("yaml: unmarshal errors:\n  line {line}: key {key:?} already set in map");
-    let value = read(DuplicateKeyPolicy::LastWins).map_err(|error| refuse(error.to_string()))?;
-    Ok(Decoded { value, duplicates: Duplicates { paths: Vec::new(), yaml: Some(complaint) } })
+    let text = sampan_util::text::decode(body).map_err(refuse)?;
+    let decoded = codec::yaml::decode(&text).map_err(|error| refuse(format!("yaml: {error}")))?;
+    let yaml = decoded.duplicate.map(|duplicate| format!("yaml: unmarshal errors:\n  {duplicate}"));
+    Ok(Decoded { value: decoded.value, duplicates: Duplicates { paths: Vec::new(), yaml } })
 }
 
 /// The message of a kind in the schema table.

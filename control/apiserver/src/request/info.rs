@@ -104,7 +104,7 @@ impl RequestInfo {
         }
         // A user who may read one object may list and watch that one.
         if self.name.is_empty()
-            && matches!(self.verb.as_str(), "list" | "watch" | "deletecollection")
+            && matches!(self.verb.as_str(), "list" | "watch")
             && let Some(Ok(selector)) = query.get("fieldSelector").map(FieldSelector::parse)
             && let Some(name) = selector.exact("metadata.name")
         {

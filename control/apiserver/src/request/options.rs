@@ -248,10 +248,11 @@ impl ListOptions {
     }
 }
 
-fn number<N: std::str::FromStr>(query: &Query, name: &str) -> Result<Option<N>, Status> {
+/// A parameter that counts something; a negative number is as good as none.
+fn number<N: TryFrom<i64>>(query: &Query, name: &str) -> Result<Option<N>, Status> {
     let Some(text) = query.get(name) else { return Ok(None) };
-    match text.parse::<N>() {
-        Ok(number) => Ok(Some(number)),
+    match text.parse::<i64>() {
+        Ok(number) => Ok(number.try_into().ok()),
         Err(_) => {
             Err(Status::bad_request(format!("invalid value {text:?} for the parameter {name}: not a number")))
         }
@@ -292,6 +293,7 @@ mod tests {
             ("sendInitialEvents=true", Err(422)),
             ("continue=abc", Err(400)),
             ("limit=x", Err(400)),
+            ("limit=-1", Ok((Newest, 0))),
             ("labelSelector=a%20in", Err(400)),
             ("fieldSelector=a", Err(400)),
         ];

@@ -1,8 +1,7 @@
 //! Answers: objects in the form that was asked for, and refusals.
 
+mod list;
 mod table;
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
@@ -12,13 +11,13 @@ use sampan_api::status::{Status, StatusDetails};
 use serde_json::{Value, json};
 
 use crate::body::Body;
-use crate::cacher::{Listing, Object, TypeMeta};
+use crate::cacher::{Object, TypeMeta};
 use crate::conversion;
 use crate::registry::Registry;
-use crate::request::ContinueToken;
 use crate::request::negotiate::{Form, Format, Include, Output};
 use table::TableMaker;
 
+pub(crate) use list::ListWriter;
 pub(crate) use table::partial;
 use table::partial_as;
 
@@ -111,48 +110,6 @@ impl Renderer<'_> {
         }
     }
 
-    /// The objects of a list.
-    pub(crate) fn list(&self, listing: &Listing) -> Response<Body> {
-        let metadata = list_metadata(listing, self.now);
-        let api_version = self.requested.api_version();
-        let kind = &*self.requested.kind;
-        let of = TypeMeta { api_version: &api_version, kind };
-        let trees = || listing.objects.iter().map(|o| o.to_value(Some(of), o.revision()));
-        match self.output.form {
-            Form::Table(version) => {
-                value_as(StatusCode::OK, self.output, &self.table(version).table(trees(), metadata, true))
-            }
-            Form::Partial(version) => {
-                let items: Vec<Value> = trees().map(|o| partial_as(self.requested, o, version)).collect();
-                let list = json!({
-                    "kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{version}"),
-                    "metadata": metadata, "items": items,
-                });
-                value_as(StatusCode::OK, self.output, &list)
-            }
-            Form::Plain if self.output.format == Format::Json && !conversion::differs(self.requested) => {
-                let head =
-                    json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": metadata});
-                bytes(StatusCode::OK, "application/json", plain_list(&head, &listing.objects))
-            }
-            Form::Plain => {
-                let items: Vec<Value> = listing
-                    .objects
-                    .iter()
-                    .map(|o| {
-                        let mut object = o.to_value(None, o.revision());
-                        conversion::from_stored(self.requested, &mut object);
-                        object
-                    })
-                    .collect();
-                let list = json!({
-                    "kind": format!("{kind}List"), "apiVersion": api_version, "metadata": metadata, "items": items,
-                });
-                value_as(StatusCode::OK, self.output, &list)
-            }
-        }
-    }
-
     /// One object as a line of a watch has it, appended to `out`. `headers` where a table is to
     /// name its columns.
     pub(crate) fn write_event(&self, out: &mut Vec<u8>, object: &Object, revision: u64, headers: bool) {
@@ -160,6 +117,9 @@ impl Renderer<'_> {
         let of = TypeMeta { api_version: &api_version, kind: &self.requested.kind };
         if self.output.form == Form::Plain && !conversion::differs(self.requested) {
             return object.write(out, Some(of), revision);
+        }
+        if let (Form::Partial(version), false) = (self.output.form, conversion::differs(self.requested)) {
+            return object.write_partial(out, version, revision);
         }
         let value = object.to_value(Some(of), revision);
         let value = match self.output.form {
@@ -191,32 +151,4 @@ impl Renderer<'_> {
             Form::Table(version) => self.table(version).table(std::iter::empty(), metadata, false),
         }
     }
-}
-
-fn list_metadata(listing: &Listing, now: jiff::Timestamp) -> Value {
-    let mut metadata = json!({"resourceVersion": listing.revision.to_string()});
-    if let (Some(members), Some(next)) = (metadata.as_object_mut(), &listing.next) {
-        let token =
-            ContinueToken { issued: now.as_second(), revision: Some(listing.revision), from: next.clone() };
-        members.insert("continue".into(), token.encode().into());
-        if let Some(remaining) = listing.remaining {
-            members.insert("remainingItemCount".into(), remaining.into());
-        }
-    }
-    metadata
-}
-
-fn plain_list(head: &Value, objects: &[Arc<Object>]) -> Vec<u8> {
-    let mut out = head.to_string().into_bytes();
-    out.pop();
-    out.reserve(objects.iter().map(|o| o.size()).sum());
-    out.extend_from_slice(b",\"items\":[");
-    for (index, object) in objects.iter().enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        object.write(&mut out, None, object.revision());
-    }
-    out.extend_from_slice(b"]}");
-    out
 }

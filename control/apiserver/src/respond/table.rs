@@ -37,7 +37,7 @@ impl TableMaker<'_> {
         })
     }
 
-    fn columns(&self) -> Vec<Value> {
+    pub(super) fn columns(&self) -> Vec<Value> {
         if let Some(custom) = &self.requested.custom {
             return custom_table::columns(custom);
         }
@@ -53,11 +53,15 @@ impl TableMaker<'_> {
             .collect()
     }
 
-    fn row(&self, mut object: Value) -> Value {
-        let cells = match &self.requested.custom {
-            Some(custom) => custom_table::cells(custom, &object, self.now),
-            None => self.strategy.cells(&object, self.now),
-        };
+    pub(super) fn cells(&self, object: &Value) -> Vec<Value> {
+        match &self.requested.custom {
+            Some(custom) => custom_table::cells(custom, object, self.now),
+            None => self.strategy.cells(object, self.now),
+        }
+    }
+
+    pub(super) fn row(&self, mut object: Value) -> Value {
+        let cells = self.cells(&object);
         let object = match self.include {
             Include::None => None,
             Include::Metadata => Some(partial_as(self.requested, object, self.version)),

@@ -25,6 +25,7 @@ use crate::auth::{Authorizer, BuiltInAuthorizer, NodeAuthorizer, Revocations, To
 use crate::cacher::Caches;
 use crate::catalog::Catalog;
 use crate::definitions;
+use crate::encryption::{self, EncryptionError, EncryptionSettings};
 use crate::flow::Flows;
 use crate::kinds::service_range::ServiceRanges;
 use crate::kinds::{self, Settings};
@@ -73,6 +74,9 @@ pub enum ServerError {
         /// What is wrong with it.
         why: String,
     },
+    /// The encryption configuration cannot be used.
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
     /// The settings of the OpenID Connect issuer cannot be used.
     #[error("the OIDC issuer cannot be used: {0}")]
     Oidc(String),
@@ -101,6 +105,8 @@ pub struct Config {
     pub audit: Option<PathBuf>,
     /// The file with the audit policy; without one, all requests are logged without bodies.
     pub audit_policy: Option<PathBuf>,
+    /// Which objects are encrypted before they are stored, and with which keys.
+    pub encryption: Option<EncryptionSettings>,
     /// The OpenID Connect issuer whose id tokens are accepted beside the cluster's own tokens.
     pub oidc: Option<OidcSettings>,
     /// How nodes are reached, for logs.
@@ -141,6 +147,7 @@ impl Config {
             pki,
             audit: None,
             audit_policy: None,
+            encryption: None,
             oidc: None,
             nodes: None,
             advertise: advertise.into(),
@@ -182,6 +189,8 @@ impl ApiServer {
         let (extension, handover, mode) = (config.extension, config.handover, config.mode);
         let (leading, revocations) = (config.leading, config.revocations);
         let shutdown = CancellationToken::new();
+        let encrypted = encryption::start(storage, config.encryption, shutdown.clone())?;
+        let storage = Arc::clone(&encrypted) as Arc<dyn Storage>;
         let (private, public) = pki.token_key();
         let tokens = TokenAuthority::new(&private, &public, &issuer, vec![issuer.clone()])
             .map_err(|e| ServerError::TokenKey(e.into()))?;
@@ -199,10 +208,10 @@ impl ApiServer {
         let authorizer: Arc<dyn Authorizer> = Arc::new(NodeAuthorizer::new(Arc::clone(&caches), authorizer));
         let webhooks = WebhookClient::new(objects.clone(), nodes.clone());
         let state = Arc::new(ServerState {
-            catalog: RwLock::new(Arc::new(Catalog::built_in(&storage, &caches, strategies, &webhooks))),
+            catalog: RwLock::new(Arc::new(Catalog::built_in(&encrypted, &caches, strategies, &webhooks))),
             defined: watch::channel(u64::MAX).0,
             admission: Admission::new(&objects, &storage, &roles, &authorizer, &webhooks, &ranges),
-            storage,
+            storage: encrypted,
             flows: Flows::new(Arc::clone(&caches)),
             caches,
             remotes: Remotes::new(objects.clone(), webhooks.clone()),
@@ -223,7 +232,7 @@ impl ApiServer {
         });
         metrics::start(shutdown.clone());
         if mode == Mode::Primary {
-            tokio::spawn(event_ttl::run(Arc::clone(&state.storage), leading.clone(), shutdown));
+            tokio::spawn(event_ttl::run(storage, leading.clone(), shutdown));
             definitions::start(&state, leading.clone()).await;
             bootstrap::run(&state, config.service_range)
                 .await

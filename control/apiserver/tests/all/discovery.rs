@@ -80,5 +80,12 @@ async fn requests_are_counted() {
     assert!(
         text.lines().any(|l| l.starts_with("apiserver_request_total") && l.contains("resource=\"nodes\""))
     );
-    assert!(text.contains("sampan_store_revision"), "{text}");
+    for part in [
+        "sampan_store_revision",
+        r#"resource="nodes",scope="cluster",subresource="",verb="LIST",version="v1""#,
+        r#"apiserver_current_inflight_requests{request_kind="readOnly"}"#,
+        r#"apiserver_storage_objects{resource="deployments.apps"}"#,
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
 }

@@ -94,6 +94,8 @@ async fn a_page_of_a_forgotten_revision_is_gone() {
     let first = c.get(&format!("{MAPS}?limit=2")).await.expect(200);
     let token = first["metadata"]["continue"].as_str().unwrap();
     c.config_map("later", json!({})).await;
+    // After a list the cache has that change, and no longer the state of the first page.
+    c.get(MAPS).await.expect(200);
     c.storage.compact(c.storage.revision()).await.unwrap();
     let gone = c.get(&format!("{MAPS}?limit=2&continue={token}")).await;
     let token = gone.json()["metadata"]["continue"].as_str().unwrap().to_owned();
@@ -138,4 +140,31 @@ async fn lists_of_all_namespaces_hold_every_namespace() {
     );
     let misused = c.get(&format!("{MAPS}?limit=1&continue={token}")).await;
     assert!(misused.refusal(400, "BadRequest").starts_with("continue key is not valid"));
+}
+
+#[tokio::test]
+async fn long_lists_are_whole_in_every_form() {
+    let c = cluster().await;
+    for i in 0..9 {
+        c.post(
+            MAPS,
+            &json!({"metadata": {"name": format!("n{i}"), "annotations": {"a": "x".repeat(30_000)}}}),
+        )
+        .await
+        .expect(201);
+    }
+    for (form, last) in [
+        ("", "/items/8/metadata/name"),
+        (";as=PartialObjectMetadataList;v=v1;g=meta.k8s.io", "/items/8/metadata/name"),
+        (";as=Table;v=v1;g=meta.k8s.io", "/rows/8/object/metadata/name"),
+    ] {
+        assert_eq!(
+            c.get_as(MAPS, &format!("application/json{form}")).await.expect(200).pointer(last).unwrap(),
+            "n8"
+        );
+    }
+    assert_eq!(c.watch(&format!("{MAPS}?watch=true&timeoutSeconds=1")).await.all().await.len(), 9);
+    assert!(c.get(&format!("{MAPS}?pretty=true")).await.text.starts_with(b"{\n  \""));
+    let late = c.get(&format!("{MAPS}?resourceVersion=99999&timeout=1ms")).await.refusal(504, "Timeout");
+    assert!(late.contains("allotted timeout"), "{late}");
 }

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, TEST_TIMEOUT, cluster, cluster_with};
+use crate::harness::{Cluster, TEST_TIMEOUT, brief, cluster, cluster_with, take};
 
 struct Served {
     cluster: Cluster,
@@ -190,7 +190,7 @@ async fn many_watches_share_one_connection_and_end_with_the_server() {
     let served = served().await;
     let mut admin = served.connect(Some(&served.cluster.pki.admin()), "h2").await;
     let mut watches = Vec::new();
-    for _ in 0..300 {
+    for _ in 0..1_000 {
         let response = admin.send(Method::GET, "/api/v1/namespaces/default/configmaps?watch=true", &[]).await;
         assert_eq!(response.status(), 200);
         watches.push(response.into_body());
@@ -386,4 +386,30 @@ async fn a_server_whose_clock_is_years_ahead_takes_machines_and_no_expired_peopl
     assert!(answered(&machine).await, "a clock that begins in the past");
     known(2, 2);
     assert!(!answered(&machine).await && !answered(&person).await, "it is proven");
+}
+
+#[tokio::test]
+async fn watches_and_logs_come_over_websocket() {
+    use futures::StreamExt;
+    use tokio_tungstenite::tungstenite::ClientRequestBuilder;
+    let served = served().await;
+    let c = &served.cluster;
+    let open = async |path: &str| {
+        let stream = served.connect_tls(Some(&c.pki.admin()), "http/1.1", c.pki.ca_pem()).await;
+        let uri = format!("wss://localhost/api/v1/namespaces/default/{path}").parse().unwrap();
+        let request = ClientRequestBuilder::new(uri).with_sub_protocol("base64.binary.k8s.io");
+        tokio_tungstenite::client_async(request, stream).await.unwrap().0.map(Result::unwrap)
+    };
+    c.service_account().await;
+    c.pod("a").await;
+    c.pod("b").await;
+    let mut events = open("pods?watch=1").await;
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
+    c.post("/api/v1/namespaces/default/pods/a/binding", &binding).await.expect(201);
+    for (message, expected) in take(&mut events, 3).await.iter().zip(["ADDED a", "ADDED b", "MODIFIED a"]) {
+        assert_eq!(brief(&serde_json::from_str(message.to_text().unwrap()).unwrap()), expected);
+    }
+    c.nodes.answers.lock().insert("n".into(), (200, "log".into()));
+    let log = take(&mut open("pods/a/log?follow=true").await, 2).await;
+    assert!(log[0].to_text().unwrap() == "bG9n" && log[1].is_close(), "{log:?}");
 }

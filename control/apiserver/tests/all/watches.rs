@@ -122,6 +122,9 @@ async fn a_watch_from_before_history_gets_the_error_expired() {
     }
     // A list that is current: the cache has seen it all.
     c.get(MAPS).await.expect(200);
+    // The store remembers more than the cache, until it is compacted.
+    assert_eq!(c.watch(&format!("{MAPS}?watch=true&resourceVersion=1")).await.brief().await, "ADDED a");
+    c.storage.compact(c.storage.revision()).await.unwrap();
     let events = c.watch(&format!("{MAPS}?watch=true&resourceVersion=1")).await.all().await;
     assert_eq!(events.len(), 1);
     assert_eq!(events[0]["type"], "ERROR");
@@ -144,6 +147,8 @@ impl crate::harness::Cluster {
 async fn a_watcher_that_does_not_read_is_cut_off_and_the_others_are_not_delayed() {
     let c = cluster().await;
     let mut deaf = c.watch(&format!("{MAPS}?watch=true")).await;
+    let marked = c.watch(&format!("{MAPS}?watch=true&allowWatchBookmarks=true&timeoutSeconds=3")).await;
+    let bookmark_due = tokio::time::Instant::now() + std::time::Duration::from_secs(1);
     let mut keen = c.watch(&format!("{MAPS}?watch=true")).await;
     for i in 0..1500 {
         c.patch_or_make(i).await;
@@ -154,6 +159,9 @@ async fn a_watcher_that_does_not_read_is_cut_off_and_the_others_are_not_delayed(
         heard += 1;
     }
     assert!(heard < 1500, "{heard}");
+    // A bookmark that is due would tell the client that it has missed nothing.
+    tokio::time::sleep_until(bookmark_due).await;
+    assert!(marked.all().await.iter().all(|event| event["type"] != "BOOKMARK"));
 }
 
 #[tokio::test]
@@ -248,5 +256,26 @@ async fn many_writers_at_once_lose_no_change_and_watchers_see_each_in_order() {
                 assert_eq!(seen["object"]["data"][format!("w{writer}")], (ROUNDS - 1).to_string());
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_after_a_restart_of_the_server() {
+    let before = cluster().await;
+    let since = before.config_map("a", json!({"x": "y"})).await["metadata"]["resourceVersion"].clone();
+    before.config_map("b", json!({"x": "y"})).await;
+    before
+        .patch(&format!("{MAPS}/a"), "merge-patch", &json!({"metadata": {"labels": null}}))
+        .await
+        .expect(200);
+    before.delete(&format!("{MAPS}/b"), &json!(null)).await.expect(200);
+    before.server.shutdown();
+    let c = crate::harness::cluster_over(before.storage, None).await;
+    let mut watch = c
+        .watch(&format!("{MAPS}?watch=true&labelSelector=x&resourceVersion={}", since.as_str().unwrap()))
+        .await;
+    c.config_map("c", json!({"x": "y"})).await;
+    for expected in ["ADDED b", "DELETED a", "DELETED b", "ADDED c"] {
+        assert_eq!(watch.brief().await, expected);
     }
 }

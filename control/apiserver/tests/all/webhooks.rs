@@ -326,3 +326,21 @@ async fn webhooks_are_asked_about_scales_and_connections() {
         json!({"kind": "PodAttachOptions", "apiVersion": "v1", "stdin": true, "stdout": true, "stderr": true, "container": "main"})
     );
 }
+
+#[tokio::test]
+async fn webhooks_see_patches_deletions_and_evictions_as_kubernetes_shows_them() {
+    let c = cluster().await;
+    c.service_account().await;
+    c.pod("a").await;
+    c.pod("b").await;
+    let hook = Hook::new("127.0.0.1", |_| json!({"allowed": true}));
+    let rules = json!({"rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["pods/*"]}]});
+    configure(&c, MUTATING, &configuration("all", &hook.client(&hook.listen().await), &rules)).await;
+    let pods = "/api/v1/namespaces/default/pods";
+    c.patch(&format!("{pods}/a"), "merge-patch", &json!({})).await.expect(200);
+    c.delete(&format!("{pods}/a"), &Value::Null).await.expect(200);
+    c.post(&format!("{pods}/b/eviction"), &json!({"metadata": {"name": "b"}})).await.expect(201);
+    let seen: Value = hook.asked.lock().iter().map(|r| json!([r["operation"], r["kind"]["group"]])).collect();
+    assert_eq!(seen, json!([["UPDATE", ""], ["DELETE", ""], ["CREATE", "policy"]]));
+    assert_eq!(hook.asked.lock()[0]["options"]["kind"], "UpdateOptions");
+}

@@ -32,7 +32,8 @@ pub(super) fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, Back
 }
 
 fn add_file(roots: &mut RootCertStore, path: &Path) -> Result<(), BackupError> {
-    let text = std::fs::read(path).map_err(|source| BackupError::io("reading", &path.display(), source))?;
+    let text = sampan_util::text::read_pem(path)
+        .map_err(|source| BackupError::io("reading", &path.display(), source))?;
     let unusable = |why: String| BackupError::setting(format!("{}: {why}", path.display()));
     let mut found = 0;
     for certificate in CertificateDer::pem_slice_iter(&text) {

@@ -129,6 +129,13 @@ pub(crate) struct ClusterArgs {
     /// requests, without bodies]
     #[arg(long, value_name = "FILE", requires = "audit_log_path")]
     pub(crate) audit_policy_file: Option<PathBuf>,
+    /// File with an EncryptionConfiguration: which objects are encrypted in the database, and with which keys. All
+    /// servers need the same keys
+    #[arg(long, value_name = "FILE")]
+    pub(crate) encryption_provider_config: Option<PathBuf>,
+    /// Follow changes of the EncryptionConfiguration, so that keys are rotated without a restart
+    #[arg(long, requires = "encryption_provider_config")]
+    pub(crate) encryption_provider_config_automatic_reload: bool,
     #[command(flatten)]
     pub(crate) oidc: OidcArgs,
     /// Serve the etcd v3 API on this address: in plaintext on loopback, with mutual TLS elsewhere [default: not

@@ -64,7 +64,7 @@ pub(crate) enum Command {
     Node(NodeAdminArgs),
     /// Manage the cluster's certificates.
     Certificate(CertificateArgs),
-    /// Print a kubeconfig with administrator rights.
+    /// Print a kubeconfig for the administrator, or for another user.
     Kubeconfig(KubeconfigArgs),
     /// Open a dashboard of the cluster in a browser, with the permissions of your kubeconfig.
     Dashboard(DashboardArgs),
@@ -106,6 +106,15 @@ pub(crate) struct KubeconfigArgs {
     /// The API's address in the kubeconfig [default: as the running server wrote it]
     #[arg(long, value_name = "URL")]
     pub(crate) server: Option<String>,
+    /// Issue a certificate for this user, who has the permissions that RBAC grants [default: the administrator]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) user: Option<String>,
+    /// A group of the user; may be given several times
+    #[arg(long, value_name = "NAME", requires = "user")]
+    pub(crate) group: Vec<String>,
+    /// How long the user's certificate is valid; it cannot be revoked
+    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = values::interval, requires = "user")]
+    pub(crate) ttl: std::time::Duration,
 }
 
 /// `sampan image`.

@@ -50,7 +50,7 @@ fn key(file: &Path) -> Result<String, CommandError> {
 
 fn make(args: MakeArgs) -> Result<String, CommandError> {
     let unusable = |file: &Path| format!("--key {}", file.display());
-    let pem = std::fs::read_to_string(&args.key).doing(|| unusable(&args.key))?;
+    let pem = sampan_util::text::read(&args.key).doing(|| unusable(&args.key))?;
     let key = PrivateKey::parse(&pem).doing(|| unusable(&args.key))?;
     let name = args.file.file_stem().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     if let Some(mistake) = sampan_api::names::is_dns1123_label(&name).first() {
@@ -133,7 +133,7 @@ fn images(value: &Value, found: &mut BTreeSet<String>) {
 
 fn read(file: &Path, key: &Path, folder: Option<&Path>) -> Result<Contents, CommandError> {
     let unusable = || format!("the key {}, by which bundles are believed", key.display());
-    let pem = std::fs::read_to_string(key).doing(unusable)?;
+    let pem = sampan_util::text::read(key).doing(unusable)?;
     let key = PublicKey::parse(&pem).doing(unusable)?;
     let cannot = || format!("{} is not used", file.display());
     let from = BufReader::new(File::open(file).doing(cannot)?);

@@ -1,4 +1,4 @@
-//! `sampan kubeconfig`: an administrator's kubeconfig on standard output.
+//! `sampan kubeconfig`: a kubeconfig for the administrator or another user, on standard output.
 
 use std::process::ExitCode;
 
@@ -22,7 +22,14 @@ pub(super) fn run(args: KubeconfigArgs) -> Result<ExitCode, CommandError> {
             .trim()
             .to_owned(),
     };
-    let text = sampan_pki::stored_admin_kubeconfig(&tls, &server).doing(missing)?;
-    super::print(&text);
+    let text = match &args.user {
+        None => sampan_pki::stored_admin_kubeconfig(&tls, &server),
+        Some(user) => {
+            let groups: Vec<&str> = args.group.iter().map(String::as_str).collect();
+            let life = args.ttl.try_into().doing(|| "--ttl is too long".to_owned())?;
+            sampan_pki::user_kubeconfig(&tls, &server, user, &groups, life)
+        }
+    };
+    super::print(&text.doing(missing)?);
     Ok(ExitCode::SUCCESS)
 }

@@ -336,7 +336,7 @@ fn noted(object: &Value) -> Value {
         {
             annotations.remove(LAST_APPLIED);
         }
-        format!("{object}\n")
+        super::outline::note(&object)
     };
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         match metadata.entry("annotations").or_insert_with(|| json!({})) {

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sampan_api::codec::json;
+use sampan_api::codec::{json, yaml};
 use sampan_api::{schema, strict};
 use serde_json::Value;
 
@@ -80,6 +80,17 @@ pub(super) fn read_one(text: &str) -> Result<Value, String> {
     }
 }
 
+/// The text of a configuration file without the empty documents around its only one; lines keep their numbers.
+pub(crate) fn without_empty_documents(text: &str) -> String {
+    let mut documents = split(text);
+    documents.retain(|(_, document)| !yaml::decode(document).is_ok_and(|decoded| decoded.value.is_null()));
+    match documents.as_slice() {
+        [] => String::new(),
+        [(lines_before, only)] => "\n".repeat(*lines_before) + only,
+        _ => text.to_owned(),
+    }
+}
+
 /// Parses a sequence of JSON documents.
 fn json_documents(text: &str) -> Vec<Result<Value, String>> {
     let mut found = Vec::new();
@@ -110,42 +121,35 @@ fn json_documents(text: &str) -> Vec<Result<Value, String>> {
 }
 
 fn yaml_documents(text: &str) -> Vec<Result<Value, String>> {
-    // Kubernetes reads YAML 1.1: `defaultMode: 0644` is octal.
-    let options = serde_saphyr::options! { legacy_octal_numbers: true };
     split(text)
         .into_iter()
-        .map(|document| {
-            serde_saphyr::from_str_with_options::<Value>(&document, options.clone())
-                .map_err(|error| format!("not YAML: {}", first_line(&error.without_snippet().to_string())))
+        .map(|(lines_before, document)| {
+            yaml::decode(&document)
+                .and_then(|decoded| decoded.duplicate.map_or(Ok(decoded.value), Err))
+                .map_err(|error| format!("not YAML: {} at line {}", error.what, lines_before + error.line))
         })
         // A file may end with a separator, and have only comments before the first one.
         .filter(|document| !matches!(document, Ok(Value::Null)))
         .collect()
 }
 
-/// Splits a file at lines that begin with `---`. Each document keeps its leading lines as empty ones, so that
-/// errors have the right line number.
-fn split(text: &str) -> Vec<String> {
-    let mut documents = vec![String::new()];
+/// Splits a file at lines that begin with `---`. Returns each document with the number of lines before it.
+fn split(text: &str) -> Vec<(usize, String)> {
+    let mut documents = vec![(0, String::new())];
     for (number, line) in text.lines().enumerate() {
+        // Files that were joined into one keep their byte-order marks.
+        let line = line.trim_start_matches('\u{feff}');
         let rest = line.strip_prefix("---").filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t']));
         if let Some(rest) = rest {
-            documents.push(format!("{}   {rest}\n", "\n".repeat(number)));
-        } else if let Some(document) = documents.last_mut() {
+            documents.push((number, format!("{}\n", rest.trim_start())));
+        } else if let Some((_, document)) = documents.last_mut() {
             // The end mark of a document and directives such as `%YAML 1.1` are skipped.
             let marker = line.trim_end() == "..." || line.starts_with('%');
             document.push_str(if marker { "" } else { line });
             document.push('\n');
         }
     }
-    documents.retain(|document| {
-        document.lines().any(|line| !matches!(line.trim_start().chars().next(), None | Some('#')))
-    });
     documents
-}
-
-fn first_line(text: &str) -> &str {
-    text.lines().next().unwrap_or_default()
 }
 
 /// Splits lists into objects, and validates each object as far as that is possible without a server.

@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use sampan_util::text;
+
 use super::documents::{self, Manifest, Mistake, Place};
-use crate::text;
 
 /// All objects of files and folders.
 #[derive(Debug, Default)]

@@ -8,14 +8,15 @@ mod files;
 mod folder;
 mod notes;
 mod order;
+mod outline;
 
+use sampan_util::text;
 use serde_json::Value;
 
 use crate::error::{CommandError, Doing};
-use crate::text;
 
 pub(crate) use apply::{Applier, Outcome, Refusal, Target};
-pub(crate) use documents::{Manifest, Mistake};
+pub(crate) use documents::{Manifest, Mistake, without_empty_documents};
 pub(crate) use files::load;
 pub(crate) use folder::{FOLDER, Folder};
 pub(crate) use notes::{Applied, Notes, superfluous, union};

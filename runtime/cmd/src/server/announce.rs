@@ -38,7 +38,9 @@ pub(super) async fn ready(
 }
 
 async fn how_to_join(settings: &Settings, url: &str, join: &JoinService) -> Result<(), CommandError> {
-    let made = join.first_tokens().await.doing(|| "tokens cannot be made".to_owned())?;
+    let made = super::waiting::with_quorum(|| join.first_tokens())
+        .await
+        .doing(|| "tokens cannot be made".to_owned())?;
     // The tokens are printed only at the cluster's first start; 'sampan token create' creates others.
     let Some([server, agent]) = made else { return Ok(()) };
     let port = url.rsplit_once(':').map_or("6443", |(_, port)| port);

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use super::group::{self, Directory, Group};
 use super::peers::{OtherServers, OverTcp};
 use super::setup::{Machines, ServerSetup};
+use super::waiting::with_quorum;
 use super::{STOP_TIMEOUT, api_service, etcd, look_up, snapshots, storage};
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
@@ -57,6 +58,7 @@ impl ControlPlane {
         config.audit.clone_from(&settings.audit_log);
         config.pages = settings.ui.then(crate::ui::pages);
         config.audit_policy.clone_from(&settings.audit_policy);
+        config.encryption.clone_from(&settings.encryption);
         config.oidc.clone_from(&settings.oidc);
         config.leading = Some(leading.clone());
         config.service_range = setup.facts.service_cidr;
@@ -138,13 +140,17 @@ async fn joining(
     config.time = machine::time(&machines.clock);
     config.sealing_keys = Some(Arc::new(move || std::fs::read_to_string(&keys)));
     let service = JoinService::new(config);
-    service.share_authorities().await.doing(|| "the cluster's authorities cannot be read".to_owned())?;
+    with_quorum(|| service.share_authorities())
+        .await
+        .doing(|| "the cluster's authorities cannot be read".to_owned())?;
     let joined = machines.joined.lock().take();
     if let Some(joined) = joined {
-        let recorded = service.record_self(&joined, &machines.addresses).await;
+        let recorded = with_quorum(|| service.record_self(&joined, &machines.addresses)).await;
         *machines.joined.lock() = Some(joined);
         recorded.doing(|| format!("this server cannot be {name:?}"))?;
-        let index = service.node_index(name).await.doing(|| "this node has no pod addresses".to_owned())?;
+        let index = with_quorum(|| service.node_index(name))
+            .await
+            .doing(|| "this node has no pod addresses".to_owned())?;
         // This runs only once, so the value is not set yet.
         let _ = setup.node_index.set(index);
     }

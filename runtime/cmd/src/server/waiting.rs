@@ -6,10 +6,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Request, Response, StatusCode};
 use sampan_api::status::Status;
 use sampan_apiserver::{Body, http1};
+use sampan_join::JoinError;
 use sampan_pki::Pki;
 use sampan_raft::RaftStore;
 use tokio::net::TcpListener;
@@ -20,6 +21,28 @@ use tokio_rustls::TlsAcceptor;
 const FIRST: Duration = Duration::from_secs(1);
 /// The time limit for a client's TLS handshake.
 const GREETING: Duration = Duration::from_secs(5);
+
+/// The pause before a step of the start is tried again.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Repeats a step of the start while the store is unavailable: the leader may be lost at any moment of it.
+pub(super) async fn with_quorum<T, F>(step: impl Fn() -> F) -> Result<T, JoinError>
+where
+    F: Future<Output = Result<T, JoinError>>,
+{
+    let mut logged = String::new();
+    loop {
+        match step().await {
+            Err(JoinError::Refused { code: 503, message }) if message == logged => {}
+            Err(JoinError::Refused { code: 503, message }) => {
+                tracing::warn!("the start waits: {message}");
+                logged = message;
+            }
+            done => return done,
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
 
 /// Answers requests until it is dropped.
 pub(super) struct Waiting(JoinHandle<()>);
@@ -60,9 +83,9 @@ impl Waiting {
 /// The reason why the server is not ready, and whether clients should retry automatically: if there is a leader, the
 /// server will be ready soon.
 fn answer(store: &RaftStore) -> (String, bool) {
-    match (store.leadership().borrow().leader, store.who_must_run()) {
-        (None, Some(missing)) => (missing, false),
-        _ => ("this server is starting".to_owned(), true),
+    match store.who_must_run() {
+        Some(missing) => (missing, false),
+        None => ("this server is starting".to_owned(), true),
     }
 }
 
@@ -71,8 +94,27 @@ fn response((why, soon): &(String, bool)) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    // On a connection that stayed open, the client would get this answer even after the server has started.
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     if *soon {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_outlasts_a_lost_leader_and_ends_on_other_errors() {
+        let codes = std::cell::RefCell::new(vec![409, 503]);
+        let step = || async {
+            Err::<(), _>(JoinError::Refused {
+                code: codes.borrow_mut().pop().unwrap(),
+                message: String::new(),
+            })
+        };
+        assert!(matches!(with_quorum(step).await, Err(JoinError::Refused { code: 409, .. })));
+    }
 }

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use sampan_util::text;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::{CommandError, Doing};
-use crate::text;
 
 /// The project file: a folder that contains it is a project.
 pub(crate) const FILE: &str = "sampan.yaml";
@@ -71,7 +71,7 @@ impl Project {
         }
         let wrong = || file.display().to_string();
         let text = text::read(&file).doing(wrong)?;
-        let read = serde_saphyr::from_str::<Self>(&text);
+        let read = serde_saphyr::from_str::<Self>(&crate::manifests::without_empty_documents(&text));
         // Only the first line: the others quote the text around the error.
         let read = read.map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned());
         let mut project = read.doing(wrong)?;

@@ -87,3 +87,17 @@ async fn nodes_whose_clocks_are_wrong_by_years_join_and_return_over_tcp() {
     }
     forwarding.abort();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_reports_its_own_wrong_clock() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = first(&[]).await;
+    let _second = crate::machine::joined("s2", &first).await;
+    let mut fast = Machine::server("s3", &[]);
+    let (url, token) = (first.url(), first.token("server"));
+    fast.set_arguments(&["server", "--bind-address", "127.0.0.1", "--server", &url, "--token", &token]);
+    fast.set_clock(&clock_library(&directory), 3 * 86_400);
+    fast.start().await;
+    let message = clock_of(&Api::all(first.client().await), &fast).await;
+    assert!(message.contains("ahead of the servers'"), "{message}");
+}

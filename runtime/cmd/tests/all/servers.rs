@@ -190,8 +190,20 @@ async fn without_a_quorum_everything_says_so() {
             write(server, &format!("after-{lead}-{}", server.name)).await;
         }
     }
-    // Two of three are enough after all were down.
+    // A server that starts alone says so too, whether it led before or followed.
+    let led = leader(&servers, &servers[0]);
     servers.iter_mut().for_each(Machine::kill);
+    for alone in [led, (led + 1) % 3] {
+        let client = servers[alone].client_without_retries().await;
+        servers[alone].spawn();
+        crate::agents::until("the reason", &servers[alone], || async {
+            let request = http::Request::get("/api/v1/nodes").body(Vec::new()).unwrap();
+            client.request_text(request).await.err().filter(|error| error.to_string().contains(SAID))
+        })
+        .await;
+        servers[alone].kill();
+    }
+    // Two of three are enough after all were down.
     servers[0].spawn();
     servers[1].spawn();
     write(&servers[0], "together").await;

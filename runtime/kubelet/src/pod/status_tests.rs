@@ -256,3 +256,16 @@ fn readiness_gates_hold_readiness_back() {
     );
     assert_eq!(condition(&build(&pod, &state, 3), "Ready")["status"], "True");
 }
+
+#[test]
+fn the_containers_of_a_pod_share_twelve_kibibytes_of_messages() {
+    let Stage::Exited(ended) = exit(1, 5) else { panic!() };
+    let mut state = up();
+    state.container_mut("c0").put(record(0, Stage::Exited(Exit { message: "x".repeat(4096), ..ended })));
+    for (count, kept) in [(3, 4096), (6, 2048)] {
+        let containers: Value =
+            (0..count).map(|n| json!({ "name": format!("c{n}"), "image": "x" })).collect();
+        let status = build(&pod(json!({ "restartPolicy": "Never", "containers": containers })), &state, 6);
+        assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["message"], "x".repeat(kept));
+    }
+}

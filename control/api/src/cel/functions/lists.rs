@@ -22,19 +22,15 @@ pub(super) const NAMES: &[&str] = &[
     "sets.intersects",
     "size",
     "slice",
-    "sort",
     "sum",
 ];
-
-/// The longest list that is made of nothing.
-const LONGEST_RANGE: i64 = 100_000;
 
 pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
     if let ("size", [Val::Map(fields)]) = (name, arguments) {
         return Ok(Some(index(fields.len())));
     }
     if let ("lists.range", [Val::Int(count)]) = (name, arguments) {
-        return Ok(Some(Val::list((0..(*count).min(LONGEST_RANGE)).map(Val::Int).collect())));
+        return Ok(Some(Val::list((0..*count).map(Val::Int).collect())));
     }
     let Some((Val::List(items), rest)) = arguments.split_first() else { return Ok(None) };
     let all: Vec<Val<'a>> = items.iter().collect();
@@ -50,11 +46,6 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
                 _ => true,
             };
             Some(Val::Bool(all.windows(2).all(ordered)))
-        }
-        ("sort", []) => {
-            let mut sorted = all;
-            sorted.sort_by(|a, b| compare(a, b).unwrap_or(std::cmp::Ordering::Equal));
-            Some(Val::list(sorted))
         }
         ("distinct", []) => {
             let mut distinct: Vec<Val<'a>> = Vec::new();

@@ -3,6 +3,7 @@
 //! A file a topic; each has the names of its functions, and a function that calls them. What a function is
 //! called on comes as its first argument.
 
+mod collections;
 mod lists;
 mod network;
 mod numbers;
@@ -16,16 +17,17 @@ use super::parse::Expr;
 use super::value::Val;
 
 pub(super) use numbers::string;
-pub(super) use times::duration;
+pub use times::duration;
 
 /// A topic: its names, and what calls them; nothing where the arguments do not fit.
 type Topic =
     (&'static [&'static str], for<'a, 'b> fn(&'b str, &'b [Val<'a>]) -> Result<Option<Val<'a>>, Fault>);
 
-const TOPICS: [Topic; 7] = [
+const TOPICS: [Topic; 8] = [
     (numbers::NAMES, numbers::call),
     (texts::NAMES, texts::call),
     (lists::NAMES, lists::call),
+    (collections::NAMES, collections::call),
     (times::NAMES, times::call),
     (network::NAMES, network::call),
     (versions::NAMES, versions::call),

@@ -173,7 +173,7 @@ fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
             }
         }
         let item = items.next().ok_or_else(|| Fault::new("index out of range in a format"))?;
-        let places = precision.parse().unwrap_or(6);
+        let places = precision.parse().map_or(6, |places: u8| places.into());
         let shown = match (rest.next(), &item) {
             (Some('s'), item) => show(item),
             (Some('d'), Val::Int(_) | Val::Uint(_)) => string(&item),

@@ -48,7 +48,9 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
         ("duration", [Val::Duration(length)]) => Some(Val::Duration(*length)),
         (name, [Val::Time(at)]) => part(name, *at, TimeZone::UTC).map(Val::Int),
         (name, [Val::Time(at), Val::Text(zone)]) => {
-            let zone = TimeZone::get(zone).map_err(|error| Fault::new(error.to_string()))?;
+            let zone = crate::cron::time_zone(zone)
+                .or_else(|| jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(&**zone).ok())
+                .ok_or_else(|| Fault::new(format!("unknown time zone {zone}")))?;
             part(name, *at, zone).map(Val::Int)
         }
         (name, [Val::Duration(length)]) => {
@@ -83,7 +85,7 @@ fn part(name: &str, at: Timestamp, zone: TimeZone) -> Option<i64> {
 }
 
 /// A length of time as Go writes it: `1h30m`, `-1.5s`.
-pub(in crate::cel) fn duration(text: &str) -> Option<SignedDuration> {
+pub fn duration(text: &str) -> Option<SignedDuration> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),

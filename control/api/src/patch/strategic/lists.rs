@@ -1,6 +1,8 @@
 //! Merging lists: by merge key where elements are objects, as sets where they are scalars, and by
 //! replacement where the type says nothing.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::Value;
 
 use super::directives::{cleaned, cleaned_list};
@@ -68,12 +70,8 @@ fn kind(value: &Value) -> Kind {
 }
 
 fn merge_scalars(original: &[Value], patch: Vec<Value>) -> Result<Vec<Value>, PatchError> {
-    let mut merged: Vec<Value> = Vec::new();
-    for value in original.iter().chain(&patch) {
-        if !merged.contains(value) {
-            merged.push(value.clone());
-        }
-    }
+    let mut seen = HashSet::new();
+    let merged = original.iter().chain(&patch).filter(|value| seen.insert(*value)).cloned().collect();
     order::arrange(merged, &patch, original, None)
 }
 
@@ -84,7 +82,7 @@ fn merge_objects(
     node: Node,
 ) -> Result<Vec<Value>, PatchError> {
     let mut elements: Vec<Object> = Vec::new();
-    let mut replace = false;
+    let (mut replace, mut deleted) = (false, HashSet::new());
     for element in patch {
         let Value::Object(mut element) = element else { continue };
         match element.get(DIRECTIVE).map(|d| d.as_str()) {
@@ -96,7 +94,7 @@ fn merge_objects(
             Some(Some("replace")) => replace = true,
             Some(Some("delete")) => {
                 let value = element.get(key).ok_or_else(|| no_merge_key(&element, key))?;
-                original.retain(|before| before.get(key) != Some(value));
+                deleted.insert(value.clone());
             }
             Some(_) => {
                 let directive = element.get(DIRECTIVE).cloned().unwrap_or_default();
@@ -108,10 +106,16 @@ fn merge_objects(
         return Ok(elements.into_iter().filter_map(|element| cleaned(Value::Object(element))).collect());
     }
     let in_patch: Vec<Value> = elements.iter().cloned().map(Value::Object).collect();
+    original.retain(|before| !before.get(key).is_some_and(|value| deleted.contains(value)));
     let before = original.clone();
+    // Backwards, so that of several elements with one key the first is found.
+    let places =
+        before.iter().enumerate().rev().filter_map(|(at, element)| Some((element.get(key)?.clone(), at)));
+    let mut places: HashMap<Value, usize> = places.collect();
     for element in elements {
         let value = element.get(key).ok_or_else(|| no_merge_key(&element, key))?;
-        match original.iter_mut().find(|before| before.get(key) == Some(value)) {
+        let at = *places.entry(value.clone()).or_insert(original.len());
+        match original.get_mut(at) {
             Some(slot) => {
                 let Value::Object(target) = slot.take() else { continue };
                 *slot = Value::Object(merge_object(target, element, node)?);

@@ -13,6 +13,8 @@ mod order;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value};
 
 use super::PatchError;
@@ -141,7 +143,8 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
     let Value::Array(keys) = keys else {
         return Err(malformed(BAD_RETAIN_KEYS));
     };
-    let kept = |key: &str| keys.iter().any(|k| k.as_str() == Some(key));
+    let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
+    let kept = |key: &str| keys.contains(key);
     let is_directive = |key: &str| {
         directive_target(key, DELETE_FROM_LIST).is_some()
             || directive_target(key, SET_ELEMENT_ORDER).is_some()
@@ -158,7 +161,7 @@ fn delete_from_list(original: &mut Object, name: &str, values: &Value, node: Nod
     let bad = || malformed(BAD_PRIMITIVE_LIST);
     let field = node.field(name)?;
     let scalars = field.is_some_and(|f| f.is_list() && f.patch.merge && f.patch.merge_key.is_none());
-    let values = values.as_array().filter(|_| scalars).ok_or_else(bad)?;
+    let values: HashSet<&Value> = values.as_array().filter(|_| scalars).ok_or_else(bad)?.iter().collect();
     if let Some(list) = original.get_mut(name) {
         list.as_array_mut().ok_or_else(bad)?.retain(|value| !values.contains(value));
     }

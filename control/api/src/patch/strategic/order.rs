@@ -1,6 +1,8 @@
 //! The order of elements in merged lists: those that the patch names come in the patch's order (or
 //! in that of `$setElementOrder`), the others stay where they were among them as well as that goes.
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 
 use super::lists::{elements_are_objects, merge_field};
@@ -111,16 +113,18 @@ pub(super) fn arrange(
     Ok(arranged)
 }
 
-/// Where the elements of a list stand.
-struct Places<'a>(Vec<&'a Value>);
+/// Where the elements of a list stand; of several with one identity, the first.
+struct Places<'a>(HashMap<&'a Value, usize>);
 
 impl<'a> Places<'a> {
     fn of(list: &'a [Value], merge_key: Option<&str>) -> Result<Self, PatchError> {
-        list.iter().map(|element| identity(element, merge_key)).collect::<Result<_, _>>().map(Self)
+        let places =
+            list.iter().enumerate().rev().map(|(at, element)| Ok((identity(element, merge_key)?, at)));
+        places.collect::<Result<_, _>>().map(Self)
     }
 
     fn find(&self, identity: &Value) -> Option<usize> {
-        self.0.iter().position(|other| *other == identity)
+        self.0.get(identity).copied()
     }
 }
 

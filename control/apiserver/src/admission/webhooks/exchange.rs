@@ -36,10 +36,13 @@ pub(super) fn question(
     json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}"), "request": request})
 }
 
-/// Reads an answer to the question with this `uid`; the error says what is wrong with it.
-pub(super) fn answer(webhook: &str, uid: &str, review: &Value) -> Result<Answer, String> {
+/// Reads an answer to a question; the error says what is wrong with it.
+pub(super) fn answer(webhook: &str, question: &Value, review: &Value) -> Result<Answer, String> {
+    let uid = text(member(question, "request"), "uid");
+    // Answers of `v1beta1` did not have to repeat the kind and the uid, nor to name the type of their patch.
+    let strict = text(question, "apiVersion") != "admission.k8s.io/v1beta1";
     let response = part(review, "response").ok_or("webhook response was absent")?;
-    if text(review, "kind") != "AdmissionReview" || text(response, "uid") != uid {
+    if strict && (text(review, "kind") != "AdmissionReview" || text(response, "uid") != uid) {
         return Err(format!("expected response.uid={uid:?}, got {:?}", text(response, "uid")));
     }
     let mut answer = Answer {
@@ -55,7 +58,7 @@ pub(super) fn answer(webhook: &str, uid: &str, review: &Value) -> Result<Answer,
         return Ok(answer);
     }
     if let Some(patch) = opt_text(response, "patch").filter(|patch| !patch.is_empty()) {
-        if text(response, "patchType") != "JSONPatch" {
+        if strict && text(response, "patchType") != "JSONPatch" {
             return Err(format!(
                 "webhook returned response.patchType {:?}, not \"JSONPatch\"",
                 text(response, "patchType")
@@ -92,7 +95,11 @@ mod tests {
     use super::*;
 
     fn read(response: Value) -> Result<Answer, String> {
-        answer("a.b.c", "u", &json!({"kind": "AdmissionReview", "response": response}))
+        answer(
+            "a.b.c",
+            &json!({"request": {"uid": "u"}}),
+            &json!({"kind": "AdmissionReview", "response": response}),
+        )
     }
 
     #[test]
@@ -133,6 +140,9 @@ mod tests {
         ] {
             assert!(read(wrong.clone()).is_err(), "{wrong}");
         }
-        assert!(answer("a", "u", &json!({})).is_err());
+        let beta = json!({"apiVersion": "admission.k8s.io/v1beta1", "request": {"uid": "u"}});
+        assert!(answer("a", &beta, &json!({})).is_err());
+        let bare = json!({"response": {"allowed": true, "patch": encoded}});
+        assert!(answer("a", &beta, &bare).unwrap().patch.is_some());
     }
 }

@@ -7,7 +7,7 @@
 mod exchange;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use sampan_api::cel::Budget;
@@ -55,6 +55,24 @@ pub(super) struct Asked {
 impl Asked {
     fn webhook(&self) -> &Value {
         list(&self.configuration, "webhooks").get(self.index).unwrap_or(&Value::Null)
+    }
+
+    /// Counts a call in the metrics.
+    fn record(&self, review: &Review<'_>, answer: &Result<Answer, String>, took: Duration) {
+        let webhook = self.webhook();
+        let rejected = match answer {
+            Ok(answer) => answer.refusal.is_some(),
+            Err(_) => text(webhook, "failurePolicy") != "Ignore",
+        };
+        let calls = metrics::histogram!(
+            "apiserver_admission_webhook_admission_duration_seconds",
+            "name" => text(webhook, "name").to_owned(),
+            "operation" => review.operation.as_str(),
+            "rejected" => rejected.to_string(),
+            // Only mutating webhooks have this field.
+            "type" => if webhook.get("reinvocationPolicy").is_some() { "admit" } else { "validating" },
+        );
+        calls.record(took);
     }
 }
 
@@ -111,7 +129,9 @@ impl Webhooks {
             });
             let changed = changed.map_err(|why| {
                 let name = text(asked.webhook(), "name");
-                Status::internal(format!("admission webhook {name:?} made an object that is none: {why}"))
+                Status::internal(format!(
+                    "admission webhook {name:?} returned a patch that cannot be applied: {why}"
+                ))
             })?;
             if changed != *object {
                 *object = changed;
@@ -126,8 +146,22 @@ impl Webhooks {
 
     /// Lets webhooks refuse an object as it will be stored; a deletion has none.
     pub(super) async fn validate(&self, review: &Review<'_>, object: Option<&Value>) -> Result<(), Status> {
+        self.ask_all(&self.validating, review, object).await
+    }
+
+    /// Lets mutating webhooks refuse a deletion, which has no object for them to change.
+    pub(super) async fn before_deletion(&self, review: &Review<'_>) -> Result<(), Status> {
+        self.ask_all(&self.mutating, review, None).await
+    }
+
+    async fn ask_all(
+        &self,
+        of: &Known<Value>,
+        review: &Review<'_>,
+        object: Option<&Value>,
+    ) -> Result<(), Status> {
         let mut all = Vec::new();
-        for configuration in self.configurations(&self.validating, review) {
+        for configuration in self.configurations(of, review) {
             for index in 0..list(&configuration, "webhooks").len() {
                 all.extend(self.asked(&configuration, index, review, object).await?);
             }
@@ -182,10 +216,13 @@ impl Webhooks {
             Ok(false) => return Ok(None),
             Ok(true) => {
                 let question = exchange::question(webhook, request, new, old);
-                match Box::pin(self.client.ask(client, timeout, &question)).await {
-                    Ok(answer) => exchange::answer(name, &uid, &answer),
+                let begun = Instant::now();
+                let answer = match Box::pin(self.client.ask(client, timeout, &question)).await {
+                    Ok(answer) => exchange::answer(name, &question, &answer),
                     Err(why) => Err(format!("failed to call webhook: {why}")),
-                }
+                };
+                asked.record(review, &answer, begun.elapsed());
+                answer
             }
             Err(why) => Err(why),
         };

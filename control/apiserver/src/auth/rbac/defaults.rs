@@ -2,12 +2,15 @@
 
 use serde_json::{Value, json};
 
-const READ: &[&str] = &["get", "list", "watch"];
+pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
 const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// Verbs, API group, resources.
-type Grant = (&'static [&'static str], &'static str, &'static [&'static str]);
+pub(super) type Grant = (&'static [&'static str], &'static str, &'static [&'static str]);
+
+/// What old manifests have in the group `extensions`.
+const EXTENSIONS: &[&str] = &["daemonsets", "deployments", "ingresses", "networkpolicies", "replicasets"];
 
 /// The permissions of the role `view`.
 const VIEW: &[Grant] = &[
@@ -60,6 +63,8 @@ const VIEW: &[Grant] = &[
     (READ, "batch", &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
     (READ, "policy", &["poddisruptionbudgets", "poddisruptionbudgets/status"]),
     (READ, "networking.k8s.io", &["ingresses", "ingresses/status", "networkpolicies"]),
+    (READ, "extensions", EXTENSIONS),
+    (READ, "resource.k8s.io", &["resourceclaims", "resourceclaims/status", "resourceclaimtemplates"]),
     (READ, "metrics.k8s.io", &["pods"]),
 ];
 
@@ -106,6 +111,8 @@ const EDIT: &[Grant] = &[
     (WRITE, "batch", &["cronjobs", "jobs"]),
     (WRITE, "policy", &["poddisruptionbudgets"]),
     (WRITE, "networking.k8s.io", &["ingresses", "networkpolicies"]),
+    (WRITE, "extensions", EXTENSIONS),
+    (WRITE, "resource.k8s.io", &["resourceclaims", "resourceclaimtemplates"]),
     (ALL, "coordination.k8s.io", &["leases"]),
 ];
 
@@ -231,7 +238,9 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
         {"nonResourceURLs": ["*"], "verbs": ["*"]},
     ]);
     let mut roles = vec![role(&metadata("cluster-admin", None), &everything)];
-    for (name, aggregate_to, grants, paths) in PLAIN {
+    let add_ons =
+        super::add_ons::ROLES.iter().map(|(name, grants)| -> PlainRole { (name, None, grants, &[]) });
+    for (name, aggregate_to, grants, paths) in PLAIN.iter().copied().chain(add_ons) {
         let mut rules: Vec<Value> = grants
             .iter()
             .map(|(verbs, group, resources)| json!({"verbs": verbs, "apiGroups": [group], "resources": resources}))
@@ -239,7 +248,7 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
         if !paths.is_empty() {
             rules.push(json!({"verbs": ["get"], "nonResourceURLs": paths}));
         }
-        roles.push(role(&metadata(name, *aggregate_to), &rules.into()));
+        roles.push(role(&metadata(name, aggregate_to), &rules.into()));
     }
     for (name, from, aggregate_to) in AGGREGATED {
         let label = format!("rbac.authorization.k8s.io/aggregate-to-{from}");

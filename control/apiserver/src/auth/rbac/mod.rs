@@ -3,6 +3,7 @@
 //! [`policy`] decides, pure; this reads roles and bindings from the caches, and reads them again once they
 //! have changed. [`defaults`] has the roles that every cluster begins with.
 
+mod add_ons;
 pub(crate) mod defaults;
 pub(crate) mod policy;
 

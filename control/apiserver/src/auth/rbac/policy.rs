@@ -62,6 +62,13 @@ impl Rule {
         })
     }
 
+    /// How many parts [`beyond`] takes the rule apart into, at most.
+    pub(crate) fn combinations(&self) -> usize {
+        let lists =
+            [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls];
+        lists.iter().map(|list| list.len().max(1)).fold(1, usize::saturating_mul)
+    }
+
     /// The rule taken apart into rules of one verb on one thing.
     fn parts(&self) -> Vec<Self> {
         let one = |text: &String| vec![text.clone()];

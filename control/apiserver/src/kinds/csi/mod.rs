@@ -4,7 +4,7 @@
 mod columns;
 mod validation;
 
-use sampan_api::defaults::fill::{self, Object, child};
+use sampan_api::defaults::fill::{self, Object};
 use serde_json::{Value, json};
 
 use super::plain::{PLAIN, Plain};
@@ -54,7 +54,7 @@ pub(super) const ATTRIBUTES: Plain = Plain {
 
 /// Defaults of drivers.
 pub(super) fn complete_driver(object: &mut Object) {
-    let Some(spec) = child(object, "spec") else { return };
+    let Some(spec) = fill::made(object, "spec") else { return };
     fill::absent(spec, "attachRequired", true);
     for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
         fill::absent(spec, field, false);

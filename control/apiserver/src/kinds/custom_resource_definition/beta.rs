@@ -4,7 +4,7 @@ use sampan_api::field::FieldPath;
 use sampan_api::structural;
 use serde_json::{Map, Value, json};
 
-use crate::validation::view::{remove, set};
+use crate::validation::view::{list, remove, set};
 
 const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
 
@@ -24,7 +24,7 @@ pub(crate) fn to_stable(object: &mut Value) -> Vec<String> {
     let preserve = remove(spec, "preserveUnknownFields");
     let untouched =
         version.is_none() && preserve.is_none() && shared.iter().all(|(_, value)| value.is_none());
-    if untouched {
+    if untouched && list(spec, "versions").iter().all(|version| version.get("schema").is_some()) {
         return Vec::new();
     }
     if spec.get("scope").is_none() {
@@ -69,7 +69,10 @@ fn schema(version: &mut Value, open: bool) -> Option<String> {
         set(&mut schema, &["type"], "object".into());
     }
     if open {
-        set(&mut schema, &[OPEN], true.into());
+        keep_unknown(&mut schema);
+        if let Some(metadata) = schema.pointer_mut("/properties/metadata") {
+            remove(metadata, OPEN);
+        }
     }
     let structural = structural::check(&schema, &FieldPath::root()).is_empty();
     if !structural {
@@ -77,6 +80,21 @@ fn schema(version: &mut Value, open: bool) -> Option<String> {
     }
     set(version, &PLACE, schema);
     (!structural).then(|| "spec.validation.openAPIV3Schema: is not structural, and not enforced".to_owned())
+}
+
+/// Keeps unknown fields at every depth, as the beta version did.
+fn keep_unknown(schema: &mut Value) {
+    let Value::Object(keywords) = schema else { return };
+    if keywords.get("type").is_some_and(|ty| ty == "object") {
+        keywords.insert(OPEN.to_owned(), true.into());
+    }
+    for (keyword, inner) in keywords {
+        match (keyword.as_str(), inner) {
+            ("properties", Value::Object(fields)) => fields.values_mut().for_each(keep_unknown),
+            ("items" | "additionalProperties", inner) => keep_unknown(inner),
+            _ => {}
+        }
+    }
 }
 
 fn webhook(spec: &mut Value) {

@@ -14,4 +14,9 @@ pub(crate) fn apply(object: &mut Object) {
         }
     }
     fill::absent(spec, "conversion", json!({"strategy": "None"}));
+    if let Some(service) =
+        ["conversion", "webhook", "clientConfig", "service"].into_iter().try_fold(spec, fill::child)
+    {
+        fill::absent(service, "port", 443);
+    }
 }

@@ -28,7 +28,7 @@ impl Strategy for Definitions {
     }
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {
-        validation::validate(object)
+        [validation::validate(object), each_schema(object, structural::check_rule_types)].concat()
     }
 
     fn warnings(&self, _cx: &Context, object: &Value) -> Vec<String> {
@@ -46,7 +46,12 @@ impl Strategy for Definitions {
         if cx.part == Part::Status {
             return validation::stored_versions(object);
         }
-        validation::validate_update(object, old)
+        let mut errors = validation::validate_update(object, old);
+        // A stored definition whose rules have type errors can still be labelled and deleted.
+        if object.pointer("/spec/versions") != old.pointer("/spec/versions") {
+            errors.extend(each_schema(object, structural::check_rule_types));
+        }
+        errors
     }
 
     fn warnings_on_update(&self, cx: &Context, object: &Value, old: &Value) -> Vec<String> {
@@ -105,11 +110,15 @@ fn note_stored_version(object: &mut Value) {
 }
 
 fn warnings(object: &Value) -> Vec<String> {
-    let spec = member(object, "spec");
-    let mut warnings = Vec::new();
-    for (index, version) in list(spec, "versions").iter().enumerate() {
+    each_schema(object, structural::unenforced)
+}
+
+/// What `find` finds in the schemas of all versions.
+fn each_schema<T>(object: &Value, find: fn(&Value, &FieldPath) -> Vec<T>) -> Vec<T> {
+    let versions = list(member(object, "spec"), "versions").iter().enumerate();
+    let found = versions.flat_map(|(index, version)| {
         let path = FieldPath::new("spec.versions").index(index).child("schema.openAPIV3Schema");
-        warnings.extend(structural::unenforced(walk(version, &["schema", "openAPIV3Schema"]), &path));
-    }
-    warnings
+        find(walk(version, &["schema", "openAPIV3Schema"]), &path)
+    });
+    found.collect()
 }

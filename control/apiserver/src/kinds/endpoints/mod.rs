@@ -18,6 +18,10 @@ const MANAGED: &str = "endpoints.kubernetes.io/managed-by";
 pub(super) struct EndpointsLists;
 
 impl Strategy for EndpointsLists {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+
     fn prepare_for_create(&self, _cx: &Context, _object: &mut Value) {}
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {

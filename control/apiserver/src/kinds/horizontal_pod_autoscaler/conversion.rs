@@ -137,6 +137,10 @@ pub(crate) fn to_v1(object: &mut Value) {
     if let Some(status) = object.get_mut("status") {
         remove(status, "currentMetrics");
         remove(status, "conditions");
+        if status.get("currentReplicas").is_none() {
+            // Required in this version.
+            set(status, &["currentReplicas"], 0.into());
+        }
         if let Some(percent) = current.map(|metric| utilization(metric, "current")).filter(|p| !p.is_null()) {
             set(status, &["currentCPUUtilizationPercentage"], percent);
         }
@@ -254,12 +258,15 @@ mod tests {
         let new = json!({
             "metadata": {"name": "h", "annotations": {"a": "b"}},
             "spec": {"maxReplicas": 5, "metrics": [cpu(50), hits, memory], "behavior": {"scaleUp": {"selectPolicy": "Min"}}},
-            "status": {"desiredReplicas": 2, "currentMetrics": [now], "conditions": [{"type": "AbleToScale", "status": "True"}]},
+            "status": {"currentReplicas": 1, "desiredReplicas": 2, "currentMetrics": [now], "conditions": [{"type": "AbleToScale", "status": "True"}]},
         });
         let mut object = new.clone();
         to_v1(&mut object);
         assert_eq!(object["spec"], json!({"maxReplicas": 5, "targetCPUUtilizationPercentage": 50}));
-        assert_eq!(object["status"], json!({"desiredReplicas": 2, "currentCPUUtilizationPercentage": 12}));
+        assert_eq!(
+            object["status"],
+            json!({"currentReplicas": 1, "desiredReplicas": 2, "currentCPUUtilizationPercentage": 12})
+        );
         let metrics = object["metadata"]["annotations"][METRICS].as_str().unwrap();
         assert!(
             metrics.contains(r#""targetValue":"2k""#) && metrics.contains(r#""targetAverageValue":"1Gi""#)

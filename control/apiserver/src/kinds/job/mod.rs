@@ -26,6 +26,8 @@ impl Strategy for Jobs {
     fn prepare_for_create(&self, _cx: &Context, object: &mut Value) {
         set(object, &["status"], json!({}));
         selector::generate(object);
+        // A job without labels gets those of its pods, the generated ones included: `kubectl get job -l job-name=…`.
+        object.as_object_mut().into_iter().for_each(super::replicas::defaults::labels_of_template);
     }
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {

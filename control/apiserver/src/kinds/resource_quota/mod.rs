@@ -32,10 +32,6 @@ impl Strategy for ResourceQuotas {
         if cx.part == Part::Status { Vec::new() } else { validation::validate_update(object, old) }
     }
 
-    fn allow_create_on_update(&self) -> bool {
-        true
-    }
-
     fn columns(&self) -> &'static [Column] {
         columns::COLUMNS
     }

@@ -25,6 +25,10 @@ const COLUMNS: &[Column] = &[
 pub(super) struct RuntimeClasses;
 
 impl Strategy for RuntimeClasses {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+
     fn prepare_for_create(&self, _cx: &Context, _object: &mut Value) {}
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {

@@ -26,6 +26,10 @@ pub(super) struct Services {
 }
 
 impl Strategy for Services {
+    fn allow_create_on_update(&self) -> bool {
+        true
+    }
+
     /// A service's name is a host name.
     fn validate_name(&self, name: &str) -> Vec<String> {
         names::is_dns1035_label(name)

@@ -22,7 +22,7 @@ pub(super) struct StatefulSets;
 
 impl Strategy for StatefulSets {
     fn prepare_for_create(&self, _cx: &Context, object: &mut Value) {
-        set(object, &["status"], json!({"replicas": 0}));
+        set(object, &["status"], json!({"replicas": 0, "availableReplicas": 0}));
     }
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {

@@ -8,6 +8,7 @@ use sampan_api::defaults::fill::{self, Object};
 use sampan_api::field::FieldError;
 use serde_json::{Value, json};
 
+use crate::kinds::old::Version;
 use crate::strategy::columns::{AGE, NAME, age, column, name};
 use crate::strategy::{Column, Context, Strategy};
 use crate::validation::view::member;
@@ -22,8 +23,15 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Fills in what is missing.
-pub(super) fn complete(kind: &str, object: &mut Object) {
+pub(super) fn complete(version: Version, kind: &str, object: &mut Object) {
     for webhook in fill::each(object, "webhooks") {
+        if version == Version::AdmissionBeta1 {
+            fill::absent(webhook, "failurePolicy", "Ignore");
+            fill::absent(webhook, "matchPolicy", "Exact");
+            fill::absent(webhook, "timeoutSeconds", 30);
+            fill::absent(webhook, "sideEffects", "Unknown");
+            fill::absent(webhook, "admissionReviewVersions", json!(["v1beta1"]));
+        }
         fill::absent(webhook, "failurePolicy", "Fail");
         fill::absent(webhook, "matchPolicy", "Equivalent");
         fill::absent(webhook, "namespaceSelector", json!({}));
@@ -56,14 +64,19 @@ impl Strategy for WebhookConfigurations {
 
     fn prepare_for_create(&self, _cx: &Context, _object: &mut Value) {}
 
-    fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {
-        validation::validate(object)
+    fn validate(&self, cx: &Context, object: &Value) -> Vec<FieldError> {
+        validation::validate(object, Version::of(&cx.requested))
     }
 
     fn prepare_for_update(&self, _cx: &Context, _object: &mut Value, _old: &Value) {}
 
-    fn validate_update(&self, _cx: &Context, object: &Value, _old: &Value) -> Vec<FieldError> {
-        validation::validate(object)
+    fn validate_update(&self, cx: &Context, object: &Value, old: &Value) -> Vec<FieldError> {
+        // What was created as a beta can be updated through any version.
+        let was_beta = !validation::validate(old, Version::Stable).is_empty();
+        validation::validate(
+            object,
+            if was_beta { Version::AdmissionBeta1 } else { Version::of(&cx.requested) },
+        )
     }
 
     fn columns(&self) -> &'static [Column] {

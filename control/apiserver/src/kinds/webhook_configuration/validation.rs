@@ -8,6 +8,7 @@ use sampan_api::selector::labels;
 use serde_json::Value;
 
 use crate::admission::OF_WEBHOOKS;
+use crate::kinds::old::Version;
 use crate::validation::admission;
 use crate::validation::checks::{Errors, each, in_range, one_of, required_one_of};
 use crate::validation::view::{int, list, opt_text, part, text, texts};
@@ -16,14 +17,18 @@ use crate::validation::view::{int, list, opt_text, part, text, texts};
 const REVIEWS: &[&str] = &["v1", "v1beta1"];
 
 /// Checks the webhooks of a configuration of either kind.
-pub(super) fn validate(object: &Value) -> Errors {
+pub(super) fn validate(object: &Value, version: Version) -> Errors {
     let mut out = Errors::new();
     let path = FieldPath::new("webhooks");
     let mut names = BTreeSet::new();
     for (i, webhook) in list(object, "webhooks").iter().enumerate() {
         let path = path.index(i);
         check(webhook, &path, &mut out);
-        if !names.insert(text(webhook, "name")) {
+        let stable = version == Version::Stable;
+        let effects: &[&str] =
+            if stable { &["None", "NoneOnDryRun"] } else { &["None", "NoneOnDryRun", "Some", "Unknown"] };
+        required_one_of(text(webhook, "sideEffects"), effects, &path.child("sideEffects"), &mut out);
+        if !names.insert(text(webhook, "name")) && stable {
             out.push(FieldError::duplicate(&path.child("name"), text(webhook, "name")));
         }
     }
@@ -45,7 +50,6 @@ fn check(webhook: &Value, path: &FieldPath, out: &mut Errors) {
             one_of(value, known, &path.child(field), out);
         }
     }
-    required_one_of(text(webhook, "sideEffects"), &["None", "NoneOnDryRun"], &path.child("sideEffects"), out);
     if let Some(seconds) = int(webhook, "timeoutSeconds")
         && !(1..=30).contains(&seconds)
     {
@@ -146,11 +150,11 @@ mod tests {
             "matchConditions": [{"name": "a", "expression": "request.userInfo.username != 'x'"}],
             "clientConfig": {"service": {"name": "s", "namespace": "n", "path": "/x", "port": 443}},
         }]});
-        assert_eq!(shown(&validate(&sound)), [""; 0]);
+        assert_eq!(shown(&validate(&sound, Version::Stable)), [""; 0]);
         let changed = |path: &str, value: Value| {
             let mut object = sound.clone();
             *object["webhooks"][0].pointer_mut(path).unwrap() = value;
-            shown(&validate(&object))
+            shown(&validate(&object, Version::Stable))
         };
         for (path, value, expected) in [
             (

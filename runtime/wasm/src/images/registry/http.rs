@@ -169,13 +169,9 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// Reads a file without the byte order mark that some editors write.
+/// Reads a PEM file; the error names it.
 fn read(file: &Path) -> Result<Vec<u8>, String> {
-    let mut bytes = std::fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    if bytes.starts_with(b"\xef\xbb\xbf") {
-        bytes.drain(..3);
-    }
-    Ok(bytes)
+    sampan_util::text::read_pem(file).map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// Accepts any certificate, if the user has configured that.

@@ -4,13 +4,19 @@
 use std::io;
 use std::path::Path;
 
-/// The text of a file that a user has written.
-pub(crate) fn read(file: &Path) -> io::Result<String> {
+/// The text of a file that a user has written. Text in another encoding is `InvalidData`.
+pub fn read(file: &Path) -> io::Result<String> {
     decode(&std::fs::read(file)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
+/// The certificates or keys in a user's PEM file, as ASCII. Comments between them may be in any encoding.
+pub fn read_pem(file: &Path) -> io::Result<Vec<u8>> {
+    let bytes = std::fs::read(file)?;
+    Ok(decode(&bytes).map_or(bytes, String::into_bytes))
+}
+
 /// Decodes a text, with `\n` at the end of lines; the error says why it is invalid.
-pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
@@ -64,5 +70,14 @@ mod tests {
         assert_eq!(decode(b"").as_deref(), Ok(""));
         assert_eq!(decode(b"a\nb\xe4\n").unwrap_err(), "line 2 is neither UTF-8 nor UTF-16");
         assert!(decode(&[0xff, 0xfe, 0x41]).is_err() && decode(&[0xff, 0xfe, 0x00, 0xd8]).is_err());
+    }
+
+    #[test]
+    fn pem_files_may_be_utf16_or_have_comments_in_latin1() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (saved, read) in [(&b"\xff\xfe-\0A\0"[..], &b"-A"[..]), (b"# \xe4\n-A", b"# \xe4\n-A")] {
+            std::fs::write(file.path(), saved).unwrap();
+            assert_eq!(read_pem(file.path()).unwrap(), read);
+        }
     }
 }

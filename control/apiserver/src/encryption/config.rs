@@ -1,0 +1,90 @@
+//! Reads an `EncryptionConfiguration`. Errors name the field and never show a secret.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use sampan_api::codec::yaml;
+use serde_json::Value;
+
+use super::cipher;
+use super::rules::{Key, MARK, Rule, Rules};
+use crate::validation::view::{list, text};
+
+/// The rules in the text of a file, YAML or JSON.
+pub(super) fn parse(file: &str) -> Result<Rules, String> {
+    let config = yaml::decode(file).and_then(|decoded| decoded.duplicate.map_or(Ok(decoded.value), Err));
+    let config = config.map_err(|error| error.to_string())?;
+    match (text(&config, "apiVersion"), text(&config, "kind")) {
+        ("apiserver.config.k8s.io/v1", "EncryptionConfiguration") | ("v1", "EncryptionConfig") => {}
+        _ => return Err("it must be an EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned()),
+    }
+    let mut named = Vec::new();
+    each(&config, "resources", |rule| {
+        let resources =
+            each(rule, "resources", |name| resource(name.as_str().unwrap_or_default(), &mut named))?;
+        Ok(Rule { resources, keys: each(rule, "providers", provider)?.into_iter().flatten().collect() })
+    })
+    .map(Rules)
+}
+
+/// Reads each item of a list that must not be empty.
+fn each<T>(
+    parent: &Value,
+    field: &str,
+    mut read: impl FnMut(&Value) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
+    let items = list(parent, field);
+    if items.is_empty() {
+        return Err(format!("{field}: at least one is required"));
+    }
+    items
+        .iter()
+        .enumerate()
+        .map(|(at, item)| read(item).map_err(|why| format!("{field}[{at}]: {why}")))
+        .collect()
+}
+
+/// The group and plural of `secrets`, `deployments.apps`, `*.apps`, `*.` or `*.*`. `earlier` has those before it.
+fn resource(name: &str, earlier: &mut Vec<(String, String)>) -> Result<(String, String), String> {
+    let (plural, group) = name.split_once('.').unwrap_or((name, ""));
+    if plural.is_empty()
+        || name == "*"
+        || (group == "*" && plural != "*")
+        || name.contains(char::is_uppercase)
+    {
+        return Err(format!("{name:?} must be like secrets, deployments.apps, *.apps, *. or *.*"));
+    }
+    if matches!(group, "events.k8s.io" | "extensions") {
+        return Err(format!(
+            "{name:?} is stored under the name of another group, such as events or deployments.apps"
+        ));
+    }
+    let group = if group.is_empty() { "core" } else { group };
+    if earlier.iter().any(|other| [group, "*"].contains(&&*other.0) && [plural, "*"].contains(&&*other.1)) {
+        return Err(format!("{name:?} is masked by an earlier entry"));
+    }
+    let resource = (group.to_owned(), plural.to_owned());
+    earlier.push(resource.clone());
+    Ok(resource)
+}
+
+fn provider(entry: &Value) -> Result<Vec<Key>, String> {
+    let only =
+        entry.as_object().filter(|members| members.len() == 1).and_then(|members| members.iter().next());
+    let (provider, settings) = only.ok_or("must name exactly one provider")?;
+    match provider.as_str() {
+        "identity" => Ok(vec![Key::Identity]),
+        "aescbc" | "aesgcm" | "secretbox" => each(settings, "keys", |entry| key(provider, entry)),
+        other => {
+            Err(format!("{other} is not supported; the providers are secretbox, aesgcm, aescbc and identity"))
+        }
+    }
+}
+
+fn key(provider: &str, entry: &Value) -> Result<Key, String> {
+    let name = Some(text(entry, "name")).filter(|name| !name.is_empty()).ok_or("name: a text is required")?;
+    let secret = STANDARD.decode(text(entry, "secret").trim()).map_err(|_| "secret: must be base64")?;
+    let lengths = if provider == "secretbox" { "32" } else { "16, 24 or 32" };
+    let cipher = cipher::new(provider, &secret)
+        .ok_or_else(|| format!("secret: has {} bytes, and {provider} needs {lengths}", secret.len()))?;
+    Ok(Key::Secret { prefix: format!("{MARK}{provider}:v1:{name}:"), cipher })
+}

@@ -1,0 +1,85 @@
+//! Which resources are encrypted with which keys, and the form of their values in the store:
+//! `k8s:enc:PROVIDER:v1:KEY-NAME:` followed by the cipher's output, as in Kubernetes.
+
+use bytes::Bytes;
+use sampan_store::StorageError;
+
+use super::cipher::Cipher;
+use crate::stored::ROOT;
+
+/// What every encrypted value begins with.
+pub(super) const MARK: &str = "k8s:enc:";
+
+/// The rules of a configuration; the first that names a resource counts. Other resources are not encrypted.
+#[derive(Default)]
+pub(super) struct Rules(pub(super) Vec<Rule>);
+
+pub(super) struct Rule {
+    /// Group (`core` for the core group) and plural; either may be `*`.
+    pub(super) resources: Vec<(String, String)>,
+    /// The first one writes, all of them read.
+    pub(super) keys: Vec<Key>,
+}
+
+pub(super) enum Key {
+    /// No encryption.
+    Identity,
+    /// A cipher, and the prefix of the values that it has encrypted.
+    Secret { prefix: String, cipher: Box<dyn Cipher> },
+}
+
+impl Key {
+    fn decrypt(&self, place: &[u8], stored: &Bytes) -> Option<Bytes> {
+        match self {
+            Self::Identity => (!stored.starts_with(MARK.as_bytes())).then(|| stored.clone()),
+            Self::Secret { prefix, cipher } => {
+                cipher.decrypt(place, stored.strip_prefix(prefix.as_bytes())?).map(Bytes::from)
+            }
+        }
+    }
+}
+
+impl Rules {
+    /// The keys for a place in the store.
+    pub(super) fn keys(&self, place: &[u8]) -> &[Key] {
+        let rule = self.0.iter().find(|rule| {
+            let mut path =
+                place.strip_prefix(ROOT.as_bytes()).unwrap_or_default().split(|byte| *byte == b'/');
+            let (Some(group), Some(plural)) = (path.next(), path.next()) else { return false };
+            let names = |pattern: &str, name: &[u8]| pattern == "*" || pattern.as_bytes() == name;
+            rule.resources.iter().any(|resource| names(&resource.0, group) && names(&resource.1, plural))
+        });
+        rule.map_or(&[Key::Identity], |rule| &rule.keys)
+    }
+
+    /// The value as it is stored.
+    pub(super) fn encrypt(&self, place: &[u8], plain: &Bytes) -> Result<Bytes, StorageError> {
+        let Some(Key::Secret { prefix, cipher }) = self.keys(place).first() else { return Ok(plain.clone()) };
+        let failed = || StorageError::Invalid { why: "the object cannot be encrypted".to_owned() };
+        Ok([prefix.as_bytes(), &cipher.encrypt(place, plain).ok_or_else(failed)?].concat().into())
+    }
+
+    /// The object in a stored value; the error names the key that is missing.
+    pub(super) fn decrypt(&self, place: &[u8], stored: &Bytes) -> Result<Bytes, StorageError> {
+        let plain = self.keys(place).iter().find_map(|key| key.decrypt(place, stored));
+        plain.ok_or_else(|| StorageError::Corrupt { what: unreadable(place, stored) })
+    }
+
+    /// Whether a stored value was written with the key that writes now.
+    pub(super) fn is_current(&self, place: &[u8], stored: &Bytes) -> bool {
+        self.keys(place).first().is_some_and(|key| key.decrypt(place, stored).is_some())
+    }
+}
+
+fn unreadable(place: &[u8], stored: &[u8]) -> String {
+    let place = String::from_utf8_lossy(place);
+    let Some(rest) = stored.strip_prefix(MARK.as_bytes()) else {
+        return format!("{place} is not encrypted yet: add 'identity: {{}}' as its last provider");
+    };
+    let mut parts = rest.split(|byte| *byte == b':').map(String::from_utf8_lossy);
+    let (provider, name) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
+    format!(
+        "{place} is encrypted with the {provider} key {name:?}: --encryption-provider-config must have that key, with \
+         the same secret"
+    )
+}

@@ -1,0 +1,140 @@
+//! The store as the API server sees it: values are encrypted on their way in and decrypted on their way out.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt;
+use parking_lot::RwLock;
+use sampan_store::{
+    KeyValue, Op, OpResult, RangeRequest, RangeResponse, Revision, Storage, StorageError, Txn, TxnResponse,
+    WatchBatch, WatchEvent, WatchRequest, WatchStream,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::rules::Rules;
+use crate::stored::ROOT;
+
+/// How many objects are read at a time to check new rules.
+const PAGE: usize = 1_000;
+
+/// A store with encryption. Transactions cannot compare encrypted values; snapshots keep them encrypted.
+pub(crate) struct EncryptedStorage {
+    inner: Arc<dyn Storage>,
+    rules: Arc<RwLock<Rules>>,
+}
+
+impl EncryptedStorage {
+    pub(super) fn new(inner: Arc<dyn Storage>, rules: Rules) -> Self {
+        Self { inner, rules: Arc::new(RwLock::new(rules)) }
+    }
+
+    /// Uses other rules from now on, unless they cannot decrypt some stored object.
+    pub(super) async fn replace(&self, rules: Rules) -> Result<(), StorageError> {
+        let mut request = RangeRequest::prefix(ROOT).limit(PAGE);
+        loop {
+            let mut page = self.inner.range(request.clone()).await?;
+            decrypt(&rules, &mut page.kvs)?;
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+            request.start = [&*last.key, &[0]].concat().into();
+        }
+        *self.rules.write() = rules;
+        Ok(())
+    }
+
+    /// Whether an object is stored with another key than the one that writes now.
+    pub(crate) async fn is_stale(&self, key: Bytes) -> Result<bool, StorageError> {
+        if self.rules.read().keys(&key).len() < 2 {
+            return Ok(false);
+        }
+        let found = self.inner.range(RangeRequest::key(key)).await?;
+        Ok(found.kvs.iter().any(|kv| !self.rules.read().is_current(&kv.key, &kv.value)))
+    }
+}
+
+#[async_trait]
+impl Storage for EncryptedStorage {
+    fn revision(&self) -> Revision {
+        self.inner.revision()
+    }
+
+    async fn current_revision(&self) -> Result<Revision, StorageError> {
+        self.inner.current_revision().await
+    }
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
+        let mut found = self.inner.range(request).await?;
+        decrypt(&self.rules.read(), &mut found.kvs)?;
+        Ok(found)
+    }
+
+    async fn txn(&self, mut txn: Txn) -> Result<TxnResponse, StorageError> {
+        encrypt(&self.rules.read(), &mut txn)?;
+        let mut done = self.inner.txn(txn).await?;
+        decrypt_results(&self.rules.read(), &mut done.results)?;
+        Ok(done)
+    }
+
+    async fn watch(&self, request: WatchRequest) -> Result<WatchStream, StorageError> {
+        let rules = Arc::clone(&self.rules);
+        Ok(Box::pin(self.inner.watch(request).await?.map(move |batch| decrypt_events(&rules.read(), batch?))))
+    }
+
+    async fn compact(&self, revision: Revision) -> Result<(), StorageError> {
+        self.inner.compact(revision).await
+    }
+
+    async fn snapshot(&self, to: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<Revision, StorageError> {
+        self.inner.snapshot(to).await
+    }
+
+    async fn restore(&self, from: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Revision, StorageError> {
+        self.inner.restore(from).await
+    }
+}
+
+fn encrypt(rules: &Rules, txn: &mut Txn) -> Result<(), StorageError> {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match op {
+            Op::Put { key, value } | Op::Write { key, value: Some(value), .. } => {
+                *value = rules.encrypt(key, value)?
+            }
+            Op::Txn(inner) => encrypt(rules, inner)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn decrypt(rules: &Rules, found: &mut [KeyValue]) -> Result<(), StorageError> {
+    // Values are empty where only keys were asked for.
+    for kv in found.iter_mut().filter(|kv| !kv.value.is_empty()) {
+        kv.value = rules.decrypt(&kv.key, &kv.value)?;
+    }
+    Ok(())
+}
+
+fn decrypt_results(rules: &Rules, results: &mut [OpResult]) -> Result<(), StorageError> {
+    results.iter_mut().try_for_each(|result| match result {
+        OpResult::Put { previous: kv } | OpResult::Got { kv } => decrypt(rules, kv.as_mut_slice()),
+        OpResult::Deleted { previous: kvs } | OpResult::Range(RangeResponse { kvs, .. }) => {
+            decrypt(rules, kvs)
+        }
+        OpResult::Txn { results, .. } => decrypt_results(rules, results),
+        OpResult::Attached { .. } | OpResult::Refused(_) => Ok(()),
+    })
+}
+
+fn decrypt_events(rules: &Rules, mut batch: WatchBatch) -> Result<WatchBatch, StorageError> {
+    for event in &mut batch.events {
+        if let WatchEvent::Put { kv, .. } = event {
+            decrypt(rules, std::slice::from_mut(kv))?;
+        }
+        let (WatchEvent::Put { previous, .. } | WatchEvent::Delete { previous, .. }) = event;
+        // Its key may have been retired since: then the earlier state is no longer known.
+        if decrypt(rules, previous.as_mut_slice()).is_err() {
+            *previous = None;
+        }
+    }
+    Ok(batch)
+}

@@ -1,0 +1,111 @@
+//! Lists as JSON, written a chunk at a time: a list of many objects takes little memory and lets other requests run.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::Renderer;
+use crate::cacher::{Listing, Object, TypeMeta};
+use crate::conversion;
+use crate::request::ContinueToken;
+use crate::request::negotiate::{Form, Include};
+
+/// A chunk ends with the object that makes it this large.
+const CHUNK: usize = 64 << 10;
+
+/// The part of a list that is not written yet.
+pub(crate) struct ListWriter {
+    /// The text before the first object, until it is written.
+    head: Vec<u8>,
+    objects: std::vec::IntoIter<Arc<Object>>,
+}
+
+impl ListWriter {
+    pub(crate) fn new(renderer: &Renderer<'_>, listing: Listing) -> Self {
+        Self { head: renderer.head(&listing).into_bytes(), objects: listing.objects.into_iter() }
+    }
+
+    /// Whether the whole list is written.
+    pub(crate) fn is_done(&self) -> bool {
+        self.head.is_empty() && self.objects.len() == 0
+    }
+
+    /// The next chunk; `None` after the last.
+    pub(crate) fn next(&mut self, renderer: &Renderer<'_>) -> Option<Vec<u8>> {
+        if self.is_done() {
+            return None;
+        }
+        let mut out = std::mem::take(&mut self.head);
+        let api_version = renderer.requested.api_version();
+        let of = TypeMeta { api_version: &api_version, kind: &renderer.requested.kind };
+        while out.len() < CHUNK
+            && let Some(object) = self.objects.next()
+        {
+            renderer.write_item(&mut out, &object, of);
+            if !self.is_done() {
+                out.push(b',');
+            }
+        }
+        if self.is_done() {
+            out.extend_from_slice(b"]}");
+        }
+        Some(out)
+    }
+}
+
+impl Renderer<'_> {
+    fn head(&self, listing: &Listing) -> String {
+        let meta = |version| format!("meta.k8s.io/{version}");
+        let (kind, api_version, rest) = match self.output.form {
+            Form::Plain => {
+                (self.requested.list_kind(), self.requested.api_version(), r#""items""#.to_owned())
+            }
+            Form::Partial(version) => {
+                ("PartialObjectMetadataList".to_owned(), meta(version), r#""items""#.to_owned())
+            }
+            Form::Table(version) => {
+                let columns = Value::from(self.table(version).columns());
+                ("Table".to_owned(), meta(version), format!(r#""columnDefinitions":{columns},"rows""#))
+            }
+        };
+        let metadata = metadata(listing, self.now);
+        format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","metadata":{metadata},{rest}:["#)
+    }
+
+    fn write_item(&self, out: &mut Vec<u8>, object: &Object, of: TypeMeta<'_>) {
+        let (revision, as_stored) = (object.revision(), !conversion::differs(self.requested));
+        // As in Kubernetes, only the items of custom resources name their type.
+        let named = self.requested.custom.is_some().then_some(of);
+        match self.output.form {
+            Form::Plain if as_stored => object.write(out, named, revision),
+            Form::Partial(version) if as_stored => object.write_partial(out, version, revision),
+            Form::Plain | Form::Partial(_) => write(out, &self.shaped(object.to_value(named, revision))),
+            Form::Table(version) if as_stored && self.include == Include::Metadata => {
+                out.extend_from_slice(br#"{"cells":"#);
+                write(out, &self.table(version).cells(&object.to_value(Some(of), revision)).into());
+                out.extend_from_slice(br#","object":"#);
+                object.write_partial(out, version, revision);
+                out.push(b'}');
+            }
+            Form::Table(version) => write(out, &self.table(version).row(object.to_value(Some(of), revision))),
+        }
+    }
+}
+
+fn write(out: &mut Vec<u8>, value: &Value) {
+    // Writing a tree to memory cannot fail.
+    let _ = serde_json::to_writer(out, value);
+}
+
+fn metadata(listing: &Listing, now: jiff::Timestamp) -> Value {
+    let mut metadata = json!({"resourceVersion": listing.revision.to_string()});
+    if let (Some(members), Some(next)) = (metadata.as_object_mut(), &listing.next) {
+        let token =
+            ContinueToken { issued: now.as_second(), revision: Some(listing.revision), from: next.clone() };
+        members.insert("continue".into(), token.encode().into());
+        if let Some(remaining) = listing.remaining {
+            members.insert("remainingItemCount".into(), remaining.into());
+        }
+    }
+    metadata
+}
