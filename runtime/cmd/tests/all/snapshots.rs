@@ -133,11 +133,12 @@ async fn a_sealed_snapshot_alone_restores_a_lost_machine_with_its_nodes() {
     write(&new, "after").await;
     let other = joined("s2", &new).await;
     assert!(reads(&other, "after").await);
-    drop(other);
 
     // A snapshot that is not encrypted can only be restored where the cluster's keys are.
     let bare = path(directory.path(), "bare");
     new.ok(&["snapshot", "save", &bare]);
+    // Only now: without it there is no quorum.
+    drop(other);
     let refused = Machine::server("s4", &[]).run(&["snapshot", "restore", &bare]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && text.contains("carries no keys"), "{text}");
