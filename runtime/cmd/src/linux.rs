@@ -19,6 +19,8 @@ use crate::settings::NodeSettings;
 
 /// The folders of network configurations and plugins if the runtime does not report them.
 const DEFAULT_FOLDERS: [&str; 2] = ["/etc/cni/net.d", "/opt/cni/bin"];
+/// The folder in which device plugins expect the kubelet.
+pub(crate) const DEVICE_PLUGINS: &str = "/var/lib/kubelet/device-plugins";
 /// The pause before a runtime that does not respond is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 

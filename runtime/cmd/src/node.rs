@@ -195,6 +195,9 @@ fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reach
     config.periods.lease = settings.heartbeat;
     config.shutdown_grace = settings.pods.shutdown_grace;
     config.shutdown_grace_critical = settings.pods.shutdown_grace_critical;
+    config.devices.clone_from(&settings.pods.devices);
+    let usual = config.images.has_linux().then(|| linux::DEVICE_PLUGINS.into());
+    config.device_plugin_dir = settings.pods.device_plugin_dir.clone().or(usual);
     config.eviction = settings.pods.eviction.clone();
     config.image_dir = settings.data_dir.join("images");
 }

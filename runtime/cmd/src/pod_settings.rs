@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use sampan_kubelet::devices::Grant;
 use sampan_kubelet::eviction::{Eviction, thresholds};
 use sampan_wasm::Rotation;
 
@@ -17,6 +18,8 @@ const FOLDER: &str = "static-pods";
 pub(crate) struct PodSettings {
     /// The file or folder with static pods.
     pub(crate) manifests: PathBuf,
+    pub(crate) devices: Vec<Grant>,
+    pub(crate) device_plugin_dir: Option<PathBuf>,
     pub(crate) eviction: Eviction,
     pub(crate) logs: Rotation,
     /// How long all pods may take to end when the node stops.
@@ -41,6 +44,8 @@ impl PodSettings {
         }
         Ok(Self {
             manifests: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(FOLDER)),
+            devices: args.device,
+            device_plugin_dir: args.device_plugin_dir,
             eviction: Eviction {
                 thresholds: thresholds.map_err(CommandError::new)?,
                 transition: args.eviction_pressure_transition_period,

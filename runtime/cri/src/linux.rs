@@ -58,6 +58,10 @@ pub struct LinuxContainer {
     pub beside: Option<ContainerId>,
     /// The mount propagation of its mounts, by path in the container.
     pub propagation: BTreeMap<String, Propagation>,
+    /// Devices that device plugins name by the Container Device Interface: `vendor.com/gpu=0`.
+    pub cdi_devices: Vec<String>,
+    /// Annotations that device plugins pass to the runtime.
+    pub device_annotations: BTreeMap<String, String>,
 }
 
 /// Mount propagation: who sees later mounts inside a mount.

@@ -94,6 +94,19 @@ pub struct Mount {
     pub read_only: bool,
 }
 
+/// A device of the node that a container may use, because its resource limits ask for one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    /// The resource by which the container asked for it: `sampan.dev/serial`.
+    pub resource: String,
+    /// Absolute path on the node; it may be a symbolic link.
+    pub host_path: PathBuf,
+    /// Absolute path in the container.
+    pub container_path: PathBuf,
+    /// What the container may do: any of `r` (read), `w` (write) and `m` (create the device's file).
+    pub permissions: String,
+}
+
 /// A container's resource limits and requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerResources {
@@ -139,6 +152,9 @@ pub struct ContainerConfig {
     pub working_dir: Option<String>,
     /// Its mounts.
     pub mounts: Vec<Mount>,
+    /// The devices that are assigned to it.
+    #[serde(default)]
+    pub devices: Vec<Device>,
     /// Its resource limits and requests.
     pub resources: ContainerResources,
     /// Its ports.

@@ -13,6 +13,7 @@ use sampan_network::PodNetwork;
 use sampan_network::dns::NodeDns;
 use tokio::sync::watch;
 
+use crate::devices::Grant;
 use crate::eviction::Eviction;
 use crate::services::Services;
 use crate::static_pods;
@@ -120,6 +121,10 @@ pub struct Config {
     pub max_pods: u32,
     /// The node's configured capacity.
     pub capacity: Capacity,
+    /// The devices that pods may ask for without a device plugin.
+    pub devices: Vec<Grant>,
+    /// The folder in which device plugins register; `None`: the node accepts none.
+    pub device_plugin_dir: Option<PathBuf>,
     /// The eviction thresholds.
     pub eviction: Eviction,
     /// The folder of images; the disk that contains it is watched too.
@@ -186,6 +191,8 @@ impl Config {
             dns: NodeDns::default(),
             max_pods: 110,
             capacity: Capacity::default(),
+            devices: Vec::new(),
+            device_plugin_dir: None,
             eviction: Eviction::default(),
             static_pods: None,
             image_collection: ImageCollection::default(),

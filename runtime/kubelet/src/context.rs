@@ -11,6 +11,7 @@ use sampan_cri::ContainerId;
 use tokio::sync::Notify;
 
 use crate::config::Config;
+use crate::devices::Devices;
 use crate::env::field::PodFacts;
 use crate::objects::Objects;
 use crate::paths::Paths;
@@ -36,6 +37,8 @@ pub struct Context {
     pub objects: Arc<Objects>,
     /// Sets up volumes.
     pub volumes: Volumes,
+    /// Assigns devices.
+    pub devices: Devices,
     /// The node's allocatable resources.
     pub allocatable: Amounts,
     /// The node's state for admission.

@@ -17,10 +17,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::devices::{Devices, registration};
 use crate::eviction::manager::EvictionManager;
 use crate::eviction::storage;
 use crate::manager::{Inventory, Manager, Slot};
-use crate::node::{NodeController, describe, lease};
+use crate::node::{NodeController, describe, extended, lease};
 use crate::objects::Objects;
 use crate::orphans::Leftovers;
 use crate::paths::Paths;
@@ -95,6 +96,7 @@ impl Kubelet {
             statuses: StatusManager::new(config.client.clone()),
             volumes: Volumes::new(paths.clone(), objects.clone(), asked, allocatable.clone()),
             objects,
+            devices: Devices::open(paths.devices(), &config.devices),
             node: RwLock::new(NodeView {
                 name: config.node_name.clone(),
                 labels: describe::labels(&config),
@@ -180,6 +182,9 @@ impl Kubelet {
         tokio::spawn(claim_usage::run(manager.clone(), now_and_then, background.clone()));
         let images = image_collection::run(manager.context().clone());
         tokio::spawn(background.clone().run_until_cancelled_owned(images));
+        if let Some(folder) = config.device_plugin_dir.clone() {
+            tokio::spawn(registration::serve(manager.context().clone(), folder, background.clone()));
+        }
         let mut eviction = EvictionManager::new(manager.clone());
         // The admission of the first pods and the node's first status need these measurements.
         eviction.measure();
@@ -268,6 +273,7 @@ impl Kubelet {
 
 /// Updates the node's data for admission from its object.
 fn note_node(context: &Context, node: &Node) {
+    extended::note(context, node);
     let mut view = context.node.write();
     view.uid = node.metadata.uid.clone().unwrap_or_default();
     view.labels = node.metadata.labels.clone().unwrap_or_default();

@@ -9,6 +9,7 @@ pub mod act;
 mod claim_usage;
 pub mod config;
 pub mod context;
+pub mod devices;
 pub mod env;
 pub mod eviction;
 pub mod image_collection;

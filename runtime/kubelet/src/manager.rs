@@ -188,6 +188,7 @@ impl Manager {
     pub fn remove_orphans(self: &Arc<Self>, leftovers: Leftovers) {
         let orphans = self.found.lock().rest();
         let known: HashSet<String> = self.slots.uids();
+        let manager = self.clone();
         let context = self.context.clone();
         let kept: Vec<String> = context.former_addresses.lock().keys().cloned().collect();
         for uid in kept.iter().filter(|uid| !known.contains(*uid)) {
@@ -198,6 +199,7 @@ impl Manager {
                 tracing::info!(sandbox = sandbox.0, "removing a sandbox whose pod is gone");
                 crate::act::sandbox::remove(&context, &sandbox).await;
             }
+            context.devices.release(|uid| manager.slots.get(uid).is_none());
             leftovers.remove(&known).await;
         });
     }
@@ -295,6 +297,10 @@ impl Manager {
             let wanted = forget.then(|| Wanted::of_pod(&inner.pod));
             (ended, forget, spec::namespace(&inner.pod).to_owned(), wanted)
         };
+        // A pod that ends because the node stops gets the same devices in the node's next run.
+        if ended && self.halting.lock().is_none() {
+            self.context.devices.release(|uid| uid == slot.uid);
+        }
         if ended {
             self.context.ledger.lock().remove(&slot.uid);
         }

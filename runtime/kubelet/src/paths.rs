@@ -53,6 +53,11 @@ impl Paths {
         self.data.join("interrupted.json")
     }
 
+    /// The node's devices and the containers that hold them.
+    pub fn devices(&self) -> PathBuf {
+        self.data.join("devices.json")
+    }
+
     /// A pod's directory.
     pub fn pod(&self, uid: &str) -> PathBuf {
         self.pods().join(uid)

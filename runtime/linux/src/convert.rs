@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use sampan_cri::{
-    ContainerConfig, ContainerExit, ContainerId, ContainerResources, ContainerState, ContainerStatus,
+    ContainerConfig, ContainerExit, ContainerId, ContainerResources, ContainerState, ContainerStatus, Device,
     LinuxContainer, PodRef, Profile, Propagation, SandboxConfig, SandboxId, SandboxStatus,
 };
 
@@ -165,15 +165,22 @@ pub(crate) fn container(
         working_dir: config.working_dir.unwrap_or_default(),
         envs: config.env.into_iter().map(|(key, value)| cri::KeyValue { key, value }).collect(),
         mounts,
+        devices: config.devices.iter().map(device).collect(),
+        cdi_devices: config.linux.cdi_devices.into_iter().map(|name| cri::CdiDevice { name }).collect(),
         labels,
-        annotations: HashMap::from([
-            (IMAGE.to_owned(), config.image),
-            (IMAGE_ID.to_owned(), config.image_id),
-            (SANDBOX_ID.to_owned(), sandbox_id.to_owned()),
-            (LOG.to_owned(), text(&sandbox.log_directory.join(&config.log_path))),
-            (PORTS.to_owned(), serde_json::to_string(&leads.tcp).unwrap_or_default()),
-            (UDP_PORTS.to_owned(), serde_json::to_string(&leads.udp).unwrap_or_default()),
-        ]),
+        annotations: config
+            .linux
+            .device_annotations
+            .into_iter()
+            .chain([
+                (IMAGE.to_owned(), config.image),
+                (IMAGE_ID.to_owned(), config.image_id),
+                (SANDBOX_ID.to_owned(), sandbox_id.to_owned()),
+                (LOG.to_owned(), text(&sandbox.log_directory.join(&config.log_path))),
+                (PORTS.to_owned(), serde_json::to_string(&leads.tcp).unwrap_or_default()),
+                (UDP_PORTS.to_owned(), serde_json::to_string(&leads.udp).unwrap_or_default()),
+            ])
+            .collect(),
         log_path: text(&config.log_path),
         stdin: config.stdin,
         stdin_once: config.stdin_once,
@@ -185,6 +192,14 @@ pub(crate) fn container(
             }),
             security_context: Some(security),
         }),
+    }
+}
+
+fn device(device: &Device) -> cri::Device {
+    cri::Device {
+        container_path: device.container_path.to_string_lossy().into_owned(),
+        host_path: device.host_path.to_string_lossy().into_owned(),
+        permissions: device.permissions.clone(),
     }
 }
 

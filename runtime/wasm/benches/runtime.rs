@@ -103,6 +103,7 @@ impl Bench {
             env: vec![],
             working_dir: None,
             mounts: vec![],
+            devices: vec![],
             resources,
             ports: vec![],
             stdin: false,

@@ -93,6 +93,7 @@ mod tests {
             env: vec![],
             working_dir: None,
             mounts: vec![],
+            devices: vec![],
             resources: sampan_cri::ContainerResources::default(),
             ports: vec![],
             stdin: false,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use sampan_kubelet::devices::Grant;
 
 /// Options about the pods of this machine's node.
 #[derive(Args, Debug, Clone)]
@@ -13,6 +14,13 @@ pub(crate) struct PodArgs {
     /// [default: static-pods in the data directory]
     #[arg(long, value_name = "PATH")]
     pub(crate) pod_manifest_path: Option<PathBuf>,
+    /// Grant a device to containers with a limit for the resource, such as sampan.dev/serial=/dev/ttyUSB0; repeatable
+    #[arg(long, value_name = "RESOURCE=PATH")]
+    pub(crate) device: Vec<Grant>,
+    /// Folder in which device plugins register
+    /// [default: /var/lib/kubelet/device-plugins if the node runs Linux containers]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) device_plugin_dir: Option<PathBuf>,
     /// Evict pods immediately below these amounts
     /// [default: memory.available<100Mi,nodefs.inodesFree<5%, and a tenth of the disks, at most 2Gi]
     #[arg(long, value_name = "SIGNAL<AMOUNT,...")]

@@ -54,6 +54,7 @@ impl Subject for Fake {
             env: vec![],
             working_dir: None,
             mounts: vec![],
+            devices: vec![],
             resources: ContainerResources::default(),
             ports: vec![],
             stdin: false,

@@ -58,7 +58,7 @@ pub async fn build(
     }
     let mounts = mounts(context, request, &built)?;
     let memory = context.allocatable.get("memory").map_or(0, |amount| amount.value());
-    Ok(ContainerConfig {
+    let mut config = ContainerConfig {
         name: container.name.clone(),
         attempt,
         image_id: image.id.clone(),
@@ -68,6 +68,7 @@ pub async fn build(
         env: built.env,
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
         mounts,
+        devices: Vec::new(),
         resources: limits(container.resources.as_ref()),
         ports: container.ports.iter().flatten().filter_map(port).collect(),
         stdin: container.stdin == Some(true),
@@ -88,7 +89,9 @@ pub async fn build(
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect(),
         linux: LinuxContainer { beside: request.beside.cloned(), ..linux::container(pod, container, memory) },
-    })
+    };
+    context.devices.assign(pod, container, &mut config).await?;
+    Ok(config)
 }
 
 /// A container's resource requests and limits in the runtime's form.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::conditions::{self, Measured};
-use super::describe;
+use super::{describe, extended};
 use crate::context::Context;
 use crate::pod::status::whole_seconds;
 
@@ -141,7 +141,8 @@ impl NodeController {
         let mut retry = RETRY;
         loop {
             let status = self.status(&known, false).await;
-            let wanted = to_json(&status);
+            let mut wanted = to_json(&status);
+            extended::report(&self.context, &mut wanted);
             let due = written.is_none_or(|at| at.elapsed() >= periods.node_report);
             if due || without_heartbeats(&held) != without_heartbeats(&wanted) {
                 match self.write(&wanted).await {

@@ -6,6 +6,7 @@
 pub mod conditions;
 pub mod controller;
 pub mod describe;
+pub(crate) mod extended;
 pub mod lease;
 pub mod machine;
 

@@ -28,6 +28,9 @@ pub struct NodeView {
     pub taints: Vec<Taint>,
     /// Its allocatable resources; `pods` is a number of pods.
     pub allocatable: Amounts,
+    /// The capacity of the extended resources in its object; `None` for one that was removed from the capacity,
+    /// but is still listed as allocatable.
+    pub advertised: BTreeMap<String, Option<Quantity>>,
 }
 
 /// Admits the pod or says why not.

@@ -11,6 +11,13 @@ use super::spec::{self, Role};
 /// Amounts by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
+/// Whether a name is that of an extended resource: a qualified name with a domain outside `kubernetes.io`.
+pub fn is_extended(name: &str) -> bool {
+    name.contains('/')
+        && !name.contains("kubernetes.io/")
+        && sampan_api::names::is_qualified_name(name).is_empty()
+}
+
 /// Parses an amount; an invalid one counts as zero (the API server accepts none).
 pub fn amount(written: &WrittenQuantity) -> Quantity {
     Quantity::parse(&written.0).unwrap_or_default()

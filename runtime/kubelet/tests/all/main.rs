@@ -14,6 +14,7 @@ mod harness;
 mod hooks;
 
 mod commands;
+mod devices;
 mod failures;
 mod lifecycle;
 mod logs;

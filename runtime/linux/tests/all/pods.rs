@@ -34,6 +34,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         env: vec![("OWN".into(), "1".into())],
         working_dir: None,
         mounts: vec![],
+        devices: vec![],
         resources: ContainerResources::default(),
         ports: vec![],
         stdin: false,

@@ -183,6 +183,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         env: vec![],
         working_dir: None,
         mounts: vec![],
+        devices: vec![],
         resources: ContainerResources::default(),
         ports: vec![],
         stdin: false,

@@ -1,0 +1,113 @@
+//! The socket at which device plugins register, and the tasks that follow their lists of devices.
+
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::net::{UnixListener, UnixStream};
+use tokio_stream::wrappers::UnixListenerStream;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
+use tonic::{Request, Response, Status};
+
+use super::plugin::Plugin;
+use super::proto::registration_server::{Registration, RegistrationServer};
+use super::proto::{Empty, RegisterRequest};
+use crate::context::Context;
+use crate::pod::resources::is_extended;
+
+const VERSION: &str = "v1beta1";
+
+/// Accepts plugins in `folder` until `shutdown`.
+pub(crate) async fn serve(context: Arc<Context>, folder: PathBuf, shutdown: CancellationToken) {
+    let service =
+        RegistrationServer::new(Registrar { context, folder: folder.clone(), shutdown: shutdown.clone() });
+    let serve = async {
+        let connections = UnixListenerStream::new(listen(&folder).await?);
+        Server::builder().serve_with_incoming(service, connections).await.map_err(io::Error::other)
+    };
+    if let Some(Err(error)) = shutdown.run_until_cancelled(serve).await {
+        tracing::warn!(folder = %folder.display(), %error, "device plugins cannot register");
+    }
+}
+
+async fn listen(folder: &Path) -> io::Result<UnixListener> {
+    let socket = folder.join("kubelet.sock");
+    if UnixStream::connect(&socket).await.is_ok() {
+        return Err(io::Error::other("another kubelet uses the folder"));
+    }
+    sampan_util::file::make_private_dir(folder)?;
+    // Running plugins register again when they see that their socket was removed.
+    for entry in std::fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_socket() {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    UnixListener::bind(socket)
+}
+
+struct Registrar {
+    context: Arc<Context>,
+    folder: PathBuf,
+    shutdown: CancellationToken,
+}
+
+#[tonic::async_trait]
+impl Registration for Registrar {
+    async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
+        let RegisterRequest { version, endpoint, resource_name: resource } = request.into_inner();
+        let refuse = |why: String| Err(Status::invalid_argument(why));
+        if version != VERSION {
+            return refuse(format!("version {version:?} is not supported, only {VERSION}"));
+        }
+        if !is_extended(&resource) {
+            return refuse(format!("{resource:?} is not the name of an extended resource"));
+        }
+        if self.context.devices.granted.contains_key(&resource) {
+            return refuse(format!("the node's configuration grants {resource} already"));
+        }
+        if endpoint.contains('/') {
+            return refuse(format!("endpoint {endpoint:?} is not a file name"));
+        }
+        let follow = follow(self.context.clone(), resource, self.folder.join(endpoint));
+        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(follow));
+        Ok(Response::new(Empty {}))
+    }
+}
+
+/// Records a plugin's devices until it ends, or another plugin registers for the resource.
+async fn follow(context: Arc<Context>, resource: String, socket: PathBuf) {
+    let plugin = match Plugin::connect(socket).await {
+        Ok(plugin) => Arc::new(plugin),
+        Err(why) => return tracing::warn!(resource, why, "a device plugin registered, but does not respond"),
+    };
+    let devices = &context.devices;
+    devices.plugins.lock().insert(resource.clone(), plugin.clone());
+    let mut lists = plugin.watch().await;
+    loop {
+        let next = match &mut lists {
+            Ok(lists) => lists.message().await,
+            Err(status) => Err(status.clone()),
+        };
+        let mut plugins = devices.plugins.lock();
+        if !plugins.get(&resource).is_some_and(|current| Arc::ptr_eq(current, &plugin)) {
+            return;
+        }
+        let Ok(Some(list)) = next else {
+            let why = next.err().map(|status| status.message().to_owned());
+            tracing::warn!(
+                resource,
+                why,
+                "a device plugin has ended; its devices are not assigned until it is back"
+            );
+            plugins.remove(&resource);
+            devices.change(|table| table.suspend(&resource));
+            return context.report.notify_one();
+        };
+        let health = list.devices.into_iter().map(|device| (device.id, device.health == "Healthy")).collect();
+        devices.change(|table| table.devices.insert(resource.clone(), health));
+        context.report.notify_one();
+    }
+}
