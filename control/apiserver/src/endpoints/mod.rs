@@ -18,6 +18,7 @@ mod patch;
 mod pod_port;
 mod port_forward;
 mod proxy;
+mod proxy_links;
 mod remote_command;
 mod reviews;
 mod scale;
@@ -50,7 +51,9 @@ pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> 
     if let Some(warning) = crate::kinds::old::warning(resource) {
         call.warnings.add(warning);
     }
-    let verb = Verb::parse(&info.verb).ok_or_else(Status::method_not_allowed)?;
+    // `OPTIONS` has no verb, so only users with all verbs get here.
+    let options = (info.method == http::Method::OPTIONS && info.subresource == "proxy").then_some(Verb::Get);
+    let verb = Verb::parse(&info.verb).or(options).ok_or_else(Status::method_not_allowed)?;
     let collective = matches!(verb, Verb::List | Verb::Watch);
     if resource.namespaced && info.namespace.is_empty() && !collective && !reviewable(resource) {
         return Err(Status::method_not_allowed());

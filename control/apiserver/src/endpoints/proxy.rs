@@ -1,11 +1,14 @@
 //! `proxy` of pods, services and nodes: an HTTP request that is passed on to what they serve.
 
+use std::fmt::Display;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use http::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, LOCATION, TRANSFER_ENCODING,
-    UPGRADE,
+    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, LOCATION,
+    TRANSFER_ENCODING, UPGRADE,
 };
+use http::uri::Scheme;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rand::seq::IndexedRandom;
@@ -13,12 +16,14 @@ use sampan_api::scheme;
 use sampan_api::status::Status;
 use sampan_streaming::upgrade;
 use tokio::io::copy_bidirectional_with_sizes;
+use tokio_rustls::TlsConnector;
 
-use super::pod_port;
+use super::{pod_port, proxy_links};
 use crate::backends::{PodPorts, pods_behind, port_name};
 use crate::body::Body;
 use crate::call::Call;
 use crate::http1;
+use crate::webhook::trust;
 
 /// How much is carried at once.
 const BUFFER: usize = 64 << 10;
@@ -27,9 +32,15 @@ const KUBELET: &str = "10250";
 
 /// Passes the request on, and the answer back.
 pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
-    let Some(path) = below(call) else { return Ok(with_slash(call)) };
-    let request = request(call, &path)?;
-    let (name, port) = subject(&call.info.name)?;
+    let (prefix, rest) = split(call);
+    if rest.is_none() && call.info.verb == "get" {
+        return Ok(with_slash(call));
+    }
+    let query = call.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut request = request(call, &format!("/{}{query}", rest.unwrap_or_default()))?;
+    // Links in a compressed page could not be rewritten.
+    request.headers_mut().remove(ACCEPT_ENCODING);
+    let (scheme, name, port) = subject(&call.info.name)?;
     let mut answer = match call.info.resource.as_str() {
         "nodes" => {
             if !matches!(port, None | Some(KUBELET)) {
@@ -40,7 +51,7 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
         }
         "services" => {
             let (pod, port) = endpoint(call, name, port.unwrap_or_default()).await?;
-            ask(&pod_port::find(call, &call.info.namespace, &pod).await?, port, request).await?
+            ask(&pod_port::find(call, &call.info.namespace, &pod).await?, &scheme, port, request).await?
         }
         _ => {
             let pod = pod_port::find(call, &call.info.namespace, name).await?;
@@ -48,19 +59,20 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
                 Some(text) => number(text)?,
                 None => pod.first.unwrap_or(80),
             };
-            ask(&pod, port, request).await?
+            ask(&pod, &scheme, port, request).await?
         }
     };
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         go_on(call, &mut answer);
     } else {
         strip(answer.headers_mut());
+        answer = proxy_links::rewrite(answer, prefix).await?;
     }
     Ok(answer)
 }
 
 /// `[SCHEME:]NAME[:PORT]`.
-fn subject(text: &str) -> Result<(&str, Option<&str>), Status> {
+fn subject(text: &str) -> Result<(Scheme, &str, Option<&str>), Status> {
     let parts: Vec<&str> = text.split(':').collect();
     let (scheme, name, port) = match *parts.as_slice() {
         [name] => ("", name, None),
@@ -68,9 +80,11 @@ fn subject(text: &str) -> Result<(&str, Option<&str>), Status> {
         [scheme, name, port] => (scheme, name, Some(port)),
         _ => return Err(Status::bad_request(format!("invalid name {text:?}"))),
     };
+    let port = port.filter(|port| !port.is_empty());
     match scheme {
-        "" | "http" => Ok((name, port.filter(|port| !port.is_empty()))),
-        _ => Err(Status::bad_request(format!("{scheme:?} cannot be passed on, only \"http\""))),
+        "" | "http" => Ok((Scheme::HTTP, name, port)),
+        "https" => Ok((Scheme::HTTPS, name, port)),
+        _ => Err(Status::bad_request(format!("{scheme:?} cannot be passed on, only http and https"))),
     }
 }
 
@@ -79,15 +93,13 @@ fn number(text: &str) -> Result<u16, Status> {
     port.ok_or_else(|| Status::bad_request(format!("invalid port {text:?}")))
 }
 
-/// What stands behind `/proxy`, with the query; `None` where there is not even a slash.
-fn below(call: &Call) -> Option<String> {
+/// The path up to `/proxy`, and what follows the slash behind it; `None` where there is not even a slash.
+fn split(call: &Call) -> (&str, Option<&str>) {
     // "", api, v1, (namespaces, NAMESPACE,) RESOURCE, NAME, proxy, the rest
     let parts = if call.info.namespace.is_empty() { 7 } else { 9 };
-    let rest = call.uri.path().splitn(parts, '/').nth(parts - 1)?;
-    Some(match call.uri.query() {
-        Some(query) => format!("/{rest}?{query}"),
-        None => format!("/{rest}"),
-    })
+    let path = call.uri.path();
+    let rest = path.splitn(parts, '/').nth(parts - 1);
+    (rest.and_then(|rest| path.strip_suffix(rest)?.strip_suffix('/')).unwrap_or(path), rest)
 }
 
 /// Relative links need the slash.
@@ -103,13 +115,7 @@ fn with_slash(call: &Call) -> Response<Body> {
 
 /// The request to forward: that of the client with another path.
 pub(super) fn request(call: &Call, path: &str) -> Result<Request<Body>, Status> {
-    let method = match call.info.verb.as_str() {
-        "create" => Method::POST,
-        "update" => Method::PUT,
-        "patch" => Method::PATCH,
-        "delete" => Method::DELETE,
-        _ => Method::GET,
-    };
+    let method = if call.info.method == Method::HEAD { Method::GET } else { call.info.method.clone() };
     let mut request = Request::new(Body::from(call.body.clone()));
     *request.method_mut() = method;
     *request.uri_mut() = path.parse().map_err(|_| Status::bad_request(format!("invalid path {path:?}")))?;
@@ -135,10 +141,25 @@ pub(super) fn strip(headers: &mut HeaderMap) {
     }
 }
 
-async fn ask(pod: &PodPorts, port: u16, request: Request<Body>) -> Result<Response<Body>, Status> {
+async fn ask(
+    pod: &PodPorts,
+    scheme: &Scheme,
+    port: u16,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let failed =
+        |error: &dyn Display| Status::unavailable(format!("error trying to reach port {port}: {error}"));
     let connection = pod.connect(port).await.map_err(Status::unavailable)?;
-    let sent = http1::send(connection, request).await;
-    sent.map_err(|error| Status::unavailable(format!("error trying to reach port {port}: {error}")))
+    if *scheme == Scheme::HTTP {
+        return http1::send(connection, request).await.map_err(|error| failed(&error));
+    }
+    // As in Kubernetes, the pod's certificate is not verified: nothing says who has signed it.
+    let config = trust::config(None, &trust::Proof { identity: None, trusts_anybody: true });
+    let connector = TlsConnector::from(config.map_err(|error| failed(&error))?);
+    let connection = Box::pin(connector.connect(IpAddr::from(Ipv4Addr::LOCALHOST).into(), connection)).await;
+    Box::pin(http1::send(connection.map_err(|error| failed(&error))?, request))
+        .await
+        .map_err(|error| failed(&error))
 }
 
 /// Connects the client with what goes on with another protocol.
@@ -179,10 +200,11 @@ mod tests {
     #[test]
     fn names_may_have_a_scheme_and_a_port() {
         for (text, expected) in [
-            ("web", Ok(("web", None))),
-            ("web:80", Ok(("web", Some("80")))),
-            ("http:web:", Ok(("web", None))),
-            ("https:web:443", Err("\"https\" cannot be passed on, only \"http\"")),
+            ("web", Ok((Scheme::HTTP, "web", None))),
+            ("web:80", Ok((Scheme::HTTP, "web", Some("80")))),
+            ("http:web:", Ok((Scheme::HTTP, "web", None))),
+            ("https:web:443", Ok((Scheme::HTTPS, "web", Some("443")))),
+            ("ftp:web:21", Err("\"ftp\" cannot be passed on, only http and https")),
             ("a:b:c:d", Err("invalid name \"a:b:c:d\"")),
         ] {
             assert_eq!(subject(text).map_err(|s| s.message), expected.map_err(str::to_owned), "{text}");

@@ -10,6 +10,8 @@ use crate::request::Query;
 pub(crate) struct RequestInfo {
     /// Whether it is about an API resource; else only `path` and `verb` mean something.
     pub(crate) is_resource: bool,
+    /// The HTTP method.
+    pub(crate) method: Method,
     /// The path.
     pub(crate) path: String,
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`; the
@@ -39,8 +41,12 @@ impl RequestInfo {
     pub(crate) fn parse(method: &Method, path: &str, query: &Query) -> Self {
         let segments: Vec<String> = path.split('/').filter(|s| !s.is_empty()).map(decode).collect();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-        let mut info =
-            Self { path: path.to_owned(), verb: method.as_str().to_lowercase(), ..Self::default() };
+        let mut info = Self {
+            method: method.clone(),
+            path: path.to_owned(),
+            verb: method.as_str().to_lowercase(),
+            ..Self::default()
+        };
         let parts = match segments.as_slice() {
             ["api", version, rest @ ..] if !rest.is_empty() => {
                 info.version = (*version).to_owned();

@@ -5,7 +5,7 @@
 //! pods' network.
 
 mod convert;
-mod trust;
+pub(crate) mod trust;
 
 pub(crate) use trust::trusting;
 

@@ -26,7 +26,7 @@ pub(crate) struct Proof<'a> {
 }
 
 /// What a connection to a webhook needs; `bundle` is a `caBundle`.
-pub(super) fn config(bundle: Option<&str>, proof: &Proof<'_>) -> Result<Arc<ClientConfig>, String> {
+pub(crate) fn config(bundle: Option<&str>, proof: &Proof<'_>) -> Result<Arc<ClientConfig>, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = verifier(bundle, proof.trusts_anybody, &provider)?;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
