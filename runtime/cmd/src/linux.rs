@@ -95,7 +95,7 @@ pub(crate) async fn beside(
     }
     let images = LinuxImages::new(Client::new(found.path()));
     let (wasm, wasm_images) = wasm;
-    let both = Both::new(wasm, wasm_images.clone(), Arc::new(runtime));
+    let both = Both::new(wasm, wasm_images.clone(), runtime);
     Ok((Arc::new(both), Arc::new(BothImages::new(wasm_images, Arc::new(images)))))
 }
 

@@ -14,7 +14,10 @@ pub mod testing;
 mod types;
 
 pub use image::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
-pub use linux::{LinuxContainer, LinuxSandbox, Profile, Propagation, SelinuxLabel};
+pub use linux::{
+    HugePages, LinuxContainer, LinuxSandbox, PodCgroup, Profile, Propagation, QosClass, RecursiveReadOnly,
+    SelinuxLabel,
+};
 pub use runtime::{ContainerRuntime, EventStream, RuntimeError};
 pub use streams::{Input, Kept, Output, Streams, TerminalSizes};
 pub use types::*;

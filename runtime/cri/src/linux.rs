@@ -1,10 +1,14 @@
-//! Settings of pods and containers that only Linux containers have: users, privileges, namespaces. Other runtimes ignore them.
+//! Settings of pods and containers that matter only with Linux containers: users, privileges, namespaces, control groups.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::ContainerId;
+use crate::types::{ContainerId, ContainerResources};
+
+/// Limits of huge pages: bytes by page size in bytes.
+pub type HugePages = BTreeMap<u64, u64>;
 
 /// A pod's settings for Linux containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +26,36 @@ pub struct LinuxSandbox {
     pub privileged: bool,
     /// Kernel settings of the pod.
     pub sysctls: BTreeMap<String, String>,
+    /// Whether it has a user namespace (`hostUsers: false`).
+    pub own_users: bool,
+    /// The machine's ID for root in that namespace; the runtime sets it.
+    pub root_id: Option<u32>,
+    /// Its fully qualified name, if it has a `subdomain`.
+    pub full_name: Option<String>,
+    /// The control group around all its containers; `None`: they are in the runtime's default one.
+    pub cgroup: Option<PodCgroup>,
+}
+
+/// A pod's control group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodCgroup {
+    /// The class, which selects the parent group.
+    pub class: QosClass,
+    /// The requests and limits of all containers together, with the pod's overhead.
+    pub resources: ContainerResources,
+    /// The huge pages of all containers together.
+    pub huge_pages: HugePages,
+}
+
+/// A pod's quality-of-service class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QosClass {
+    /// Requests of CPU and memory equal the limits.
+    Guaranteed,
+    /// There is some request or limit.
+    Burstable,
+    /// There is no request or limit.
+    BestEffort,
 }
 
 /// A container's settings for Linux, including those that it inherits from the pod.
@@ -36,6 +70,8 @@ pub struct LinuxContainer {
     pub group: Option<i64>,
     /// Supplementary groups.
     pub groups: Vec<i64>,
+    /// Whether the groups in the image's `/etc/group` are left out (`supplementalGroupsPolicy: Strict`).
+    pub strict_groups: bool,
     /// Whether it must be refused if its program would run as root (`runAsNonRoot`).
     pub not_as_root: bool,
     /// Added capabilities without the prefix `CAP_`; `ALL` means all.
@@ -62,6 +98,24 @@ pub struct LinuxContainer {
     pub cdi_devices: Vec<String>,
     /// Annotations that device plugins pass to the runtime.
     pub device_annotations: BTreeMap<String, String>,
+    /// The read-only mounts whose inner mounts are read-only too, by path in the container.
+    pub recursive_read_only: BTreeMap<String, RecursiveReadOnly>,
+    /// Its limits for every page size of the machine.
+    pub huge_pages: HugePages,
+    /// For a WebAssembly container: whether Linux containers of its pod run at the same time or later.
+    pub with_linux: bool,
+    /// For a WebAssembly container: the network namespace of its pod's Linux containers, in which it opens its
+    /// sockets. The combined runtime sets it.
+    pub network_namespace: Option<PathBuf>,
+}
+
+/// What happens to a mount with `recursiveReadOnly` if the runtime does not support that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecursiveReadOnly {
+    /// Only the mount itself is read-only.
+    IfPossible,
+    /// The container is refused.
+    Enabled,
 }
 
 /// Mount propagation: who sees later mounts inside a mount.

@@ -26,10 +26,16 @@ pub enum RuntimeError {
         /// The kind and the ID.
         what: String,
     },
-    /// The request is invalid (`CreateContainerConfigError`, `CreateContainerError`):
+    /// The request is invalid (`CreateContainerError`):
     /// the text is for the user.
     #[error("{why}")]
     Invalid {
+        /// What is wrong, for the user.
+        why: String,
+    },
+    /// The pod's specification cannot be met (`CreateContainerConfigError`).
+    #[error("{why}")]
+    Config {
         /// What is wrong, for the user.
         why: String,
     },
@@ -159,11 +165,31 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         resources: ContainerResources,
     ) -> Result<(), RuntimeError>;
 
+    /// Changes the limits of a sandbox's containers together, if the runtime has such limits. A limit cannot be
+    /// lowered before those of the containers are.
+    async fn update_sandbox_resources(
+        &self,
+        _id: &SandboxId,
+        _resources: ContainerResources,
+    ) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    /// Checks that the runtime responds, if it is a separate program.
+    async fn check(&self) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     /// A container's resource usage.
     async fn container_stats(&self, id: &ContainerId) -> Result<ContainerStats, RuntimeError>;
 
     /// The directory with the container's files outside its volumes, if the node can measure it.
     fn own_files(&self, _id: &ContainerId) -> Option<PathBuf> {
+        None
+    }
+
+    /// The bytes and inodes of these files, if the runtime measures them itself.
+    async fn own_files_usage(&self, _id: &ContainerId) -> Option<(u64, u64)> {
         None
     }
 

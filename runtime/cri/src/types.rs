@@ -127,6 +127,9 @@ pub struct ContainerPort {
     pub container_port: u16,
     /// The node's port that forwards to it, if any.
     pub host_port: Option<u16>,
+    /// The node's address for that port; `None`: all of them.
+    #[serde(default)]
+    pub host_ip: Option<IpAddr>,
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
 }

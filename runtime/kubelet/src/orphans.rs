@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 
 use crate::paths::{Paths, remove_tree};
+use crate::volumes::huge_pages;
 
 /// Directories that an earlier run left, each with the UID of its pod.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl Leftovers {
         tracing::info!(count = gone.len(), "removing directories of pods that are gone");
         let removed = tokio::task::spawn_blocking(move || {
             for path in gone {
-                if let Err(error) = remove_tree(&path) {
+                if let Err(error) = huge_pages::unmount_all(&path).and_then(|()| remove_tree(&path)) {
                     tracing::warn!(path = %path.display(), %error, "a directory was not removed");
                 }
             }

@@ -70,7 +70,7 @@ impl Paths {
 
     /// A volume's directory.
     pub fn volume(&self, uid: &str, plugin: &str, volume: &str) -> PathBuf {
-        self.pod(uid).join("volumes").join(format!("kubernetes.io~{plugin}")).join(volume)
+        plugin_volumes(&self.pod(uid), plugin).join(volume)
     }
 
     /// A volume's directory in memory, if there is a tmpfs with enough space or the directory exists already.
@@ -112,6 +112,11 @@ impl Paths {
         remove_tree(&pod.join("volume-subpaths"))?;
         self.memory_pods().map_or(Ok(()), |pods| remove_tree(&pods.join(uid)))
     }
+}
+
+/// The folder with the volumes of one type in a pod's directory.
+pub(crate) fn plugin_volumes(pod: &Path, plugin: &str) -> PathBuf {
+    pod.join("volumes").join(format!("kubernetes.io~{plugin}"))
 }
 
 /// Removes a directory with its content; a missing directory is no error.

@@ -1,9 +1,9 @@
 //! Combines two runtimes: containers run in the WebAssembly runtime if their image is for it, otherwise on Linux.
 //!
-//! Every pod gets a sandbox of the WebAssembly runtime, which costs very little. Its first Linux container
-//! adds a sandbox of the Linux runtime with the same ID: only then it is known that the pod needs one.
-//! The pod's address can belong to only one of the two at a time. So containers of both kinds cannot run at the same
-//! time, but one after the other: an init container of either kind may prepare files for a container of the other kind.
+//! Every pod gets a sandbox of the WebAssembly runtime, which costs very little. A sandbox of the Linux runtime is
+//! added when a container needs it. The pod's address then moves into that sandbox's network namespace, where its
+//! WebAssembly containers open their sockets too. The kubelet knows one ID for both: that of the WebAssembly sandbox,
+//! or that of the Linux sandbox if it has outlived a restart of the node.
 //!
 //! IDs show to which runtime a container belongs: the Linux runtime's have its scheme, `containerd://…`.
 
@@ -14,30 +14,59 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
-use sampan_api::images::WASM_HANDLERS;
 use sampan_cri::{
     CommandEnd, ContainerConfig, ContainerId, ContainerResources, ContainerRuntime, ContainerState,
-    ContainerStats, ContainerStatus, EventStream, ImageError, ImageInfo, ImageService, ImageVolumes,
-    Progress, PullCredentials, RuntimeError, SandboxConfig, SandboxId, SandboxStatus, Streams,
+    ContainerStats, ContainerStatus, EventStream, ImageService, RuntimeError, SandboxConfig, SandboxId,
+    SandboxStatus, Streams,
 };
 use tokio::net::TcpStream;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::LinuxRuntime;
+use crate::convert::raw;
 
 /// The combined runtime. One per node.
 pub struct Both {
     wasm: Arc<dyn ContainerRuntime>,
     wasm_images: Arc<dyn ImageService>,
-    linux: Arc<dyn ContainerRuntime>,
+    linux: LinuxRuntime,
     pods: Mutex<HashMap<SandboxId, Pod>>,
 }
 
-/// A pod's sandbox of this run.
+/// A pod's sandboxes.
 #[derive(Clone, Debug)]
 struct Pod {
+    /// The configuration of its next sandbox.
     config: SandboxConfig,
-    /// Its sandbox for Linux containers, once it has one.
+    wasm: Option<SandboxId>,
+    /// The Linux sandbox that has the pod's address.
     linux: Option<SandboxId>,
+    /// Stopped Linux sandboxes, which still have the records of their containers.
+    stopped: Vec<SandboxId>,
+    /// Whether WebAssembly containers use the network of `linux`.
+    shared: bool,
+    /// The limits that the pod's control group is known to have.
+    applied: Option<ContainerResources>,
     /// Held while a container is created: several containers of one pod may be created at the same time.
     turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Pod {
+    fn new(config: SandboxConfig) -> Self {
+        Self {
+            config,
+            wasm: None,
+            linux: None,
+            stopped: Vec::new(),
+            shared: false,
+            applied: None,
+            turn: Arc::default(),
+        }
+    }
+
+    fn sandboxes(&self) -> impl Iterator<Item = &SandboxId> {
+        self.wasm.iter().chain(&self.stopped).chain(&self.linux)
+    }
 }
 
 /// Whether an ID belongs to the Linux runtime.
@@ -57,92 +86,132 @@ impl Both {
     pub fn new(
         wasm: Arc<dyn ContainerRuntime>,
         wasm_images: Arc<dyn ImageService>,
-        linux: Arc<dyn ContainerRuntime>,
+        linux: LinuxRuntime,
     ) -> Self {
         Self { wasm, wasm_images, linux, pods: Mutex::default() }
     }
 
-    fn of(&self, id: &str) -> &Arc<dyn ContainerRuntime> {
-        if is_linux(id) { &self.linux } else { &self.wasm }
+    fn of(&self, id: &str) -> &dyn ContainerRuntime {
+        if is_linux(id) { &self.linux } else { &*self.wasm }
     }
 
-    /// The pod's sandbox in the Linux runtime, if it has one.
+    /// Reads or changes a pod's entry.
+    fn with<T>(&self, id: &SandboxId, access: impl FnOnce(&mut Pod) -> T) -> Result<T, RuntimeError> {
+        let found = self.pods.lock().get_mut(id).map(access);
+        found.ok_or_else(|| RuntimeError::NotFound { what: format!("sandbox {}", id.0) })
+    }
+
+    /// All sandboxes behind the kubelet's ID.
+    fn sandboxes(&self, id: &SandboxId) -> Vec<SandboxId> {
+        self.with(id, |pod| pod.sandboxes().cloned().collect()).unwrap_or_else(|_| vec![id.clone()])
+    }
+
+    /// The pod's current sandbox in the Linux runtime, if it has one.
     fn linux_of(&self, id: &SandboxId) -> Option<SandboxId> {
-        if is_linux(&id.0) {
-            return Some(id.clone());
-        }
-        self.pods.lock().get(id).and_then(|pod| pod.linux.clone())
+        self.with(id, |pod| pod.linux.clone()).unwrap_or_else(|_| is_linux(&id.0).then(|| id.clone()))
     }
 
-    /// Replaces the Linux runtime's sandbox ID in a container's status by the one that the kubelet knows.
-    fn known(&self, mut status: ContainerStatus) -> ContainerStatus {
+    /// The kubelet's ID for a sandbox of either runtime.
+    fn known_id(&self, sandbox: &SandboxId) -> SandboxId {
         let pods = self.pods.lock();
-        let known = pods.iter().find(|(_, pod)| pod.linux.as_ref() == Some(&status.sandbox));
-        if let Some((id, _)) = known {
-            status.sandbox = id.clone();
-        }
-        status
+        let has = |(_, pod): &(&SandboxId, &Pod)| pod.sandboxes().any(|own| own == sandbox);
+        pods.get_key_value(sandbox).or_else(|| pods.iter().find(has)).map_or(sandbox, |(id, _)| id).clone()
     }
 
-    /// Refuses a container while containers of the other kind are running in the pod.
-    async fn check_alone(
-        &self,
-        other: &Arc<dyn ContainerRuntime>,
-        sandbox: &SandboxId,
-        config: &ContainerConfig,
-    ) -> Result<(), RuntimeError> {
-        let beside = other.list_containers(Some(sandbox)).await?;
-        match beside.iter().find(|container| !matches!(container.state, ContainerState::Exited(_))) {
-            None => Ok(()),
-            Some(running) => Err(RuntimeError::Invalid {
-                why: format!(
-                    "containers for Linux and for WebAssembly cannot run side by side in one pod yet: image {:?} is of \
-                     another kind than that of container {:?}",
-                    config.image, running.name
-                ),
-            }),
-        }
+    fn known(&self, status: ContainerStatus) -> ContainerStatus {
+        ContainerStatus { sandbox: self.known_id(&status.sandbox), ..status }
     }
 
-    /// The sandbox for a Linux container; created if the pod has none.
-    async fn linux_sandbox(
-        &self,
-        id: &SandboxId,
-        config: &ContainerConfig,
-    ) -> Result<SandboxId, RuntimeError> {
-        if is_linux(&id.0) {
-            return Ok(id.clone());
+    /// Waits until no other call changes the pod's sandboxes. A Linux sandbox of an earlier run gets its entry here.
+    async fn take_turn(&self, id: &SandboxId) -> Result<OwnedMutexGuard<()>, RuntimeError> {
+        if is_linux(&id.0) && !self.pods.lock().contains_key(id) {
+            let config = self.linux.inner.sandbox_config(raw(&id.0)).await?;
+            self.pods.lock().entry(id.clone()).or_insert(Pod { linux: Some(id.clone()), ..Pod::new(config) });
         }
-        let pod = self.pods.lock().get(id).cloned();
-        let pod = pod.ok_or_else(|| RuntimeError::NotFound { what: format!("sandbox {}", id.0) })?;
-        if !pod.config.host_network {
-            self.check_alone(&self.wasm, id, config).await?;
+        Ok(self.with(id, |pod| pod.turn.clone())?.lock_owned().await)
+    }
+
+    /// The containers of a sandbox that have not ended.
+    async fn alive(&self, sandbox: Option<SandboxId>) -> Result<Vec<ContainerStatus>, RuntimeError> {
+        let Some(sandbox) = sandbox else { return Ok(Vec::new()) };
+        let mut all = self.of(&sandbox.0).list_containers(Some(&sandbox)).await?;
+        all.retain(|container| !matches!(container.state, ContainerState::Exited(_)));
+        Ok(all)
+    }
+
+    /// The pod's Linux sandbox; created if the pod has none, or if it has died.
+    async fn linux_sandbox(&self, id: &SandboxId) -> Result<SandboxId, RuntimeError> {
+        if let Some(linux) = self.linux_of(id)
+            && self.linux.inner.is_ready(raw(&linux.0)).await?
+        {
+            return Ok(linux);
         }
-        if let Some(made) = pod.linux {
-            return Ok(made);
+        self.stop_linux_sandbox(id).await?;
+        let (config, wasm) = self.with(id, |pod| (pod.config.clone(), pod.wasm.clone()))?;
+        if let Some(running) = self.alive(wasm).await?.first().filter(|_| !config.host_network) {
+            let why = format!(
+                "a Linux container cannot be added to a pod that started with WebAssembly containers only: \
+                 container {:?} would lose its address",
+                running.name
+            );
+            return Err(RuntimeError::Invalid { why });
         }
-        let made = self.linux.run_sandbox(pod.config).await.map_err(|error| match error {
+        let applied = config.linux.cgroup.as_ref().map(|cgroup| cgroup.resources);
+        let made = self.linux.run_sandbox(config).await.map_err(|error| match error {
             RuntimeError::Invalid { why } => {
                 RuntimeError::Invalid { why: format!("Failed to create pod sandbox: {why}") }
             }
             other => other,
         })?;
-        if let Some(pod) = self.pods.lock().get_mut(id) {
-            pod.linux = Some(made.clone());
-            return Ok(made);
-        }
-        // The pod was removed meanwhile.
-        drop(self.linux.stop_sandbox(&made).await);
-        drop(self.linux.remove_sandbox(&made).await);
-        Err(RuntimeError::NotFound { what: format!("sandbox {}", id.0) })
+        self.with(id, |pod| (pod.linux, pod.applied) = (Some(made.clone()), applied))?;
+        Ok(made)
     }
 
-    /// Releases a pod's address for WebAssembly if Linux containers had it.
-    async fn stop_linux_sandbox(&self, id: &SandboxId, config: &ContainerConfig) -> Result<(), RuntimeError> {
-        let Some(pod) = self.pods.lock().get(id).cloned() else { return Ok(()) };
-        let Some(linux) = pod.linux.filter(|_| !pod.config.host_network) else { return Ok(()) };
-        self.check_alone(&self.linux, &linux, config).await?;
-        self.linux.stop_sandbox(&linux).await
+    /// Stops the pod's Linux sandbox and all containers in its network. The address returns to the node.
+    async fn stop_linux_sandbox(&self, id: &SandboxId) -> Result<(), RuntimeError> {
+        let Some(linux) = self.linux_of(id) else { return Ok(()) };
+        self.linux.stop_sandbox(&linux).await?;
+        for container in self.alive(self.with(id, |pod| pod.wasm.clone().filter(|_| pod.shared))?).await? {
+            self.wasm.stop_container(&container.id, Duration::ZERO).await?;
+        }
+        self.with(id, |pod| {
+            pod.stopped.extend(pod.linux.take());
+            pod.shared = false;
+            pod.config.attempt += 1;
+        })
+    }
+
+    /// Creates a WebAssembly container, in the network of the pod's Linux containers if there are or will be any.
+    async fn create_wasm(
+        &self,
+        id: &SandboxId,
+        mut config: ContainerConfig,
+    ) -> Result<ContainerId, RuntimeError> {
+        let pod = self.with(id, |pod| pod.clone())?;
+        let mixed = config.linux.with_linux || pod.shared || !self.alive(pod.linux).await?.is_empty();
+        if mixed && pod.config.linux.shares_processes {
+            let why = format!(
+                "spec.shareProcessNamespace: image {:?} is for WebAssembly, which cannot share processes with Linux containers",
+                config.image
+            );
+            return Err(RuntimeError::Config { why });
+        }
+        if !mixed {
+            // Only init containers have needed it.
+            self.stop_linux_sandbox(id).await?;
+        } else if !pod.config.host_network {
+            let linux = self.linux_sandbox(id).await?;
+            let namespace = self.linux.inner.network_namespace(raw(&linux.0)).await?;
+            let why = "the container runtime does not report the pod's network namespace".to_owned();
+            config.linux.network_namespace = Some(namespace.ok_or(RuntimeError::Unsupported { why })?);
+            self.with(id, |pod| pod.shared = true)?;
+        }
+        let wasm = match pod.wasm {
+            Some(wasm) => wasm,
+            None => self.wasm.run_sandbox(pod.config).await?,
+        };
+        self.with(id, |pod| pod.wasm = Some(wasm.clone()))?;
+        self.wasm.create_container(&wasm, config).await
     }
 }
 
@@ -167,25 +236,24 @@ impl ContainerRuntime for Both {
 
     async fn run_sandbox(&self, config: SandboxConfig) -> Result<SandboxId, RuntimeError> {
         let id = self.wasm.run_sandbox(config.clone()).await?;
-        self.pods.lock().insert(id.clone(), Pod { config, linux: None, turn: Arc::default() });
+        self.pods.lock().insert(id.clone(), Pod { wasm: Some(id.clone()), ..Pod::new(config) });
         Ok(id)
     }
 
     async fn stop_sandbox(&self, id: &SandboxId) -> Result<(), RuntimeError> {
-        if let Some(linux) = self.linux_of(id) {
-            self.linux.stop_sandbox(&linux).await?;
+        for sandbox in self.sandboxes(id) {
+            self.of(&sandbox.0).stop_sandbox(&sandbox).await?;
         }
-        if is_linux(&id.0) { Ok(()) } else { self.wasm.stop_sandbox(id).await }
+        Ok(())
     }
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), RuntimeError> {
-        if let Some(linux) = self.linux_of(id) {
-            self.linux.remove_sandbox(&linux).await?;
+        // A Linux sandbox that is being created must be removed too.
+        let turn = self.with(id, |pod| pod.turn.clone()).unwrap_or_default();
+        let _turn = turn.lock().await;
+        for sandbox in self.sandboxes(id) {
+            self.of(&sandbox.0).remove_sandbox(&sandbox).await?;
         }
-        if is_linux(&id.0) {
-            return Ok(());
-        }
-        self.wasm.remove_sandbox(id).await?;
         self.pods.lock().remove(id);
         Ok(())
     }
@@ -193,9 +261,7 @@ impl ContainerRuntime for Both {
     async fn list_sandboxes(&self) -> Result<Vec<SandboxStatus>, RuntimeError> {
         let wasm = self.wasm.list_sandboxes().await?;
         let mut all = joined(wasm, self.linux.list_sandboxes().await);
-        // The Linux sandboxes of this run's pods are in the other list already.
-        let pods = self.pods.lock();
-        all.retain(|sandbox| !pods.values().any(|pod| pod.linux.as_ref() == Some(&sandbox.id)));
+        all.retain(|sandbox| self.known_id(&sandbox.id) == sandbox.id);
         Ok(all)
     }
 
@@ -204,23 +270,32 @@ impl ContainerRuntime for Both {
         sandbox: &SandboxId,
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
-        let turn = self.pods.lock().get(sandbox).map(|pod| pod.turn.clone()).unwrap_or_default();
-        let _turn = turn.lock().await;
-        let found = self.wasm_images.status(&config.image_id).await;
-        if matches!(found, Ok(Some(_))) {
-            if is_linux(&sandbox.0) {
-                let why = format!(
-                    "image {:?} is for WebAssembly, and the pod runs Linux containers since before this node was \
-                     started again",
-                    config.image
-                );
-                return Err(RuntimeError::Invalid { why });
-            }
-            self.stop_linux_sandbox(sandbox, &config).await?;
-            return self.wasm.create_container(sandbox, config).await;
+        let _turn = self.take_turn(sandbox).await?;
+        if let Ok(Some(_)) = self.wasm_images.status(&config.image_id).await {
+            return self.create_wasm(sandbox, config).await;
         }
-        let linux = self.linux_sandbox(sandbox, &config).await?;
+        let linux = self.linux_sandbox(sandbox).await?;
         self.linux.create_container(&linux, config).await
+    }
+
+    async fn update_sandbox_resources(
+        &self,
+        id: &SandboxId,
+        resources: ContainerResources,
+    ) -> Result<(), RuntimeError> {
+        let _turn = self.take_turn(id).await?;
+        let outdated = self.with(id, |pod| {
+            pod.config.linux.cgroup.as_mut()?.resources = resources;
+            pod.applied.take_if(|applied| *applied != resources);
+            pod.linux.clone().filter(|_| pod.applied.is_none())
+        })?;
+        let Some(linux) = outdated else { return Ok(()) };
+        self.linux.update_sandbox_resources(&linux, resources).await?;
+        self.with(id, |pod| pod.applied = Some(resources))
+    }
+
+    async fn check(&self) -> Result<(), RuntimeError> {
+        self.linux.check().await
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), RuntimeError> {
@@ -248,10 +323,9 @@ impl ContainerRuntime for Both {
             let all = joined(wasm, self.linux.list_containers(None).await);
             return Ok(all.into_iter().map(|status| self.known(status)).collect());
         };
-        let mut all =
-            if is_linux(&sandbox.0) { Vec::new() } else { self.wasm.list_containers(Some(sandbox)).await? };
-        if let Some(linux) = self.linux_of(sandbox) {
-            all.extend(self.linux.list_containers(Some(&linux)).await?);
+        let mut all = Vec::new();
+        for sandbox in self.sandboxes(sandbox) {
+            all.extend(self.of(&sandbox.0).list_containers(Some(&sandbox)).await?);
         }
         Ok(all.into_iter().map(|status| self.known(status)).collect())
     }
@@ -294,6 +368,10 @@ impl ContainerRuntime for Both {
         self.of(&id.0).own_files(id)
     }
 
+    async fn own_files_usage(&self, id: &ContainerId) -> Option<(u64, u64)> {
+        self.of(&id.0).own_files_usage(id).await
+    }
+
     async fn connect(&self, sandbox: &SandboxId, port: u16) -> std::io::Result<Option<TcpStream>> {
         match self.linux_of(sandbox) {
             Some(linux) => self.linux.connect(&linux, port).await,
@@ -307,89 +385,5 @@ impl ContainerRuntime for Both {
 
     fn events(&self) -> EventStream {
         futures::stream::select(self.wasm.events(), self.linux.events()).boxed()
-    }
-}
-
-/// The images of both runtimes.
-pub struct BothImages {
-    wasm: Arc<dyn ImageService>,
-    linux: Arc<dyn ImageService>,
-}
-
-impl std::fmt::Debug for BothImages {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BothImages").finish_non_exhaustive()
-    }
-}
-
-impl BothImages {
-    /// Combines the images of the WebAssembly runtime and the Linux runtime.
-    #[must_use]
-    pub fn new(wasm: Arc<dyn ImageService>, linux: Arc<dyn ImageService>) -> Self {
-        Self { wasm, linux }
-    }
-}
-
-#[async_trait]
-impl ImageService for BothImages {
-    async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
-        match self.wasm.status(reference).await? {
-            Some(found) => Ok(Some(found)),
-            // If the Linux runtime does not respond, the pull returns the error. WebAssembly works without it.
-            None => Ok(self.linux.status(reference).await.unwrap_or_default()),
-        }
-    }
-
-    /// A registry's image for WebAssembly is preferred; if there is none, that costs one request.
-    async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
-        let refused = match self.wasm.pull(reference, credentials).await {
-            Err(error @ ImageError::InvalidName { .. }) => return Err(error),
-            Err(error) => error,
-            found => return found,
-        };
-        match (self.linux.pull(reference, credentials).await, refused) {
-            // The Linux runtime may not respond, or may reach the registry only by a way that fails too.
-            (Err(ImageError::Store(why)), ImageError::Unreachable { name, .. }) => {
-                Err(ImageError::Unreachable { name, why })
-            }
-            (pulled, _) => pulled,
-        }
-    }
-
-    async fn prepare(&self, id: &str) -> Result<(), ImageError> {
-        match self.wasm.status(id).await {
-            Ok(Some(_)) => self.wasm.prepare(id).await,
-            _ => self.linux.prepare(id).await,
-        }
-    }
-
-    fn progress(&self, image: &str) -> Option<Progress> {
-        self.wasm.progress(image).or_else(|| self.linux.progress(image))
-    }
-
-    async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
-        let mut all = self.wasm.list().await?;
-        // The WebAssembly images are listed even if the Linux runtime does not respond.
-        all.extend(self.linux.list().await.unwrap_or_default());
-        Ok(all)
-    }
-
-    async fn remove(&self, reference: &str) -> Result<(), ImageError> {
-        match self.wasm.status(reference).await? {
-            Some(_) => self.wasm.remove(reference).await,
-            None => self.linux.remove(reference).await,
-        }
-    }
-
-    fn has_linux(&self) -> bool {
-        true
-    }
-
-    fn of_handler(&self, handler: &str) -> Option<Arc<dyn ImageService>> {
-        Some(if WASM_HANDLERS.contains(&handler) { self.wasm.clone() } else { self.linux.clone() })
-    }
-
-    fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
-        self.wasm.volumes()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use sampan_cri::{ContainerEvent, ContainerId, RuntimeError, SandboxConfig};
+use sampan_cri::{ContainerEvent, ContainerId, RuntimeError};
 use tokio::sync::{OnceCell, broadcast};
 
 use crate::client::{Client, within};
@@ -31,6 +31,8 @@ pub(crate) struct Inner {
     pub(crate) config: Config,
     pub(crate) owner: String,
     pub(crate) facts: OnceCell<Facts>,
+    /// Held from the choice of a user namespace's IDs until the runtime lists the sandbox with them.
+    pub(crate) choosing_ids: tokio::sync::Mutex<()>,
     pub(crate) host_ports: HostPorts,
     pub(crate) events: broadcast::Sender<ContainerEvent>,
 }
@@ -97,31 +99,11 @@ impl Inner {
         within(WORK, "a sandbox's removal", client.remove_pod_sandbox(request)).await.map(drop)
     }
 
-    /// Removes an existing sandbox with the same name and attempt: its creation had succeeded without a response.
-    pub(crate) async fn make_room(&self, config: &SandboxConfig) -> Result<(), RuntimeError> {
-        for found in self.sandboxes().await? {
-            let metadata = found.metadata.unwrap_or_default();
-            if metadata.uid == config.pod.uid && metadata.attempt == config.attempt {
-                self.stop(&found.id).await?;
-                self.remove(&found.id).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses a sandbox with an address of another network: the cluster would not know it.
-    pub(crate) async fn check_address(&self, id: &str, config: &SandboxConfig) -> Result<(), RuntimeError> {
-        let network = self.sandbox_status(id).await?.network.unwrap_or_default();
-        let wanted = config.addresses.first().map(ToString::to_string).unwrap_or_default();
-        if config.host_network || network.ip == wanted {
-            return Ok(());
-        }
-        let why = format!(
-            "the container runtime gave the pod the address {:?} and not {wanted}: another network is configured \
-             there, before this node's",
-            network.ip
-        );
-        Err(RuntimeError::Invalid { why })
+    pub(crate) async fn stats(&self, id: &str) -> Result<cri::ContainerStats, RuntimeError> {
+        let request = cri::ContainerStatsRequest { container_id: id.to_owned() };
+        let mut client = self.client.runtime();
+        let answer = within(ANSWER, "what a container uses", client.container_stats(request)).await?;
+        Ok(answer.stats.unwrap_or_default())
     }
 
     /// Sends an event to all subscribers, if there are any.

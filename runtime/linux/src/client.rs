@@ -77,10 +77,13 @@ fn refusal(what: &str, status: &Status) -> RuntimeError {
         Code::DeadlineExceeded => RuntimeError::TimedOut { what: what.to_owned() },
         Code::Unimplemented => RuntimeError::Unsupported { why },
         Code::ResourceExhausted => RuntimeError::Exhausted { why },
-        Code::Unavailable => RuntimeError::Io {
-            doing: format!("the container runtime does not respond: {what}"),
-            source: std::io::Error::other(sampan_util::error::chain(status)),
-        },
+        // A status with a source comes from the connection, not from the runtime.
+        code if code == Code::Unavailable || std::error::Error::source(status).is_some() => {
+            RuntimeError::Io {
+                doing: format!("the container runtime does not respond: {what}"),
+                source: std::io::Error::other(why),
+            }
+        }
         _ => RuntimeError::Invalid { why },
     }
 }

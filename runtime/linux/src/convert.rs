@@ -9,11 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use sampan_cri::{
     ContainerConfig, ContainerExit, ContainerId, ContainerResources, ContainerState, ContainerStatus, Device,
-    LinuxContainer, PodRef, Profile, Propagation, SandboxConfig, SandboxId, SandboxStatus,
+    LinuxContainer, Mount, PodRef, Propagation, SandboxConfig, SandboxId, SandboxStatus,
 };
 
+use crate::cgroups::{self, Driver};
 use crate::host_ports::Leads;
 use crate::proto::cri;
+use crate::{security, users};
 
 /// The owner of a sandbox or container: the data directory of the node that created it. The node ignores all others.
 pub(crate) const OWNER: &str = "sampan.dev/owner";
@@ -56,7 +58,7 @@ fn pod(labels: &HashMap<String, String>) -> PodRef {
 }
 
 /// Converts the configuration of a sandbox.
-pub(crate) fn sandbox(owner: &str, config: &SandboxConfig) -> cri::PodSandboxConfig {
+pub(crate) fn sandbox(owner: &str, driver: Driver, config: &SandboxConfig) -> cri::PodSandboxConfig {
     let mut annotations = HashMap::new();
     if let Ok(text) = serde_json::to_string(config) {
         annotations.insert(CONFIG.to_owned(), text);
@@ -85,44 +87,11 @@ pub(crate) fn sandbox(owner: &str, config: &SandboxConfig) -> cri::PodSandboxCon
         labels: labels(owner, &config.pod),
         annotations,
         linux: Some(cri::LinuxPodSandboxConfig {
-            cgroup_parent: String::new(),
-            security_context: Some(cri::LinuxSandboxSecurityContext {
-                namespace_options: Some(namespaces(config, None)),
-                privileged: config.linux.privileged,
-                seccomp: Some(profile(&Profile::RuntimeDefault)),
-                ..Default::default()
-            }),
+            cgroup_parent: driver.path(config).unwrap_or_default(),
+            security_context: Some(security::of_sandbox(config)),
             sysctls: config.linux.sysctls.clone().into_iter().collect(),
         }),
     }
-}
-
-fn namespaces(config: &SandboxConfig, beside: Option<&ContainerId>) -> cri::NamespaceOption {
-    use cri::NamespaceMode as Mode;
-    let linux = &config.linux;
-    let node = |shared| if shared { Mode::Node } else { Mode::Pod };
-    let pid = match beside {
-        Some(_) => Mode::Target,
-        None if linux.host_pid => Mode::Node,
-        None if linux.shares_processes => Mode::Pod,
-        None => Mode::Container,
-    };
-    cri::NamespaceOption {
-        network: node(config.host_network).into(),
-        pid: pid.into(),
-        ipc: node(linux.host_ipc).into(),
-        target_id: beside.map(|id| raw(&id.0).to_owned()).unwrap_or_default(),
-    }
-}
-
-fn profile(profile: &Profile) -> cri::SecurityProfile {
-    use cri::security_profile::ProfileType as Type;
-    let (kind, path) = match profile {
-        Profile::RuntimeDefault => (Type::RuntimeDefault, String::new()),
-        Profile::Unset | Profile::Unconfined => (Type::Unconfined, String::new()),
-        Profile::Localhost(path) => (Type::Localhost, path.clone()),
-    };
-    cri::SecurityProfile { profile_type: kind.into(), localhost_ref: path }
 }
 
 /// Converts the configuration of a container in its sandbox. `hosts` is the pod's hosts file.
@@ -131,32 +100,22 @@ pub(crate) fn container(
     (sandbox_id, sandbox): (&str, &SandboxConfig),
     hosts: &std::path::Path,
     leads: &Leads,
+    user_name: String,
     config: ContainerConfig,
 ) -> cri::ContainerConfig {
     let mut labels = labels(owner, &sandbox.pod);
     labels.insert(CONTAINER_NAME.to_owned(), config.name.clone());
     let text = |path: &std::path::Path| path.to_string_lossy().into_owned();
-    let mut mounts: Vec<cri::Mount> = config
-        .mounts
+    let hosts =
+        Mount { container_path: "/etc/hosts".to_owned(), host_path: hosts.to_owned(), read_only: false };
+    let hosts = config.mounts.iter().all(|own| own.container_path != hosts.container_path).then_some(hosts);
+    let mounts = config.mounts.iter().chain(&hosts).map(|one| mount(sandbox, &config.linux, one)).collect();
+    let security = security::of_container(sandbox, &config, user_name);
+    let huge_pages = config
+        .linux
+        .huge_pages
         .iter()
-        .map(|mount| cri::Mount {
-            container_path: mount.container_path.clone(),
-            host_path: text(&mount.host_path),
-            readonly: mount.read_only,
-            propagation: match config.linux.propagation.get(&mount.container_path) {
-                None => cri::MountPropagation::PropagationPrivate,
-                Some(Propagation::HostToContainer) => cri::MountPropagation::PropagationHostToContainer,
-                Some(Propagation::Bidirectional) => cri::MountPropagation::PropagationBidirectional,
-            }
-            .into(),
-            ..Default::default()
-        })
-        .collect();
-    if !mounts.iter().any(|mount| mount.container_path == "/etc/hosts") {
-        let (container_path, host_path) = ("/etc/hosts".to_owned(), text(hosts));
-        mounts.push(cri::Mount { container_path, host_path, ..Default::default() });
-    }
-    let security = security(sandbox, &config.linux, config.read_only_root);
+        .map(|(size, limit)| cri::HugepageLimit { page_size: cgroups::page_size(*size), limit: *limit });
     cri::ContainerConfig {
         metadata: Some(cri::ContainerMetadata { name: config.name, attempt: config.attempt }),
         image: Some(cri::ImageSpec { image: config.image_id.clone(), ..Default::default() }),
@@ -188,10 +147,29 @@ pub(crate) fn container(
         linux: Some(cri::LinuxContainerConfig {
             resources: Some(cri::LinuxContainerResources {
                 oom_score_adj: config.linux.oom_score,
+                hugepage_limits: huge_pages.collect(),
                 ..resources(config.resources)
             }),
             security_context: Some(security),
         }),
+    }
+}
+
+fn mount(sandbox: &SandboxConfig, linux: &LinuxContainer, mount: &Mount) -> cri::Mount {
+    let propagation = match linux.propagation.get(&mount.container_path) {
+        None => cri::MountPropagation::PropagationPrivate,
+        Some(Propagation::HostToContainer) => cri::MountPropagation::PropagationHostToContainer,
+        Some(Propagation::Bidirectional) => cri::MountPropagation::PropagationBidirectional,
+    };
+    cri::Mount {
+        container_path: mount.container_path.clone(),
+        host_path: mount.host_path.to_string_lossy().into_owned(),
+        readonly: mount.read_only,
+        propagation: propagation.into(),
+        recursive_read_only: linux.recursive_read_only.contains_key(&mount.container_path),
+        uid_mappings: users::mapping(&sandbox.linux),
+        gid_mappings: users::mapping(&sandbox.linux),
+        ..Default::default()
     }
 }
 
@@ -200,61 +178,6 @@ fn device(device: &Device) -> cri::Device {
         container_path: device.container_path.to_string_lossy().into_owned(),
         host_path: device.host_path.to_string_lossy().into_owned(),
         permissions: device.permissions.clone(),
-    }
-}
-
-/// Files of the kernel that containers cannot see.
-const MASKED: [&str; 11] = [
-    "/proc/asound",
-    "/proc/acpi",
-    "/proc/interrupts",
-    "/proc/kcore",
-    "/proc/keys",
-    "/proc/latency_stats",
-    "/proc/timer_list",
-    "/proc/timer_stats",
-    "/proc/sched_debug",
-    "/proc/scsi",
-    "/sys/firmware",
-];
-/// Files of the kernel that containers can read but not write.
-const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
-
-fn security(
-    sandbox: &SandboxConfig,
-    linux: &LinuxContainer,
-    read_only_root: bool,
-) -> cri::LinuxContainerSecurityContext {
-    let number = |id: Option<i64>| id.map(|value| cri::Int64Value { value });
-    // The lists must be sent: without them, the container runtime hides nothing.
-    let hidden = |paths: &[&str]| {
-        let hides = !linux.privileged && !linux.unmasked_proc;
-        paths.iter().filter(|_| hides).map(|path| (*path).to_owned()).collect()
-    };
-    cri::LinuxContainerSecurityContext {
-        capabilities: Some(cri::Capability {
-            add_capabilities: linux.more_capabilities.clone(),
-            drop_capabilities: linux.fewer_capabilities.clone(),
-        }),
-        privileged: linux.privileged,
-        namespace_options: Some(namespaces(sandbox, linux.beside.as_ref())),
-        selinux_options: linux.selinux.as_ref().map(|label| cri::SeLinuxOption {
-            user: label.user.clone(),
-            role: label.role.clone(),
-            r#type: label.kind.clone(),
-            level: label.level.clone(),
-        }),
-        run_as_user: number(linux.user),
-        run_as_group: number(linux.group),
-        readonly_rootfs: read_only_root,
-        supplemental_groups: linux.groups.clone(),
-        no_new_privs: linux.no_more_privileges,
-        seccomp: Some(profile(&linux.seccomp)),
-        masked_paths: hidden(&MASKED),
-        readonly_paths: hidden(&READ_ONLY),
-        // If it is not specified, the runtime's default applies, if the machine has AppArmor.
-        apparmor: (linux.apparmor != Profile::Unset).then(|| profile(&linux.apparmor)),
-        ..Default::default()
     }
 }
 
@@ -269,7 +192,7 @@ pub(crate) fn resources(resources: ContainerResources) -> cri::LinuxContainerRes
         cpu_quota: quota.map_or(0, signed),
         cpu_shares: signed(shares.clamp(SHARES.0, SHARES.1)),
         memory_limit_in_bytes: resources.memory_limit_bytes.map_or(0, signed),
-        oom_score_adj: 0,
+        ..Default::default()
     }
 }
 
@@ -386,7 +309,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_sandboxs_configuration_is_restored_from_its_annotation() {
-        let made = super::sandbox("/data", &sandbox());
+        let made = super::sandbox("/data", Driver::Files, &sandbox());
         assert_eq!(made.labels[OWNER], "/data");
         assert_eq!(made.annotations[ADDRESS], "10.42.0.7");
         assert!(made.dns_config.is_none());
@@ -401,28 +324,6 @@ pub(crate) mod tests {
         assert_eq!((status.id.0.as_str(), status.attempt, status.ready), ("containerd://ab", 2, true));
         assert_eq!((status.pod, status.addresses), (sandbox().pod, sandbox().addresses));
         assert_eq!(sandbox_config(&made.annotations), Some(sandbox()));
-    }
-
-    #[test]
-    fn namespaces_are_the_containers_own_unless_the_pod_says_otherwise() {
-        use cri::NamespaceMode::{Container, Node, Pod, Target};
-        let with = |change: fn(&mut SandboxConfig)| {
-            let mut config = sandbox();
-            change(&mut config);
-            config
-        };
-        let other = ContainerId("containerd://ab".into());
-        for (config, beside, expected) in [
-            (sandbox(), None, [Pod, Container, Pod]),
-            (with(|c| c.linux.shares_processes = true), None, [Pod, Pod, Pod]),
-            (with(|c| c.linux.host_pid = true), None, [Pod, Node, Pod]),
-            (with(|c| (c.host_network, c.linux.host_ipc) = (true, true)), None, [Node, Container, Node]),
-            (sandbox(), Some(&other), [Pod, Target, Pod]),
-        ] {
-            let found = namespaces(&config, beside);
-            assert_eq!([found.network, found.pid, found.ipc], expected.map(i32::from), "{config:?}");
-            assert_eq!(found.target_id, if beside.is_some() { "ab" } else { "" });
-        }
     }
 
     #[test]

@@ -5,24 +5,28 @@ use std::collections::HashMap;
 use std::sync::Weak;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use sampan_cri::ContainerEvent;
 use tonic::Status;
 
 use crate::calls::Inner;
+use crate::client::Client;
 use crate::convert;
 use crate::logs;
 use crate::proto::{containerd, cri};
 
 /// The runtime's state may be older than its event, so the containers are listed again after these times.
-const RELIST_DELAYS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(300)];
+const RELIST_DELAYS: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(300), Duration::from_secs(2)];
 /// How often containers are listed if the runtime sends events, also to check the size of logs.
 const LIST_INTERVAL_WITH_EVENTS: Duration = Duration::from_secs(10);
-/// How often containers are listed if the runtime sends no events.
+/// How often containers are listed if the runtime sends no events, or does not respond.
 const LIST_INTERVAL_WITHOUT_EVENTS: Duration = Duration::from_secs(1);
-/// The pause before a runtime that does not respond is asked again.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The pause between an event and the list, which limits how often containers are listed.
+const GATHER: Duration = Duration::from_millis(30);
+/// How many waiting events lead to one list.
+const BATCH: usize = 1024;
 
 /// The last known states by container ID.
 type States = HashMap<String, i32>;
@@ -33,68 +37,52 @@ type Signals = BoxStream<'static, Result<(), Status>>;
 /// Follows the runtime until its last user is dropped.
 pub(crate) async fn follow(inner: Weak<Inner>) {
     let mut seen = States::new();
-    loop {
-        let Some(runtime) = inner.upgrade() else { return };
-        let signals = subscribe(&runtime).await;
-        let pause = match &signals {
-            Ok(_) => LIST_INTERVAL_WITH_EVENTS,
-            Err(status) if status.code() == tonic::Code::Unavailable => RETRY_PAUSE,
-            // The runtime does not support events, or does not send them.
-            Err(_) => LIST_INTERVAL_WITHOUT_EVENTS,
-        };
-        let mut signals = signals.unwrap_or_else(|_| futures::stream::pending().boxed());
-        drop(runtime);
+    while let Some(client) = inner.upgrade().map(|runtime| runtime.client.clone()) {
+        // A runtime answers a subscription only with its first event, so the lists do not wait for that.
+        let mut signals = futures::stream::once(subscribe(client)).try_flatten().ready_chunks(BATCH).boxed();
+        let mut delays = [].iter();
         loop {
             let Some(runtime) = inner.upgrade() else { return };
-            look(&runtime, &mut seen, true).await;
+            look(&runtime, &mut seen).await;
             drop(runtime);
-            match tokio::time::timeout(pause, signals.next()).await {
-                Ok(Some(Ok(()))) => {
-                    for wait in RELIST_DELAYS {
-                        let Some(runtime) = inner.upgrade() else { return };
-                        if look(&runtime, &mut seen, false).await {
-                            break;
-                        }
-                        drop(runtime);
-                        tokio::time::sleep(wait).await;
-                    }
+            match tokio::time::timeout(*delays.next().unwrap_or(&LIST_INTERVAL_WITH_EVENTS), signals.next())
+                .await
+            {
+                Ok(Some(batch)) if batch.iter().all(Result::is_ok) => {
+                    tokio::time::sleep(GATHER).await;
+                    delays = RELIST_DELAYS.iter();
                 }
-                Ok(Some(Err(_)) | None) => break,
-                Err(_) if pause == RETRY_PAUSE => break,
+                Ok(_) => break,
                 Err(_) => {}
             }
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(LIST_INTERVAL_WITHOUT_EVENTS).await;
     }
 }
 
 /// Subscribes to the runtime's events: containerd's own, which all its versions have, else those of the CRI.
-async fn subscribe(runtime: &Inner) -> Result<Signals, Status> {
+async fn subscribe(client: Client) -> Result<Signals, Status> {
     let filters = vec!["topic~=\"^/tasks/(start|exit|oom)$\"".to_owned()];
     let request = containerd::SubscribeRequest { filters };
-    match runtime.client.containerd().subscribe(request).await {
+    match client.containerd().subscribe(request).await {
         Ok(stream) => return Ok(stream.into_inner().map(|event| event.map(drop)).boxed()),
         Err(status) if status.code() == tonic::Code::Unimplemented => {}
         Err(status) => return Err(status),
     }
-    let stream = runtime.client.runtime().get_container_events(cri::GetEventsRequest {}).await?;
+    let stream = client.runtime().get_container_events(cri::GetEventsRequest {}).await?;
     Ok(stream.into_inner().map(|event| event.map(drop)).boxed())
 }
 
-/// Lists containers, sends events for changes, and rotates logs if asked to. Returns whether anything changed.
-async fn look(runtime: &Inner, seen: &mut States, logs: bool) -> bool {
-    let Ok(listed) = runtime.containers("").await else { return false };
+/// Lists containers, sends events for changes, and rotates logs.
+async fn look(runtime: &Inner, seen: &mut States) {
+    let Ok(listed) = runtime.containers("").await else { return };
     let running = || listed.iter().filter(|container| is_running(container));
-    if logs {
-        for container in running() {
-            logs::rotate(runtime, container).await;
-        }
+    for container in running() {
+        logs::rotate(runtime, container).await;
     }
     let leads = running().map(|container| (container.id.clone(), convert::leads(container))).collect();
-    runtime.host_ports.set(&runtime.config.host_addresses, leads).await;
-    let mut changed = false;
+    runtime.host_ports.set(&runtime.config.host_addresses, leads);
     for (id, change) in changes(seen, &listed) {
-        changed = true;
         let (Ok(container), Some(found)) =
             (runtime.container_id(&id).await, listed.iter().find(|found| found.id == id))
         else {
@@ -106,7 +94,6 @@ async fn look(runtime: &Inner, seen: &mut States, logs: bool) -> bool {
             Change::Ended => ContainerEvent::Exited { pod, container },
         });
     }
-    changed
 }
 
 fn is_running(container: &cri::Container) -> bool {

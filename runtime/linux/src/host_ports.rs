@@ -5,19 +5,31 @@
 //! The machine's addresses are bound one by one: a socket on the wildcard address would block the port for pods whose
 //! addresses are local to the machine.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, RuntimeError, SandboxConfig};
+use sampan_util::backoff::Backoff;
+use serde::{Deserialize, Serialize};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-/// A port of the machine and its target.
-pub(crate) type Lead = (u16, SocketAddr);
+/// A port of the machine, its target, and its `hostIP`, which containers of earlier versions do not record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lead(u16, SocketAddr, #[serde(default)] Option<IpAddr>);
+
+impl Lead {
+    /// The addresses to listen on, each with the target.
+    fn pairs(self, machine: &[IpAddr]) -> BTreeSet<(SocketAddr, SocketAddr)> {
+        let Self(port, pod, only) = self;
+        let at = only.as_ref().map_or(machine, std::slice::from_ref);
+        at.iter().map(|address| (SocketAddr::new(*address, port), pod)).collect()
+    }
+}
 
 /// How long after the pod's last datagram to a client the client's socket is closed.
 const SILENCE: Duration = Duration::from_secs(120);
@@ -52,7 +64,7 @@ pub(crate) fn of(sandbox: &SandboxConfig, config: &ContainerConfig) -> Result<Le
     let mut leads = Leads::default();
     for port in &config.ports {
         let Some(host_port) = port.host_port else { continue };
-        let lead = (host_port, SocketAddr::new(*pod, port.container_port));
+        let lead = Lead(host_port, SocketAddr::new(*pod, port.container_port), port.host_ip);
         match port.protocol.as_str() {
             "TCP" => leads.tcp.push(lead),
             "UDP" => leads.udp.push(lead),
@@ -67,32 +79,38 @@ pub(crate) fn of(sandbox: &SandboxConfig, config: &ContainerConfig) -> Result<Le
 
 impl HostPorts {
     /// Opens the missing ports of running containers, and closes those of others.
-    pub(crate) async fn set(&self, at: &[IpAddr], running: Vec<(String, Leads)>) {
-        self.open.lock().retain(|id, _| running.iter().any(|(other, _)| other == id));
+    pub(crate) fn set(&self, at: &[IpAddr], running: Vec<(String, Leads)>) {
+        let mut open = self.open.lock();
+        open.retain(|id, _| running.iter().any(|(other, _)| other == id));
         for (id, leads) in running {
-            if leads == Leads::default() || self.open.lock().contains_key(&id) {
+            if leads == Leads::default() || open.contains_key(&id) {
                 continue;
             }
-            let mut sockets = JoinSet::new();
-            let refused = |address: &IpAddr, (port, pod): Lead, error: std::io::Error| {
-                tracing::warn!(%address, port, %pod, %error, "a pod's host port cannot be had");
-            };
-            for address in at {
-                for lead in &leads.tcp {
-                    match TcpListener::bind((*address, lead.0)).await {
-                        Ok(listener) => drop(sockets.spawn(serve(listener, lead.1))),
-                        Err(error) => refused(address, *lead, error),
-                    }
-                }
-                for lead in &leads.udp {
-                    match UdpSocket::bind((*address, lead.0)).await {
-                        Ok(socket) => drop(sockets.spawn(relay(Arc::new(socket), lead.1))),
-                        Err(error) => refused(address, *lead, error),
-                    }
-                }
+            let sockets = open.entry(id).or_default();
+            for (from, pod) in leads.tcp.iter().flat_map(|lead| lead.pairs(at)) {
+                sockets.spawn(async move { serve(bound(from, TcpListener::bind).await, pod).await });
             }
-            self.open.lock().insert(id, sockets);
+            for (from, pod) in leads.udp.iter().flat_map(|lead| lead.pairs(at)) {
+                sockets.spawn(async move { relay(Arc::new(bound(from, UdpSocket::bind).await), pod).await });
+            }
         }
+    }
+}
+
+/// Binds a socket as soon as its port is free: the container's predecessor may still have it.
+async fn bound<S, F: Future<Output = std::io::Result<S>>>(
+    address: SocketAddr,
+    bind: fn(SocketAddr) -> F,
+) -> S {
+    let mut pauses = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
+    loop {
+        match bind(address).await {
+            Ok(socket) => return socket,
+            Err(error) => {
+                tracing::warn!(%address, %error, "a pod's host port cannot be opened; it is retried")
+            }
+        }
+        tokio::time::sleep(pauses.failed()).await;
     }
 }
 
@@ -178,6 +196,12 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_ports_of_an_earlier_versions_container_are_read() {
+        let found: Lead = serde_json::from_str(r#"[80,"10.42.0.7:8080"]"#).unwrap();
+        assert_eq!(found, Lead(80, "10.42.0.7:8080".parse().unwrap(), None));
+    }
+
     #[tokio::test]
     async fn a_port_leads_to_the_pod_while_its_container_runs() {
         let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -190,13 +214,15 @@ mod tests {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let (ports, at) = (HostPorts::default(), [free.ip()]);
         for _ in 0..2 {
-            let leads = Leads { tcp: vec![(free.port(), lead)], ..Leads::default() };
-            ports.set(&at, vec![("a".into(), leads)]).await;
+            let leads = Leads { tcp: vec![Lead(free.port(), lead, None)], ..Leads::default() };
+            ports.set(&at, vec![("a".into(), leads)]);
+            // The task that opens the port runs next.
+            tokio::task::yield_now().await;
             let mut text = String::new();
             TcpStream::connect(free).await.unwrap().read_to_string(&mut text).await.unwrap();
             assert_eq!(text, "hello");
         }
-        ports.set(&at, vec![]).await;
+        ports.set(&at, vec![]);
         // The task that closes the port may run a little later.
         while TcpStream::connect(free).await.is_ok() {
             tokio::task::yield_now().await;
@@ -215,8 +241,9 @@ mod tests {
         });
         let free = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let ports = HostPorts::default();
-        let leads = Leads { udp: vec![(free.port(), lead)], ..Leads::default() };
-        ports.set(&[free.ip()], vec![("a".into(), leads)]).await;
+        let leads = Leads { udp: vec![Lead(free.port(), lead, None)], ..Leads::default() };
+        ports.set(&[free.ip()], vec![("a".into(), leads)]);
+        tokio::task::yield_now().await;
         let clients =
             [UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap()];
         for (client, text) in clients.iter().zip(["one", "two"]) {

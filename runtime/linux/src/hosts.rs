@@ -1,11 +1,12 @@
 //! The `/etc/hosts` file of a pod; without it the runtime would use the machine's own.
 
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use sampan_cri::SandboxConfig;
 
-const LOCAL: &str = "# Made for this pod.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
+const LOCAL: &str = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
     fe00::0\tip6-localnet\nff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
 
 /// The pod's file under the runtime's directory.
@@ -25,7 +26,8 @@ pub(crate) fn write(directory: &Path, config: &SandboxConfig) -> io::Result<()> 
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;
     }
-    std::fs::write(&path, text(config, machine.as_deref()))
+    std::fs::write(&path, text(config, machine.as_deref()))?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))
 }
 
 /// Removes the file of a sandbox.
@@ -42,8 +44,14 @@ fn text(config: &SandboxConfig, machine: Option<&str>) -> String {
     let mut text = match machine {
         Some(machine) => format!("{}\n", machine.trim_end()),
         None => {
+            let short = config.hostname.split('.').next().unwrap_or_default();
+            let names = config
+                .linux
+                .full_name
+                .as_ref()
+                .map_or_else(|| config.hostname.clone(), |full| format!("{full}\t{short}"));
             let own: String =
-                config.addresses.iter().map(|address| format!("{address}\t{}\n", config.hostname)).collect();
+                config.addresses.iter().map(|address| format!("{address}\t{names}\n")).collect();
             format!("{LOCAL}{own}")
         }
     };

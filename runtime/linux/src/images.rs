@@ -4,9 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use sampan_cri::{
-    ContainerConfig, ImageError, ImageInfo, ImageService, Progress, PullCredentials, RuntimeError,
-};
+use sampan_cri::{ImageError, ImageInfo, ImageService, Progress, PullCredentials, RuntimeError};
 
 use crate::calls::ANSWER;
 use crate::client::{Client, within};
@@ -45,29 +43,14 @@ impl LinuxImages {
     }
 }
 
-async fn image(client: &Client, reference: &str) -> Result<Option<cri::Image>, RuntimeError> {
+/// The image with a name or ID, if the runtime has it.
+pub(crate) async fn image(client: &Client, reference: &str) -> Result<Option<cri::Image>, RuntimeError> {
     let request = cri::ImageStatusRequest { image: Some(spec(reference)) };
     Ok(within(ANSWER, "an image", client.images().image_status(request)).await?.image)
 }
 
 fn spec(reference: &str) -> cri::ImageSpec {
     cri::ImageSpec { image: reference.to_owned(), ..Default::default() }
-}
-
-/// Refuses a container with Kubernetes' `runAsNonRoot` whose program would run as root.
-pub(crate) async fn check_user(client: &Client, config: &ContainerConfig) -> Result<(), RuntimeError> {
-    let image = image(client, &config.image_id).await?.unwrap_or_default();
-    let why = match (config.linux.user, image.uid, image.username.as_str()) {
-        (Some(_), ..) => "container's runAsUser breaks non-root policy".to_owned(),
-        (None, Some(uid), _) if uid.value != 0 => return Ok(()),
-        (None, None, name) if !name.is_empty() => {
-            format!(
-                "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root"
-            )
-        }
-        _ => "container has runAsNonRoot and image will run as root".to_owned(),
-    };
-    Err(RuntimeError::Invalid { why })
 }
 
 fn info(image: cri::Image) -> ImageInfo {

@@ -7,11 +7,14 @@
 //! are ignored.
 
 mod both;
+mod both_images;
 mod calls;
+mod cgroups;
 mod client;
 mod convert;
 mod events;
 mod exec;
+mod features;
 mod find;
 mod host_ports;
 mod hosts;
@@ -20,10 +23,14 @@ mod inside;
 mod logs;
 pub mod proto;
 mod runtime;
+mod sandboxes;
+mod security;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod users;
 
-pub use both::{Both, BothImages};
+pub use both::Both;
+pub use both_images::BothImages;
 pub use client::Client;
 pub use find::{Found, find};
 pub use images::LinuxImages;

@@ -17,12 +17,13 @@ use tokio::sync::{OnceCell, broadcast};
 use tokio_stream::wrappers::BroadcastStream;
 
 use crate::calls::{ANSWER, Inner, WORK};
+use crate::cgroups::Cgroups;
 use crate::client::{Client, within};
 use crate::convert::{self, raw};
 use crate::host_ports::{self, HostPorts};
 use crate::logs::{self, Rotation};
 use crate::proto::cri;
-use crate::{events, exec, hosts, inside};
+use crate::{events, exec, hosts, images, inside, users};
 
 /// How many bytes of a command's output are kept.
 const KEPT_OUTPUT: usize = 64 << 10;
@@ -68,6 +69,7 @@ impl LinuxRuntime {
             config,
             owner,
             facts: OnceCell::new(),
+            choosing_ids: tokio::sync::Mutex::default(),
             host_ports: HostPorts::default(),
             events,
         });
@@ -80,11 +82,7 @@ impl LinuxRuntime {
     /// # Errors
     /// When the runtime does not respond.
     pub async fn configuration(&self) -> Result<serde_json::Value, RuntimeError> {
-        let request = cri::StatusRequest { verbose: true };
-        let mut client = self.inner.client.runtime();
-        let answer = within(ANSWER, "its configuration", client.status(request)).await?;
-        let text = answer.info.get("config").map(String::as_str).unwrap_or("null");
-        Ok(serde_json::from_str(text).unwrap_or_default())
+        Ok(self.inner.features().await?.configuration())
     }
 }
 
@@ -112,29 +110,7 @@ impl ContainerRuntime for LinuxRuntime {
     async fn run_sandbox(&self, config: SandboxConfig) -> Result<SandboxId, RuntimeError> {
         let inner = &self.inner;
         let scheme = &inner.facts().await?.name;
-        inner.make_room(&config).await?;
-        hosts::write(&inner.config.directory, &config)
-            .map_err(|source| RuntimeError::Io { doing: "writing the pod's hosts file".into(), source })?;
-        let request = cri::RunPodSandboxRequest {
-            config: Some(convert::sandbox(&inner.owner, &config)),
-            runtime_handler: config.linux.handler.clone(),
-        };
-        let mut client = inner.client.runtime();
-        let made = within(WORK, "a sandbox", client.run_pod_sandbox(request)).await;
-        let id = match made {
-            Ok(answer) => answer.pod_sandbox_id,
-            Err(error) => {
-                hosts::remove(&inner.config.directory, &config);
-                return Err(error);
-            }
-        };
-        if let Err(error) = inner.check_address(&id, &config).await {
-            // The rest is removed before the next try.
-            drop(inner.stop(&id).await);
-            drop(inner.remove(&id).await);
-            hosts::remove(&inner.config.directory, &config);
-            return Err(error);
-        }
+        let id = inner.create_sandbox(config).await?;
         Ok(SandboxId(format!("{scheme}://{id}")))
     }
 
@@ -151,7 +127,7 @@ impl ContainerRuntime for LinuxRuntime {
         };
         unless_missing(self.inner.remove(id).await)?;
         if let Some(config) = config {
-            hosts::remove(&self.inner.config.directory, &config);
+            self.inner.clean_up(config).await;
         }
         Ok(())
     }
@@ -165,16 +141,21 @@ impl ContainerRuntime for LinuxRuntime {
     async fn create_container(
         &self,
         sandbox: &SandboxId,
-        config: ContainerConfig,
+        mut config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
         let inner = &self.inner;
         let scheme = &inner.facts().await?.name;
         let id = raw(&sandbox.0);
-        let status = inner.sandbox_status(id).await?;
-        let made_from = convert::sandbox_config(&status.annotations)
-            .ok_or_else(|| RuntimeError::Invalid { why: format!("sandbox {id} is not of this node") })?;
-        if config.linux.not_as_root && config.linux.user.is_none_or(|user| user == 0) {
-            crate::images::check_user(&inner.client, &config).await?;
+        let (made_from, driver) = tokio::try_join!(inner.sandbox_config(id), inner.driver())?;
+        let linux = &mut config.linux;
+        if linux.strict_groups || !linux.recursive_read_only.is_empty() {
+            inner.features().await?.adapt(&made_from.linux, linux)?;
+        }
+        let mut user_name = String::new();
+        if linux.not_as_root || linux.group.is_some() {
+            let image = images::image(&inner.client, &config.image_id).await?.unwrap_or_default();
+            users::check(linux, &image)?;
+            user_name = users::complete(linux, image);
         }
         let hosts = hosts::path(&inner.config.directory, &made_from);
         let leads = host_ports::of(&made_from, &config)?;
@@ -184,8 +165,15 @@ impl ContainerRuntime for LinuxRuntime {
         }
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: id.to_owned(),
-            config: Some(convert::container(&inner.owner, (id, &made_from), &hosts, &leads, config)),
-            sandbox_config: Some(convert::sandbox(&inner.owner, &made_from)),
+            config: Some(convert::container(
+                &inner.owner,
+                (id, &made_from),
+                &hosts,
+                &leads,
+                user_name,
+                config,
+            )),
+            sandbox_config: Some(convert::sandbox(&inner.owner, driver, &made_from)),
         };
         let mut client = inner.client.runtime();
         let made = Box::pin(within(WORK, "a container", client.create_container(request))).await?;
@@ -309,11 +297,30 @@ impl ContainerRuntime for LinuxRuntime {
         within(WORK, "a container's limits", client.update_container_resources(request)).await.map(drop)
     }
 
+    async fn update_sandbox_resources(
+        &self,
+        id: &SandboxId,
+        resources: ContainerResources,
+    ) -> Result<(), RuntimeError> {
+        let mut config = self.inner.sandbox_config(raw(&id.0)).await?;
+        if let Some(cgroup) = &mut config.linux.cgroup {
+            cgroup.resources = resources;
+        }
+        self.inner.change_cgroup(config, Cgroups::limit).await
+    }
+
+    async fn check(&self) -> Result<(), RuntimeError> {
+        let (mut client, request) = (self.inner.client.runtime(), cri::StatusRequest { verbose: false });
+        within(ANSWER, "its status", client.status(request)).await.map(drop)
+    }
+
+    async fn own_files_usage(&self, id: &ContainerId) -> Option<(u64, u64)> {
+        let layer = self.inner.stats(raw(&id.0)).await.ok()?.writable_layer?;
+        Some((layer.used_bytes?.value, layer.inodes_used.unwrap_or_default().value))
+    }
+
     async fn container_stats(&self, id: &ContainerId) -> Result<ContainerStats, RuntimeError> {
-        let request = cri::ContainerStatsRequest { container_id: raw(&id.0).to_owned() };
-        let mut client = self.inner.client.runtime();
-        let answer = within(ANSWER, "what a container uses", client.container_stats(request)).await?;
-        let stats = answer.stats.unwrap_or_default();
+        let stats = self.inner.stats(raw(&id.0)).await?;
         let log = self.inner.status(raw(&id.0)).await?.log_path;
         let memory = stats.memory.unwrap_or_default();
         let in_use = memory.working_set_bytes.or(memory.usage_bytes).map_or(0, |bytes| bytes.value);
@@ -328,12 +335,7 @@ impl ContainerRuntime for LinuxRuntime {
     }
 
     async fn connect(&self, sandbox: &SandboxId, port: u16) -> std::io::Result<Option<TcpStream>> {
-        let request =
-            cri::PodSandboxStatusRequest { pod_sandbox_id: raw(&sandbox.0).to_owned(), verbose: true };
-        let mut client = self.inner.client.runtime();
-        let answer = within(ANSWER, "a sandbox's network", client.pod_sandbox_status(request)).await;
-        let info = answer.map_err(std::io::Error::other)?.info;
-        match info.get("info").and_then(|info| inside::namespace(info)) {
+        match self.inner.network_namespace(raw(&sandbox.0)).await.map_err(std::io::Error::other)? {
             Some(namespace) => inside::connect(namespace, port).await.map(Some),
             None => Ok(None),
         }

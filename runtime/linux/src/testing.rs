@@ -76,7 +76,8 @@ impl Containerd {
         output.expect("ctr of the package containerd")
     }
 
-    fn ctr(&self, arguments: &[&str]) -> String {
+    /// Runs `ctr` in the namespace of pods; returns its output.
+    pub fn ctr(&self, arguments: &[&str]) -> String {
         let output = self.try_ctr(arguments);
         assert!(output.status.success(), "ctr {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()

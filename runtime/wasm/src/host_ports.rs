@@ -43,8 +43,13 @@ pub(crate) fn of_handler(ports: &[ContainerPort], net: &PodNet, node: &[IpAddr])
         return addresses(node, own);
     }
     let mut all = addresses(net.address().as_slice(), own);
-    all.extend(addresses(node, tcp.iter().filter_map(|port| port.host_port)));
+    all.extend(tcp.iter().flat_map(|port| on_node(port, node)));
     all
+}
+
+/// The node's addresses for a port's `hostPort`.
+fn on_node(port: &ContainerPort, node: &[IpAddr]) -> Vec<SocketAddr> {
+    addresses(port.host_ip.as_ref().map_or(node, std::slice::from_ref), port.host_port)
 }
 
 fn addresses(at: &[IpAddr], ports: impl IntoIterator<Item = u16>) -> Vec<SocketAddr> {
@@ -60,10 +65,9 @@ pub(crate) fn of_command(
     let Some(pod) = net.address().filter(|_| !net.is_host_network()) else { return vec![] };
     let forward = |port: &ContainerPort| {
         let target = SocketAddr::new(pod, port.container_port);
-        port.host_port
-            .map(|host_port| addresses(node, [host_port]).into_iter().map(move |from| (from, target)))
+        on_node(port, node).into_iter().map(move |from| (from, target))
     };
-    ports.iter().filter(|port| port.protocol == "TCP").filter_map(forward).flatten().collect()
+    ports.iter().filter(|port| port.protocol == "TCP").flat_map(forward).collect()
 }
 
 /// Listens on an address.
@@ -162,7 +166,7 @@ mod tests {
     }
 
     fn port(container_port: u16, host_port: Option<u16>, protocol: &str) -> ContainerPort {
-        ContainerPort { name: None, container_port, host_port, protocol: protocol.into() }
+        ContainerPort { name: None, container_port, host_port, host_ip: None, protocol: protocol.into() }
     }
 
     fn texts(addresses: &[SocketAddr]) -> Vec<String> {

@@ -140,9 +140,9 @@ async fn dial(net: &PodNet, host: &str, port: u16) -> Result<TcpStream, Error> {
             failed = Error::DestinationIpProhibited;
             continue;
         }
-        let connected = match connect_from(net.source_address(remote), remote).await {
+        let connected = match connect_from(net, remote).await {
             // The chosen pod of the service may have just ended; the proxy at the service's own address tries the others.
-            Err(_) if remote != itself => connect_from(net.source_address(itself), itself).await,
+            Err(_) if remote != itself => connect_from(net, itself).await,
             other => other,
         };
         match connected {
@@ -156,9 +156,9 @@ async fn dial(net: &PodNet, host: &str, port: u16) -> Result<TcpStream, Error> {
     Err(failed)
 }
 
-async fn connect_from(source: Option<SocketAddr>, remote: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if remote.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if let Some(source) = source {
+async fn connect_from(net: &PodNet, remote: SocketAddr) -> io::Result<TcpStream> {
+    let socket = net.inside(if remote.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })??;
+    if let Some(source) = net.source_address(remote) {
         socket.bind(source)?;
     }
     let stream = socket.connect(remote).await?;

@@ -6,7 +6,7 @@
 use sampan_api::field::FieldPath;
 use serde_json::Value;
 
-use super::resources::{is_extended, is_huge_pages};
+use super::resources::is_huge_pages;
 use super::view::{is_set, list, map, member, non_zero, opt_text, part, text, walk};
 use super::volumes::source_names;
 use crate::kinds::pod::validation::each_container;
@@ -52,8 +52,7 @@ const POD: &[Row] = &[
     Row(&["hostIPC"], When::True, NO_EFFECT),
     Row(&["hostUsers"], When::False, NO_EFFECT),
     Row(&["shareProcessNamespace"], When::True, NO_EFFECT),
-    Row(&["setHostnameAsFQDN"], When::True, NOT_YET),
-    Row(&["resources"], When::Present, "resources of a whole pod are not enforced yet"),
+    Row(&["resources", "limits"], When::Filled, "limits WebAssembly containers one by one, not together"),
     Row(&["resourceClaims"], When::Filled, "no driver for devices runs in this cluster: the pod waits"),
     Row(&["workloadRef"], When::Present, "workloads are not known yet"),
     Row(&["os", "name"], When::OtherThan("linux"), "no node of this cluster runs that system"),
@@ -77,7 +76,7 @@ const POD: &[Row] = &[
 /// not here: a guest has none of it to begin with.
 const CONTAINER: &[Row] = &[
     Row(&["lifecycle", "stopSignal"], When::Filled, NOT_YET),
-    Row(&["volumeDevices"], When::Filled, NO_EFFECT),
+    Row(&["volumeDevices"], When::Filled, NOT_YET),
     Row(&["targetContainerName"], When::Filled, NO_EFFECT),
     Row(&["resources", "claims"], When::Filled, "no driver for devices runs in this cluster: the pod waits"),
     Row(&["securityContext", "privileged"], When::True, NO_EFFECT),
@@ -92,10 +91,6 @@ const CONTAINER: &[Row] = &[
     Row(&["securityContext", "windowsOptions"], When::Present, NO_EFFECT),
 ];
 
-/// Fields of a port.
-const PORT: &[Row] =
-    &[Row(&["hostIP"], When::OtherThan("0.0.0.0"), "a host port is open on all addresses of the node")];
-
 /// Fields of a mount.
 const MOUNT: &[Row] = &[
     Row(&["mountPropagation"], When::OtherThan("None"), NO_EFFECT),
@@ -107,8 +102,11 @@ const VARIABLE: &[Row] =
     &[Row(&["valueFrom", "fileKeyRef"], When::Present, "is not supported, the container will not start")];
 
 /// Fields of a volume whose source is mounted.
-const VOLUME: &[Row] =
-    &[Row(&["emptyDir", "medium"], When::OtherThan("Memory"), "only Memory and the default are supported")];
+const VOLUME: &[Row] = &[Row(
+    &["emptyDir", "medium"],
+    When::OtherThan("Memory"),
+    "WebAssembly containers can use only Memory and the default",
+)];
 
 /// Sources of volumes that are mounted; the others are not, and a pod with one does not start.
 const MOUNTED: &[&str] = &[
@@ -151,9 +149,6 @@ pub fn of_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
         for (i, variable) in list(container, "env").iter().enumerate() {
             rows(VARIABLE, variable, &path.child("env").index(i), &mut out);
         }
-        for (i, port) in list(container, "ports").iter().enumerate() {
-            rows(PORT, port, &path.child("ports").index(i), &mut out);
-        }
         for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
             rows(MOUNT, mount, &path.child("volumeMounts").index(i), &mut out);
         }
@@ -186,12 +181,12 @@ fn volume_source(volume: &Value, path: &FieldPath, out: &mut Vec<String>) {
     }
 }
 
-/// Devices and pages that no node has.
+/// Huge pages, which only Linux containers can map.
 fn resources(container: &Value, path: &FieldPath, out: &mut Vec<String>) {
     for list in ["limits", "requests"] {
         for name in map(member(container, "resources"), list).keys() {
-            if is_extended(name) || is_huge_pages(name) {
-                out.push(format!("{}: no node offers this resource", path.child(list).key(name)));
+            if is_huge_pages(name) {
+                out.push(format!("{}: {NO_EFFECT}", path.child(list).key(name)));
             }
         }
     }
@@ -251,10 +246,6 @@ mod tests {
                 "spec.dnsConfig.options[1]: has no effect for WebAssembly containers",
             ),
             (
-                json!({"containers": [{"ports": [{}, {"hostPort": 80, "hostIP": "127.0.0.1"}]}]}),
-                "spec.containers[0].ports[1].hostIP: a host port is open on all addresses of the node",
-            ),
-            (
                 json!({"initContainers": [{"securityContext": {"privileged": true}}]}),
                 "spec.initContainers[0].securityContext.privileged: has no effect for WebAssembly containers",
             ),
@@ -263,8 +254,8 @@ mod tests {
                 "spec.containers[0].securityContext.capabilities.add: has no effect for WebAssembly containers",
             ),
             (
-                json!({"containers": [{"resources": {"limits": {"nvidia.com/gpu": "1"}}}]}),
-                "spec.containers[0].resources.limits[nvidia.com/gpu]: no node offers this resource",
+                json!({"containers": [{"resources": {"limits": {"nvidia.com/gpu": "1", "hugepages-2Mi": "2Mi"}}}]}),
+                "spec.containers[0].resources.limits[hugepages-2Mi]: has no effect for WebAssembly containers",
             ),
             (
                 json!({"containers": [{"env": [{"valueFrom": {"fileKeyRef": {}}}]}]}),
@@ -284,7 +275,7 @@ mod tests {
             ),
             (
                 json!({"volumes": [{"emptyDir": {"medium": "Memory"}}, {"emptyDir": {"medium": "HugePages"}}]}),
-                "spec.volumes[1].emptyDir.medium: only Memory and the default are supported",
+                "spec.volumes[1].emptyDir.medium: WebAssembly containers can use only Memory and the default",
             ),
         ] {
             assert_eq!(found(&spec), [expected], "{spec}");

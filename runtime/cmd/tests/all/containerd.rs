@@ -65,7 +65,10 @@ async fn get(port: u16) -> String {
 async fn linux_pods_and_webassembly_pods_are_one_cluster() {
     let containerd = Containerd::start();
     let socket = containerd.socket();
-    let mut cluster = Cluster::start_with(&["--container-runtime-endpoint", socket.to_str().unwrap()]).await;
+    let plugins = socket.with_file_name("plugins");
+    let [socket, plugins] = [&socket, &plugins].map(|path| path.to_str().unwrap());
+    let mut cluster =
+        Cluster::start_with(&["--container-runtime-endpoint", socket, "--device-plugin-dir", plugins]).await;
     // A web server of either kind, and a Service for the one in WebAssembly.
     cluster
         .create_pod(pod("wasm", "sampan/hello-http", json!({ "ports": [{ "containerPort": 8080 }] })))

@@ -3,18 +3,15 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements, VolumeMount};
-use sampan_api::quantity::Quantity;
+use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use sampan_client::EventType;
-use sampan_cri::{
-    ContainerConfig, ContainerId, ContainerPort, ContainerResources, ImageInfo, LinuxContainer, Mount,
-};
+use sampan_cri::{ContainerConfig, ContainerId, ContainerPort, ImageInfo, LinuxContainer, Mount};
 
-use super::{linux, termination_message};
+use super::{limits, linux, mixed, termination_message};
 use crate::context::Context;
 use crate::env::build::{Built, Inputs};
 use crate::env::{self, Wanted};
-use crate::pod::{resources, spec};
+use crate::pod::spec;
 use crate::volumes::{MountedVolumes, subpath};
 
 /// What the configuration of one container is built from.
@@ -69,7 +66,7 @@ pub async fn build(
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
         mounts,
         devices: Vec::new(),
-        resources: limits(container.resources.as_ref()),
+        resources: limits::of_container(pod, container.resources.as_ref()),
         ports: container.ports.iter().flatten().filter_map(port).collect(),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
@@ -88,25 +85,15 @@ pub async fn build(
             .filter(|(key, _)| key.starts_with("sampan.dev/"))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect(),
-        linux: LinuxContainer { beside: request.beside.cloned(), ..linux::container(pod, container, memory) },
+        linux: LinuxContainer {
+            beside: request.beside.cloned(),
+            huge_pages: limits::huge_pages_of_container(pod, container, &context.allocatable),
+            with_linux: mixed::runs_with_linux(context, pod, container, image).await,
+            ..linux::container(pod, container, memory)
+        },
     };
     context.devices.assign(pod, container, &mut config).await?;
     Ok(config)
-}
-
-/// A container's resource requests and limits in the runtime's form.
-pub(super) fn limits(resources: Option<&ResourceRequirements>) -> ContainerResources {
-    let (limits, requests) = (
-        resources::amounts(resources.and_then(|resources| resources.limits.as_ref())),
-        resources::amounts(resources.and_then(|resources| resources.requests.as_ref())),
-    );
-    let millis = |amount: &Quantity| u64::try_from(amount.milli_value()).ok().filter(|n| *n > 0);
-    let units = |amount: &Quantity| u64::try_from(amount.value()).ok().filter(|n| *n > 0);
-    ContainerResources {
-        cpu_limit_millis: limits.get("cpu").and_then(millis),
-        cpu_request_millis: requests.get("cpu").or_else(|| limits.get("cpu")).and_then(millis),
-        memory_limit_bytes: limits.get("memory").and_then(units),
-    }
 }
 
 fn port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPort> {
@@ -114,6 +101,11 @@ fn port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPor
         name: port.name.clone(),
         container_port: u16::try_from(port.container_port).ok()?,
         host_port: port.host_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0),
+        host_ip: port
+            .host_ip
+            .as_ref()
+            .and_then(|ip| ip.parse().ok())
+            .filter(|ip: &IpAddr| !ip.is_unspecified()),
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
     })
 }

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     AppArmorProfile, Capabilities, Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile,
     SecurityContext, VolumeMount,
 };
-use sampan_cri::{LinuxContainer, LinuxSandbox, Profile, Propagation, SelinuxLabel};
+use sampan_cri::{LinuxContainer, LinuxSandbox, Profile, Propagation, RecursiveReadOnly, SelinuxLabel};
 
 use crate::pod::{resources, spec};
 
@@ -24,12 +24,13 @@ pub(super) fn sandbox(pod: &Pod) -> LinuxSandbox {
         container.security_context.as_ref().and_then(|context| context.privileged) == Some(true)
     };
     LinuxSandbox {
-        handler: String::new(),
+        own_users: spec.host_users == Some(false),
         host_pid: spec.host_pid == Some(true),
         host_ipc: spec.host_ipc == Some(true),
         shares_processes: spec.share_process_namespace == Some(true),
         privileged: spec::containers(pod).any(|(_, container)| privileged(container)),
         sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
+        ..LinuxSandbox::default()
     }
 }
 
@@ -57,8 +58,15 @@ pub(super) fn container(pod: &Pod, container: &Container, machine_memory: i64) -
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         selinux: own.se_linux_options.as_ref().or(of_pod.se_linux_options.as_ref()).map(selinux),
         oom_score: oom_score(pod, container, machine_memory),
-        beside: None,
+        strict_groups: of_pod.supplemental_groups_policy.as_deref() == Some("Strict"),
         propagation: container.volume_mounts.iter().flatten().filter_map(propagation).collect(),
+        recursive_read_only: container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .filter_map(recursive_read_only)
+            .collect(),
+        ..LinuxContainer::default()
     }
 }
 
@@ -69,6 +77,15 @@ fn propagation(mount: &VolumeMount) -> Option<(String, Propagation)> {
         _ => return None,
     };
     Some((mount.mount_path.clone(), shared))
+}
+
+fn recursive_read_only(mount: &VolumeMount) -> Option<(String, RecursiveReadOnly)> {
+    let mode = match mount.recursive_read_only.as_deref()? {
+        "IfPossible" => RecursiveReadOnly::IfPossible,
+        "Enabled" => RecursiveReadOnly::Enabled,
+        _ => return None,
+    };
+    Some((mount.mount_path.clone(), mode))
 }
 
 fn seccomp(profile: Option<&SeccompProfile>) -> Profile {

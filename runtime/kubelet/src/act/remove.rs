@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::paths;
 use crate::pod::spec;
 use crate::pod::state::Record;
+use crate::volumes::huge_pages;
 
 /// Removes an ended container, its log and its termination message.
 pub async fn container(context: &Context, pod: &Pod, name: &str, record: &Record) {
@@ -66,6 +67,7 @@ pub async fn pod(context: &Context, pod: &Pod, records: &[Record], sandboxes: &[
 pub async fn directories(context: &Context, uid: &str, logs: Option<std::path::PathBuf>) {
     let (paths, owned) = (context.paths.clone(), uid.to_owned());
     let removed = tokio::task::spawn_blocking(move || {
+        huge_pages::unmount_all(&paths.pod(&owned))?;
         logs.map_or(Ok(()), |logs| paths::remove_tree(&logs)).and(paths.remove_pod(&owned))
     });
     if let Ok(Err(error)) = removed.await {

@@ -1,19 +1,20 @@
 //! Changes the CPU and memory limits of a running container.
 
-use k8s_openapi::api::core::v1::ResourceRequirements;
-use sampan_cri::ContainerId;
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use sampan_cri::{ContainerId, SandboxId};
 
-use super::container_config::limits;
+use super::limits;
 use super::start::explain;
 use crate::context::Context;
 
 /// Changes a container's limits. The error says why it keeps the old ones.
 pub async fn resize(
     context: &Context,
+    pod: &Pod,
     id: &ContainerId,
     resources: &ResourceRequirements,
 ) -> Result<(), String> {
-    let (runtime, wanted) = (&context.config.runtime, limits(Some(resources)));
+    let (runtime, wanted) = (&context.config.runtime, limits::of_container(pod, Some(resources)));
     if let Some(most) = wanted.memory_limit_bytes {
         // Below its current usage the container would be killed at its next allocation.
         let used = runtime.container_stats(id).await.unwrap_or_default().memory_bytes;
@@ -21,5 +22,18 @@ pub async fn resize(
             return Err(format!("attempting to set memory limit ({most}) below current usage ({used})"));
         }
     }
-    runtime.update_resources(id, wanted).await.map_err(|error| explain(&error))
+    let sandbox = runtime.container_status(id).await.map_err(|error| explain(&error))?.sandbox;
+    // The pod's limits must rise before the container's, and can fall only after them.
+    resize_pod(context, pod, &sandbox).await;
+    runtime.update_resources(id, wanted).await.map_err(|error| explain(&error))?;
+    resize_pod(context, pod, &sandbox).await;
+    Ok(())
+}
+
+/// Updates the limits of a pod's containers together. If that fails, the next container that is resized or started
+/// tries again.
+pub(super) async fn resize_pod(context: &Context, pod: &Pod, sandbox: &SandboxId) {
+    if let Err(error) = context.config.runtime.update_sandbox_resources(sandbox, limits::of_pod(pod)).await {
+        tracing::debug!(sandbox = sandbox.0, error = explain(&error), "a pod keeps its old limits for now");
+    }
 }

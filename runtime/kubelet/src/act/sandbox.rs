@@ -1,15 +1,21 @@
 //! Creates and stops a pod's sandbox and allocates its addresses.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use sampan_client::EventType;
 use sampan_cri::{LinuxSandbox, RuntimeError, SandboxConfig, SandboxId};
 
-use super::runtime_class;
+use super::{limits, runtime_class};
 use crate::context::Context;
 use crate::pod::spec;
 use crate::pod::state::SandboxFacts;
+
+/// The length of the kernel's longest host name.
+const MAX_HOSTNAME: usize = 64;
+/// The pause before a runtime that does not respond is asked again.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Creates the sandbox. `None`: it failed, and an event says why.
 pub async fn create(context: &Context, pod: &Pod, attempt: u32) -> Option<SandboxFacts> {
@@ -25,6 +31,9 @@ pub async fn create(context: &Context, pod: &Pod, attempt: u32) -> Option<Sandbo
 
 async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<SandboxFacts, String> {
     let handler = runtime_class::handler(context, pod).await?.unwrap_or_default();
+    let full_name = full_name(pod, &context.config.dns.domain);
+    let hostname = hostname(pod, full_name.as_deref())?;
+    let cgroup = context.config.images.has_linux().then(|| limits::cgroup(pod, &context.allocatable));
     let network = &context.config.network;
     let host_network = spec::host_network(pod);
     let address = if host_network {
@@ -40,13 +49,13 @@ async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<Sandbo
     let config = SandboxConfig {
         pod: spec::reference(pod),
         attempt,
-        hostname: if host_network { context.config.node_name.clone() } else { spec::hostname(pod) },
+        hostname: if host_network { context.config.node_name.clone() } else { hostname },
         addresses: vec![address],
         host_network,
         log_directory: context.paths.pod_logs(pod),
         host_aliases: host_aliases(pod),
         dns: context.config.dns.of_pod(pod, address),
-        linux: LinuxSandbox { handler, ..super::linux::sandbox(pod) },
+        linux: LinuxSandbox { handler, full_name, cgroup, ..super::linux::sandbox(pod) },
     };
     match context.config.runtime.run_sandbox(config).await {
         Ok(id) => Ok(SandboxFacts { id, attempt, addresses: vec![address] }),
@@ -54,6 +63,23 @@ async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<Sandbo
             release(context, pod, &[address]);
             Err(super::start::explain(&error))
         }
+    }
+}
+
+/// The DNS name of a pod with a `subdomain`.
+fn full_name(pod: &Pod, domain: &str) -> Option<String> {
+    let spec = spec::spec(pod).filter(|spec| spec.hostname_override.is_none())?;
+    let subdomain = spec.subdomain.as_ref().filter(|subdomain| !subdomain.is_empty())?;
+    Some(format!("{}.{subdomain}.{}.svc.{domain}", spec::hostname(pod), spec::namespace(pod)))
+}
+
+fn hostname(pod: &Pod, full_name: Option<&str>) -> Result<String, String> {
+    match full_name.filter(|_| spec::spec(pod).and_then(|spec| spec.set_hostname_as_fqdn) == Some(true)) {
+        Some(name) if name.len() > MAX_HOSTNAME => {
+            Err(format!("setHostnameAsFQDN: {name} is longer than {MAX_HOSTNAME} characters"))
+        }
+        Some(name) => Ok(name.to_owned()),
+        None => Ok(spec::hostname(pod)),
     }
 }
 
@@ -68,7 +94,7 @@ fn host_aliases(pod: &Pod) -> Vec<(IpAddr, Vec<String>)> {
 
 /// Stops the sandbox and releases its addresses.
 pub async fn stop(context: &Context, pod: &Pod, facts: &SandboxFacts) {
-    if let Err(error) = context.config.runtime.stop_sandbox(&facts.id).await
+    while let Err(error) = context.config.runtime.stop_sandbox(&facts.id).await
         && !matches!(error, RuntimeError::NotFound { .. })
     {
         tracing::warn!(
@@ -76,6 +102,11 @@ pub async fn stop(context: &Context, pod: &Pod, facts: &SandboxFacts) {
             error = super::start::explain(&error),
             "a sandbox was not stopped"
         );
+        // While the runtime is away, the sandbox still holds the addresses.
+        if !matches!(error, RuntimeError::Io { .. } | RuntimeError::TimedOut { .. }) {
+            break;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     release(context, pod, &facts.addresses);
 }

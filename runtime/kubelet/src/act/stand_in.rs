@@ -1,5 +1,6 @@
 //! The toolbox image as a substitute for images of small Linux programs, on a node that runs no Linux containers:
-//! manifests from tutorials, hooks and probes say `image: busybox` and need a shell and a few commands.
+//! manifests from tutorials, hooks and probes say `image: busybox` and need a shell and a few commands. On
+//! other nodes it stands in only for `kubectl debug` in a WebAssembly pod, which Linux containers cannot join.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use sampan_api::images::{StandIn, stand_in};
@@ -7,32 +8,33 @@ use sampan_client::EventType;
 use sampan_cri::ImageInfo;
 
 use super::image::{self, NoImage};
+use super::mixed;
 use crate::context::Context;
 use crate::pod::state::FailureKind;
 
 /// The substitute.
 const TOOLBOX: &str = "docker.io/sampan/toolbox:latest";
 
-/// Whether this node replaces images for Linux by a substitute.
-fn stands_in(context: &Context) -> bool {
-    context.config.stand_ins && !context.config.images.has_linux()
-}
-
 /// Makes sure that the node has the container's image or its substitute.
 pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Result<ImageInfo, NoImage> {
     let image = container.image.as_deref().unwrap_or_default();
-    let Some(when) = stand_in(image).filter(|_| stands_in(context)) else {
+    let Some(when) = stand_in(image).filter(|_| context.config.stand_ins) else {
         return image::ensure(context, pod, container).await;
     };
+    let has_linux = context.config.images.has_linux();
+    if has_linux && !Box::pin(mixed::joins_wasm_pod(context, pod, container)).await {
+        return image::ensure(context, pod, container).await;
+    }
     let asks = when == StandIn::Failed || !matches!(context.config.images.status(image).await, Ok(None));
-    if asks {
+    if asks && !has_linux {
         match image::ensure(context, pod, container).await {
             Err((kind, _)) if kind != FailureKind::ImageName => {}
             done => return done,
         }
     }
+    let place = if has_linux { "pod" } else { "node" };
     let message = format!(
-        "Image \"{image}\" has programs for Linux, which this node does not run: image \"sampan/toolbox\" stands in for it"
+        "Image \"{image}\" has programs for Linux, which this {place} does not run: image \"sampan/toolbox\" stands in for it"
     );
     context.record_event(pod, Some(&container.name), EventType::Normal, "StandIn", message);
     let image_pull_policy = Some("IfNotPresent".to_owned());

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::container_config::{self, Request};
 use super::probe::Target;
-use super::{hook, record, stand_in};
+use super::{hook, record, resize, stand_in};
 use crate::context::Context;
 use crate::pod::event::Started;
 use crate::pod::spec;
@@ -65,8 +65,10 @@ pub async fn start(context: &Context, start: Start<'_>, cancel: &CancellationTok
         Err(message) => return fail(context, start, FailureKind::Config, message, None),
     };
     let runtime = &context.config.runtime;
+    resize::resize_pod(context, start.pod, &start.sandbox.id).await;
     let id = match runtime.create_container(&start.sandbox.id, config).await {
         Ok(id) => id,
+        Err(RuntimeError::Config { why }) => return fail(context, start, FailureKind::Config, why, None),
         Err(error) => return fail(context, start, FailureKind::Create, explain(&error), None),
     };
     record_event(context, start, EventType::Normal, "Created", "Container created");

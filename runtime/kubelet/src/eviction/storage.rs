@@ -50,7 +50,11 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> Held {
     let mut containers: HashMap<String, Vec<PathBuf>> = spec::containers(&pod)
         .map(|(_, container)| (container.name.clone(), vec![logs.join(&container.name)]))
         .collect();
+    let mut measured = HashMap::new();
     for (name, record) in slot.running() {
+        if let Some((bytes, inodes)) = runtime.own_files_usage(&record.id).await {
+            measured.insert(name.clone(), Taken { bytes, inodes });
+        }
         if let (Some(files), Some(known)) = (runtime.own_files(&record.id), containers.get_mut(&name)) {
             known.push(files);
         }
@@ -67,7 +71,8 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> Held {
     let walk = move || {
         let mut held = Held::default();
         for (name, directories) in containers {
-            held.containers.insert(name, directories.iter().map(|path| usage::taken(path)).sum());
+            let taken = directories.iter().map(|path| usage::taken(path)).chain(measured.remove(&name));
+            held.containers.insert(name, taken.sum());
         }
         for (name, in_memory, path) in volumes {
             let of = if in_memory { &mut held.in_memory } else { &mut held.volumes };

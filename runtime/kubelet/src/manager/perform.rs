@@ -32,7 +32,7 @@ impl Manager {
             Action::AskRoom => self.ask_room(&slot),
             Action::Resize { name, id, resources } => {
                 tokio::spawn(async move {
-                    let error = resize::resize(&manager.context, &id, &resources).await.err();
+                    let error = resize::resize(&manager.context, &pod, &id, &resources).await.err();
                     manager.handle_event(&slot, Event::Resized { name, id, resources, error });
                 });
             }

@@ -74,6 +74,16 @@ pub fn find(measured: &Measured) -> Vec<Finding> {
     findings
 }
 
+/// The condition for the runtime of Linux containers, from the result of its check. The node stays ready without
+/// that runtime, because it still runs WebAssembly.
+pub fn linux_runtime(checked: Result<(), String>) -> Finding {
+    let (holds, reason, message) = match checked {
+        Ok(()) => (false, "ContainerRuntimeResponds", "the container runtime responds".into()),
+        Err(why) => (true, "ContainerRuntimeDoesNotRespond", why.into()),
+    };
+    Finding { type_: "LinuxRuntimeUnavailable", holds, reason, message }
+}
+
 /// The condition `ClockSkew` for a difference to the servers' clocks.
 fn clock(skew: SignedDuration) -> Finding {
     let type_ = "ClockSkew";

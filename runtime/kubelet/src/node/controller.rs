@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::conditions::{self, Measured};
 use super::{describe, extended};
 use crate::context::Context;
+use crate::pod::resources;
 use crate::pod::status::whole_seconds;
 
 /// The pause between tries to register.
@@ -218,15 +219,24 @@ impl NodeController {
             stopping,
             clock_skew: config.clock_skew.as_ref().map(|skew| skew()),
         };
-        let findings = conditions::find(&measured);
-        let images = config.images.list().await.unwrap_or_default();
+        let mut findings = conditions::find(&measured);
+        let (images, checked) = tokio::join!(config.images.list(), config.runtime.check());
+        if config.images.has_linux() {
+            findings.insert(
+                0,
+                conditions::linux_runtime(checked.map_err(|error| sampan_util::error::chain(&error))),
+            );
+        }
+        let allocatable = describe::allocatable(config, &capacity);
+        // An administrator may reserve huge pages while the node runs.
+        self.context.node.write().allocatable.extend(resources::amounts(Some(&allocatable)));
         NodeStatus {
-            allocatable: Some(describe::allocatable(config, &capacity)),
+            allocatable: Some(allocatable),
             capacity: Some(capacity),
             addresses: Some(describe::addresses(config)),
             conditions: Some(conditions::dated(&findings, known, whole_seconds(Timestamp::now()))),
             daemon_endpoints: describe::endpoints(config),
-            images: Some(describe::images(images)),
+            images: Some(describe::images(images.unwrap_or_default())),
             node_info: Some(describe::system_info(config)),
             runtime_handlers: Some(describe::runtime_handlers(config)),
             ..Default::default()

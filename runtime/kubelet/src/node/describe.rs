@@ -12,7 +12,7 @@ use sampan_cri::ImageInfo;
 use super::machine;
 use crate::config::Config;
 use crate::eviction::thresholds::Signal;
-use crate::pod::resources::amount;
+use crate::pod::resources::{amount, page_size};
 
 /// How many images the status lists at most, the largest first.
 const MAX_IMAGES: usize = 50;
@@ -26,28 +26,42 @@ pub fn capacity(config: &Config) -> BTreeMap<String, Quantity> {
     let cpu = if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") };
     let memory = own.memory_bytes.unwrap_or_else(|| machine::memory().total);
     let disk = own.ephemeral_storage_bytes.unwrap_or_else(|| machine::disk(&config.data_dir).capacity_bytes);
-    BTreeMap::from([
+    let mut capacity = BTreeMap::from([
         ("cpu".to_owned(), Quantity(cpu)),
         ("ephemeral-storage".to_owned(), Quantity(kibibytes(disk))),
         ("memory".to_owned(), Quantity(kibibytes(memory))),
         ("pods".to_owned(), Quantity(config.max_pods.to_string())),
-    ])
+    ]);
+    if config.images.has_linux() {
+        let shown = |bytes: i64| sampan_api::quantity::Quantity::from_bytes(bytes).to_string();
+        for (size, count) in machine::huge_pages() {
+            capacity
+                .insert(format!("hugepages-{}", shown(size)), Quantity(shown(size.saturating_mul(count))));
+        }
+    }
+    capacity
 }
 
 fn kibibytes(bytes: u64) -> String {
     format!("{}Ki", bytes / 1024)
 }
 
-/// The allocatable part of the capacity: memory and disk without what the eviction thresholds keep free.
+/// The allocatable part of the capacity: memory and disk without what the eviction thresholds keep free,
+/// and memory without huge pages.
 pub fn allocatable(config: &Config, capacity: &BTreeMap<String, Quantity>) -> BTreeMap<String, Quantity> {
     let mut given = capacity.clone();
     let bytes = |name: &str| capacity.get(name).map_or(0, |quantity| amount(quantity).value());
+    let huge: i64 = capacity.keys().filter(|name| page_size(name).is_some()).map(|name| bytes(name)).sum();
     for (name, signal) in
         [("memory", Signal::MemoryAvailable), ("ephemeral-storage", Signal::NodefsAvailable)]
     {
         let all = u64::try_from(bytes(name)).unwrap_or(0);
         let rest = all.saturating_sub(config.eviction.reserved(signal, all));
-        let text = if name == "memory" { kibibytes(rest) } else { rest.to_string() };
+        let text = if name == "memory" {
+            kibibytes(rest.saturating_sub(huge.unsigned_abs()))
+        } else {
+            rest.to_string()
+        };
         given.insert(name.into(), Quantity(text));
     }
     given

@@ -30,7 +30,8 @@ fn admit_by(context: &Context, devices: &BTreeMap<String, Count>) {
     let advertised = view.advertised.iter().filter_map(|(name, amount)| Some((name.clone(), (*amount)?)));
     let units = |count: &Count| Quantity::from_units(count.all.try_into().unwrap_or(i64::MAX));
     let devices = devices.iter().map(|(name, count)| (name.clone(), units(count)));
-    view.allocatable = context.allocatable.clone().into_iter().chain(advertised).chain(devices).collect();
+    let others = view.allocatable.clone().into_iter().filter(|(name, _)| !is_extended(name));
+    view.allocatable = others.chain(advertised).chain(devices).collect();
 }
 
 /// Adds the extended resources to a merge patch of the node's status.

@@ -82,6 +82,16 @@ pub fn memory() -> Memory {
     Memory { total: limit, available: limit.saturating_sub(working).min(host.available) }
 }
 
+/// The machine's huge pages: each page size in bytes with the number of reserved pages.
+pub fn huge_pages() -> Vec<(i64, i64)> {
+    let pool = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let size: i64 = name.to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+        Some((size * 1024, fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?))
+    };
+    fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten().filter_map(pool).collect()
+}
+
 fn parse_meminfo(text: &str) -> Memory {
     let field = |name: &str| {
         text.lines()

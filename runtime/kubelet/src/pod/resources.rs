@@ -31,15 +31,28 @@ pub fn amounts(list: Option<&BTreeMap<String, WrittenQuantity>>) -> Amounts {
 /// The pod's effective requests: the sum of its running containers, or the largest need while
 /// its init containers run. A missing request counts as the limit.
 pub fn requests(pod: &Pod) -> Amounts {
-    total(pod, container_requests)
+    let stated = spec::spec(pod).and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+    total(pod, amounts(stated), container_requests)
 }
 
 /// The pod's effective limits, for the resources that have limits.
 pub fn limits(pod: &Pod) -> Amounts {
-    total(pod, |container| amounts(container.resources.as_ref().and_then(|r| r.limits.as_ref())))
+    total(pod, pod_level_limits(pod), |container| {
+        amounts(container.resources.as_ref().and_then(|r| r.limits.as_ref()))
+    })
 }
 
-fn total(pod: &Pod, of: impl Fn(&Container) -> Amounts) -> Amounts {
+/// The limits that the pod states for all its containers together (`spec.resources`).
+pub fn pod_level_limits(pod: &Pod) -> Amounts {
+    amounts(spec::spec(pod).and_then(|spec| spec.resources.as_ref()?.limits.as_ref()))
+}
+
+/// The page size in bytes of a resource such as `hugepages-2Mi`; `None` for other resources.
+pub fn page_size(resource: &str) -> Option<u64> {
+    Quantity::parse(resource.strip_prefix("hugepages-")?).ok()?.value().try_into().ok()
+}
+
+fn total(pod: &Pod, pod_level: Amounts, of: impl Fn(&Container) -> Amounts) -> Amounts {
     let mut running = Amounts::new();
     for container in spec::main_containers(pod) {
         add(&mut running, &of(container));
@@ -63,10 +76,8 @@ fn total(pod: &Pod, of: impl Fn(&Container) -> Amounts) -> Amounts {
     }
     raise(&mut running, &starting);
     if let Some(spec) = spec::spec(pod) {
-        // Pod-level requests replace the sum.
-        for (name, amount) in amounts(spec.resources.as_ref().and_then(|r| r.requests.as_ref())) {
-            running.insert(name, amount);
-        }
+        // Pod-level amounts replace the sum.
+        running.extend(pod_level);
         add(&mut running, &amounts(spec.overhead.as_ref()));
     }
     running

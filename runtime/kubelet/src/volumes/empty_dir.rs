@@ -16,9 +16,9 @@ pub fn create(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o777))
 }
 
-/// Whether the volume must be in memory.
+/// Whether the volume must be in memory, as with every medium but the default.
 pub fn in_memory(source: &EmptyDirVolumeSource) -> bool {
-    source.medium.as_deref() == Some("Memory")
+    source.medium.as_deref().is_some_and(|medium| !medium.is_empty())
 }
 
 /// A limit of a pod's volume.

@@ -9,6 +9,7 @@ pub mod claims;
 pub mod empty_dir;
 mod group;
 pub mod host_path;
+pub(crate) mod huge_pages;
 pub mod image;
 pub mod payload;
 pub mod set_up;

@@ -10,7 +10,9 @@ use k8s_openapi::api::core::v1::{Pod, ProjectedVolumeSource, Volume};
 use super::claims::{Claims, NodeLabels, Place};
 use super::payload::{self, DEFAULT_MODE, Payload};
 use super::tokens::Tokens;
-use super::{Content, Mounted, MountedVolumes, atomic, empty_dir, group, host_path, image, source, subpath};
+use super::{
+    Content, Mounted, MountedVolumes, atomic, empty_dir, group, host_path, huge_pages, image, source, subpath,
+};
 use crate::env::field::PodFacts;
 use crate::env::{Refs, Wanted};
 use crate::objects::Objects;
@@ -47,6 +49,7 @@ pub struct Outcome {
 /// The work on the disk for one volume.
 enum Work {
     EmptyDir { memory: bool },
+    HugePages { options: String },
     HostPath { path: String, type_: String },
     Image { files: PathBuf },
     Claim { place: Place, read_only: bool },
@@ -57,7 +60,7 @@ impl Work {
     /// Whether the volume belongs to the pod, and is not a folder of the node that others may use.
     fn is_own(&self) -> bool {
         match self {
-            Self::EmptyDir { .. } | Self::Files { .. } => true,
+            Self::EmptyDir { .. } | Self::HugePages { .. } | Self::Files { .. } => true,
             Self::Claim { place, read_only } => place.own && !read_only,
             Self::HostPath { .. } | Self::Image { .. } => false,
         }
@@ -129,9 +132,11 @@ impl Volumes {
         self.tokens.forget(uid);
         self.claims.forget(uid);
         let (paths, uid) = (self.paths.clone(), uid.to_owned());
-        tokio::task::spawn_blocking(move || paths.remove_volumes(&uid))
-            .await
-            .unwrap_or_else(|error| Err(std::io::Error::other(error)))
+        tokio::task::spawn_blocking(move || {
+            huge_pages::unmount_all(&paths.pod(&uid)).and_then(|()| paths.remove_volumes(&uid))
+        })
+        .await
+        .unwrap_or_else(|error| Err(std::io::Error::other(error)))
     }
 
     async fn prepare(
@@ -152,7 +157,7 @@ impl Volumes {
         if let Some(source) = &volume.empty_dir {
             if let Some(medium) = source.medium.as_deref().filter(|medium| !matches!(*medium, "" | "Memory"))
             {
-                return Err(format!("emptyDir medium \"{medium}\" is not supported by this node"));
+                return Ok((Work::HugePages { options: huge_pages::options(pod, medium)? }, None));
             }
             return Ok((Work::EmptyDir { memory: empty_dir::in_memory(source) }, None));
         }
@@ -278,6 +283,9 @@ fn carry_out(
         let written = matches!(task, Work::Files { .. });
         let done = match task {
             Work::EmptyDir { memory } => make_empty_dir(paths, uid, &volume, memory, &mut outcome.warnings),
+            Work::HugePages { options } => {
+                mount_pages(paths.volume(uid, huge_pages::PLUGIN, &volume), &options)
+            }
             Work::HostPath { path, type_ } => host_path::check(&path, &type_).map(|()| Mounted {
                 path: PathBuf::from(path),
                 read_only: false,
@@ -327,10 +335,19 @@ fn open_folder(place: &Place) -> Result<(), String> {
     if place.own && !path.exists() {
         return empty_dir::create(path).map_err(|error| format!("cannot create {}: {error}", place.path));
     }
-    if !path.exists() {
+    if !path.exists() && place.type_.is_empty() {
+        // In Kubernetes the container runtime creates it.
+        return host_path::check(&place.path, "DirectoryOrCreate");
+    }
+    if !path.exists() && !place.type_.ends_with("OrCreate") {
         return Err(format!("{} does not exist on this node", place.path));
     }
     host_path::check(&place.path, &place.type_)
+}
+
+fn mount_pages(path: PathBuf, options: &str) -> Result<Mounted, String> {
+    huge_pages::mount(&path, options).map_err(|error| format!("cannot mount huge pages: {error}"))?;
+    Ok(Mounted { path, read_only: false, content: Content::Written })
 }
 
 fn make_empty_dir(

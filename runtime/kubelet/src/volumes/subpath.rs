@@ -52,8 +52,13 @@ fn make(root: &Path, part: &Path) -> io::Result<()> {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let parent = rustix::fs::open(&here, flags, Mode::empty())?;
             match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o777)) {
-                Err(error) if error != rustix::io::Errno::EXIST => return Err(error.into()),
-                _ => {}
+                Ok(()) => {
+                    // Whoever may write to the volume may write to its part, whatever the node's umask.
+                    let mode = Mode::from_raw_mode(rustix::fs::stat(root)?.st_mode);
+                    rustix::fs::fchmod(rustix::fs::openat(&parent, name, flags, Mode::empty())?, mode)?;
+                }
+                Err(rustix::io::Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
             }
         }
         here = next.canonicalize()?;

@@ -67,7 +67,7 @@ impl Node {
         let socket = folder.path().join("s");
         let (wasm, linux) = (FakeRuntime::new(), Mock::serve(&socket).await);
         let runtime = LinuxRuntime::new(Client::new(&socket), pods::config(folder.path())).unwrap();
-        let both = Both::new(wasm.clone(), Arc::new(Images("wasm")), Arc::new(runtime));
+        let both = Both::new(wasm.clone(), Arc::new(Images("wasm")), runtime);
         Self { folder, wasm, linux, both }
     }
 
@@ -104,17 +104,23 @@ async fn containers_run_in_the_runtime_for_their_image_and_belong_to_one_pod() {
 }
 
 #[tokio::test]
-async fn containers_of_both_kinds_run_one_after_the_other() {
+async fn webassembly_uses_the_network_of_linux_containers_unless_they_have_ended() {
     let node = Node::new().await;
+    let namespace = || node.wasm.containers().iter().any(|one| one.config.linux.network_namespace.is_some());
     let pod = node.sandbox(false).await;
-    let first = node.start(&pod, "wasm").await.unwrap();
+    let init = node.start(&pod, "linux").await.unwrap();
+    node.both.stop_container(&init, Duration::ZERO).await.unwrap();
+    let alone = node.start(&pod, "wasm").await.unwrap();
+    assert!(!namespace() && !node.linux.fake.sandboxes()[0].status.ready);
     let refused = node.start(&pod, "linux").await.unwrap_err().to_string();
-    assert!(refused.contains("side by side"), "{refused}");
-    assert!(node.linux.fake.sandboxes().is_empty());
-    node.both.stop_container(&first, Duration::ZERO).await.unwrap();
+    assert!(refused.contains("would lose its address"), "{refused}");
+    node.both.stop_container(&alone, Duration::ZERO).await.unwrap();
     node.start(&pod, "linux").await.unwrap();
-    let refused = node.start(&pod, "wasm").await.unwrap_err().to_string();
-    assert!(refused.contains("side by side"), "{refused}");
+    node.start(&pod, "wasm").await.unwrap();
+    assert!(namespace());
+    node.both.stop_sandbox(&pod).await.unwrap();
+    node.both.remove_sandbox(&pod).await.unwrap();
+    assert!(node.wasm.sandboxes().is_empty() && node.linux.fake.sandboxes().is_empty());
 }
 
 #[tokio::test]
@@ -123,7 +129,7 @@ async fn a_runtime_that_does_not_respond_does_not_hide_the_others_containers() {
     let nobody = Client::new(&folder.path().join("none"));
     let linux = LinuxRuntime::new(nobody, pods::config(folder.path())).unwrap();
     let wasm = FakeRuntime::new();
-    let both = Both::new(wasm.clone(), Arc::new(Images("wasm")), Arc::new(linux));
+    let both = Both::new(wasm.clone(), Arc::new(Images("wasm")), linux);
     let pod = both.run_sandbox(pods::sandbox(folder.path(), "web")).await.unwrap();
     let id = both.create_container(&pod, pods::container("wasm", 0, &["run"])).await.unwrap();
     assert_eq!(both.list_containers(None).await.unwrap()[0].id, id);

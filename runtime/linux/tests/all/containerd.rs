@@ -111,7 +111,7 @@ async fn users_rights_and_limits_hold() {
     let mut refused = real.shell(0, "id");
     refused.linux.not_as_root = true;
     let error = runtime.create_container(&sandbox, refused).await.unwrap_err();
-    assert!(matches!(&error, RuntimeError::Invalid { why } if why.contains("will run as root")), "{error:?}");
+    assert!(matches!(&error, RuntimeError::Config { why } if why.contains("will run as root")), "{error:?}");
     let script = "id -u; id -g; id -G; touch /x 2>/dev/null || echo read-only; grep CapEff /proc/self/status";
     let mut config = real.shell(1, script);
     config.read_only_root = true;

@@ -157,6 +157,10 @@ impl RuntimeService for Mock {
         answer(StatusResponse::default())
     }
 
+    async fn runtime_config(&self, _: Request<RuntimeConfigRequest>) -> Answer<RuntimeConfigResponse> {
+        Err(Status::unimplemented("as in containerd 1"))
+    }
+
     async fn run_pod_sandbox(&self, request: Request<RunPodSandboxRequest>) -> Answer<RunPodSandboxResponse> {
         let config = request.into_inner().config.unwrap();
         let made_from = serde_json::from_str(&config.annotations["sampan.dev/sandbox"]).unwrap();
@@ -195,7 +199,8 @@ impl RuntimeService for Mock {
         let network = PodSandboxNetworkStatus { ip: config.annotations["sampan.dev/address"].clone() };
         let annotations = config.annotations.clone();
         let status = PodSandboxStatus { id, annotations, network: Some(network), ..Default::default() };
-        answer(PodSandboxStatusResponse { status: Some(status), ..Default::default() })
+        let info = r#"{"runtimeSpec":{"linux":{"namespaces":[{"type":"network","path":"/n"}]}}}"#;
+        answer(PodSandboxStatusResponse { status: Some(status), info: [("info".into(), info.into())].into() })
     }
 
     async fn list_pod_sandbox(
@@ -353,6 +358,7 @@ impl RuntimeService for Mock {
         let value = |value| Some(UInt64Value { value });
         answer(ContainerStatsResponse {
             stats: Some(ContainerStats {
+                writable_layer: None,
                 cpu: Some(CpuUsage { usage_core_nano_seconds: value(stats.cpu_nanos) }),
                 memory: Some(MemoryUsage { working_set_bytes: value(stats.memory_bytes), usage_bytes: None }),
             }),

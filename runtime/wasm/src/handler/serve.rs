@@ -25,8 +25,8 @@ use wasmtime_wasi_http::handler::ProxyPre;
 use super::socket::Socket;
 use super::{Failure, Handler};
 use crate::exit::Ended;
-use crate::host_ports::bind;
 use crate::net::MadeBy;
+use crate::net::PodNet;
 use crate::program::Run;
 
 /// How long a client may take to send the headers of a request.
@@ -49,8 +49,8 @@ fn adopt(stream: std::net::TcpStream) -> io::Result<TcpStream> {
 ///
 /// # Errors
 /// When an address is not available; the error names it.
-pub(crate) fn listen(addresses: &[SocketAddr]) -> io::Result<Listeners> {
-    Ok(Listeners(addresses.iter().map(|address| bind(*address)).collect::<io::Result<_>>()?))
+pub(crate) fn listen(addresses: &[SocketAddr], net: &PodNet) -> io::Result<Listeners> {
+    Ok(Listeners(addresses.iter().map(|address| net.listen(*address)).collect::<io::Result<_>>()?))
 }
 
 impl Listeners {

@@ -8,6 +8,7 @@
 //! that of one of its pods. Guests of host-network pods are not restricted.
 
 mod names;
+mod namespace;
 mod p2;
 mod p3;
 mod resolve;
@@ -87,6 +88,8 @@ pub(crate) struct PodNet {
     host_aliases: Vec<(IpAddr, Vec<String>)>,
     dns: DnsConfig,
     network: Arc<dyn PodConnectivity>,
+    /// The network namespace of the pod's Linux containers, if the guest runs beside some.
+    namespace: Option<namespace::Namespace>,
 }
 
 impl PodNet {
@@ -101,6 +104,7 @@ impl PodNet {
             host_aliases: config.host_aliases.clone(),
             dns: config.dns.clone(),
             network,
+            namespace: None,
         }
     }
 
@@ -119,7 +123,7 @@ impl PodNet {
     /// Whether the pod shares the node's network.
     #[must_use]
     pub(crate) fn is_host_network(&self) -> bool {
-        self.host_network
+        self.host_network && self.namespace.is_none()
     }
 
     /// The pod's own address of the same family.
@@ -160,6 +164,9 @@ impl PodNet {
     /// The destination of a guest's datagrams or connection, without replacing services.
     #[must_use]
     pub(crate) fn connect_address(&self, wanted: SocketAddr) -> SocketAddr {
+        if self.namespace.is_some() {
+            return wanted;
+        }
         if self.host_network || !is_localhost(wanted.ip()) {
             return self.network.here(wanted);
         }
@@ -262,6 +269,7 @@ pub(crate) fn add_to_linker(
     linker.allow_shadowing(true);
     p2::add_to_linker(linker)?;
     p3::add_to_linker(linker)?;
+    namespace::add_to_linker(linker)?;
     linker.allow_shadowing(false);
     Ok(())
 }

@@ -21,12 +21,12 @@ use super::ResolveError;
 use crate::guest::Guest;
 
 /// The version that wasmtime's linker defines.
-const VERSION: &str = "0.2.12";
+pub(super) const VERSION: &str = "0.2.12";
 
 /// The result of a guest's call: a value or an error code; or a trap.
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
-fn lower<T>(result: Result<T, SocketError>) -> Lowered<T> {
+pub(super) fn lower<T>(result: Result<T, SocketError>) -> Lowered<T> {
     match result {
         Ok(value) => Ok((Ok(value),)),
         Err(error) => Ok((Err(error.downcast()?),)),

@@ -17,11 +17,11 @@ use super::ResolveError;
 use crate::guest::Guest;
 
 /// The version that wasmtime's linker defines.
-const VERSION: &str = "0.3.0";
+pub(super) const VERSION: &str = "0.3.0";
 
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
-fn lower<T>(result: Result<T, SocketError>) -> Lowered<T> {
+pub(super) fn lower<T>(result: Result<T, SocketError>) -> Lowered<T> {
     match result {
         Ok(value) => Ok((Ok(value),)),
         Err(error) => Ok((Err(error.downcast()?),)),

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, RuntimeError, SandboxId};
 
-use super::{Inner, Known, not_found, random_id};
+use super::{Inner, Known, io_error, not_found, random_id};
 use crate::command;
 use crate::container::{Container, Making};
 use crate::exit::Ended;
@@ -16,6 +16,7 @@ use crate::handler::{Handler, listen};
 use crate::host_ports;
 use crate::launch::Launch;
 use crate::logs::Log;
+use crate::net::PodNet;
 use crate::program::{Program, Run};
 use crate::record::ContainerRecord;
 
@@ -57,6 +58,13 @@ impl Inner {
             }
             (found.record.clone(), found.net.clone())
         };
+        let net = match &config.linux.network_namespace {
+            Some(path) => {
+                PodNet::in_namespace(&sandbox.config, self.config.network.clone(), path).map(Arc::new)
+            }
+            None => Ok(net),
+        };
+        let net = net.map_err(io_error("opening the pod's network namespace"))?;
         host_ports::check(&config).map_err(|why| RuntimeError::Invalid { why })?;
         let program = self.program(&config).await?;
         let mounts = config.mounts.clone();
@@ -175,7 +183,7 @@ impl Inner {
         // A socket belongs to the tokio runtime in which it is created.
         let listeners = {
             let _entered = self.threads.http().enter();
-            listen(&addresses)
+            listen(&addresses, &container.net)
         };
         let listeners = match listeners {
             Ok(listeners) => listeners,

@@ -118,8 +118,13 @@ async fn hello_http_answers_with_its_configuration() {
     let mut config = container(&node.guest("hello-http.wasm"));
     config.env = vec![("POD_NAME".into(), "web-0".into())];
     config.mounts = vec![configuration(&node)];
-    config.ports =
-        vec![ContainerPort { name: None, container_port: 18_080, host_port: None, protocol: "TCP".into() }];
+    config.ports = vec![ContainerPort {
+        name: None,
+        container_port: 18_080,
+        host_port: None,
+        host_ip: None,
+        protocol: "TCP".into(),
+    }];
     pod.start(config).await;
     let address = "127.42.30.3:18080";
     let answer = get(address, &request("/some/path?a=b")).await;

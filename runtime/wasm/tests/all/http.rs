@@ -13,6 +13,7 @@ use super::text;
 fn serving(image: &str, ports: &[u16]) -> ContainerConfig {
     let mut config = container(image);
     let port = |port: &u16| ContainerPort {
+        host_ip: None,
         name: None,
         container_port: *port,
         host_port: None,

@@ -1,0 +1,84 @@
+//! `emptyDir` with the medium `HugePages` or `HugePages-SIZE`: a hugetlbfs as large as the pod's limit.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::pod::resources;
+
+/// The name of the folder with these volumes in a pod's directory.
+pub(super) const PLUGIN: &str = "huge-pages";
+
+/// The mount options for a medium. The error is for the user.
+pub(super) fn options(pod: &Pod, medium: &str) -> Result<String, String> {
+    let unsupported = || format!("emptyDir medium \"{medium}\" is not supported by this node");
+    let wanted = match medium.strip_prefix("HugePages").ok_or_else(unsupported)? {
+        "" => None,
+        size => Some(resources::page_size(&format!("hugepages{size}")).ok_or_else(unsupported)?),
+    };
+    let limits = resources::limits(pod);
+    let sizes = limits.iter().filter_map(|(name, limit)| Some((resources::page_size(name)?, limit.value())));
+    match sizes.filter(|(size, _)| wanted.is_none_or(|wanted| wanted == *size)).collect::<Vec<_>>()[..] {
+        [(size, limit)] => Ok(format!("pagesize={size},size={limit},mode=0777")),
+        [] => Err(format!("medium {medium} needs a resource limit for such pages")),
+        _ => Err("the pod has pages of several sizes: name one, as in medium HugePages-2Mi".to_owned()),
+    }
+}
+
+/// Mounts a volume, unless it is mounted.
+pub(super) fn mount(path: &Path, options: &str) -> io::Result<()> {
+    std::fs::create_dir_all(path)?;
+    if is_mounted(path)? {
+        return Ok(());
+    }
+    run(Command::new("mount").args(["-t", "hugetlbfs", "-o", options, "nodev"]).arg(path))
+}
+
+/// Unmounts these volumes in a pod's directory.
+pub(crate) fn unmount_all(pod: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(crate::paths::plugin_volumes(pod, PLUGIN)).into_iter().flatten() {
+        let path = entry?.path();
+        if is_mounted(&path)? {
+            run(Command::new("umount").arg(path))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_mounted(path: &Path) -> io::Result<bool> {
+    Ok(path.metadata()?.dev() != path.join("..").metadata()?.dev())
+}
+
+fn run(command: &mut Command) -> io::Result<()> {
+    let output = command.output()?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_medium_selects_one_of_the_pods_page_sizes() {
+        let resources = json!({ "limits": { "hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi" } });
+        let pod = serde_json::from_value(
+            json!({ "spec": { "containers": [{ "name": "a", "resources": resources }] } }),
+        )
+        .unwrap();
+        assert_eq!(options(&pod, "HugePages-2Mi").unwrap(), "pagesize=2097152,size=4194304,mode=0777");
+        for (medium, why) in
+            [("HugePages", "several"), ("HugePages-64Ki", "needs a"), ("Tape", "not supported")]
+        {
+            assert!(options(&pod, medium).unwrap_err().contains(why), "{medium}");
+        }
+    }
+}

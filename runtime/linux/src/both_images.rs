@@ -1,0 +1,91 @@
+//! Combines the images of two runtimes; an image for both counts as one for WebAssembly.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use sampan_api::images::WASM_HANDLERS;
+use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
+
+/// The images of both runtimes.
+pub struct BothImages {
+    wasm: Arc<dyn ImageService>,
+    linux: Arc<dyn ImageService>,
+}
+
+impl std::fmt::Debug for BothImages {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BothImages").finish_non_exhaustive()
+    }
+}
+
+impl BothImages {
+    /// Combines the images of the WebAssembly runtime and the Linux runtime.
+    #[must_use]
+    pub fn new(wasm: Arc<dyn ImageService>, linux: Arc<dyn ImageService>) -> Self {
+        Self { wasm, linux }
+    }
+}
+
+#[async_trait]
+impl ImageService for BothImages {
+    async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
+        match self.wasm.status(reference).await? {
+            Some(found) => Ok(Some(found)),
+            // If the Linux runtime does not respond, the pull returns the error. WebAssembly works without it.
+            None => Ok(self.linux.status(reference).await.unwrap_or_default()),
+        }
+    }
+
+    /// A registry's image for WebAssembly is preferred; if there is none, that costs one request.
+    async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
+        let refused = match self.wasm.pull(reference, credentials).await {
+            Err(error @ ImageError::InvalidName { .. }) => return Err(error),
+            Err(error) => error,
+            found => return found,
+        };
+        match (self.linux.pull(reference, credentials).await, refused) {
+            // The Linux runtime may not respond, or may reach the registry only by a way that fails too.
+            (Err(ImageError::Store(why)), ImageError::Unreachable { name, .. }) => {
+                Err(ImageError::Unreachable { name, why })
+            }
+            (pulled, _) => pulled,
+        }
+    }
+
+    async fn prepare(&self, id: &str) -> Result<(), ImageError> {
+        match self.wasm.status(id).await {
+            Ok(Some(_)) => self.wasm.prepare(id).await,
+            _ => self.linux.prepare(id).await,
+        }
+    }
+
+    fn progress(&self, image: &str) -> Option<Progress> {
+        self.wasm.progress(image).or_else(|| self.linux.progress(image))
+    }
+
+    async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
+        let mut all = self.wasm.list().await?;
+        // The WebAssembly images are listed even if the Linux runtime does not respond.
+        all.extend(self.linux.list().await.unwrap_or_default());
+        Ok(all)
+    }
+
+    async fn remove(&self, reference: &str) -> Result<(), ImageError> {
+        match self.wasm.status(reference).await? {
+            Some(_) => self.wasm.remove(reference).await,
+            None => self.linux.remove(reference).await,
+        }
+    }
+
+    fn has_linux(&self) -> bool {
+        true
+    }
+
+    fn of_handler(&self, handler: &str) -> Option<Arc<dyn ImageService>> {
+        Some(if WASM_HANDLERS.contains(&handler) { self.wasm.clone() } else { self.linux.clone() })
+    }
+
+    fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
+        self.wasm.volumes()
+    }
+}

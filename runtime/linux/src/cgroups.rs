@@ -1,0 +1,306 @@
+//! The control groups of pods and of their QoS classes, laid out as in Kubernetes: `kubepods/burstable/podUID`.
+//!
+//! The runtime creates a pod's group as the parent of its sandbox, and limits the containers. This module limits and
+//! removes the pod's group: through the kernel's files, or through systemd if the runtime uses that.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use sampan_cri::{QosClass, SandboxConfig};
+
+use crate::convert;
+
+/// Who manages the control groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Driver {
+    /// Each program writes the kernel's files (`cgroupfs`).
+    Files,
+    /// Groups are slices of systemd, which would overwrite the files.
+    Systemd,
+}
+
+impl Driver {
+    /// The absolute path of a sandbox's group in a hierarchy.
+    pub(crate) fn path(self, config: &SandboxConfig) -> Option<String> {
+        let class = match config.linux.cgroup.as_ref()?.class {
+            QosClass::Guaranteed => None,
+            QosClass::Burstable => Some("burstable"),
+            QosClass::BestEffort => Some("besteffort"),
+        };
+        // A later sandbox has a group of its own, because the earlier one is removed while it runs.
+        let pod = match config.attempt {
+            0 => format!("pod{}", config.pod.uid),
+            attempt => format!("pod{}_{attempt}", config.pod.uid),
+        };
+        let mut slice = Vec::new();
+        let parts = [Some("kubepods"), class, Some(&pod)].into_iter().flatten().map(|name| match self {
+            Self::Files => format!("/{name}"),
+            Self::Systemd => {
+                slice.push(name.replace('-', "_"));
+                format!("/{}.slice", slice.join("-"))
+            }
+        });
+        Some(parts.collect())
+    }
+}
+
+/// A page size in bytes as the kernel names it: `2MB`.
+pub(crate) fn page_size(bytes: u64) -> String {
+    match bytes.trailing_zeros() {
+        30.. => format!("{}GB", bytes >> 30),
+        20.. => format!("{}MB", bytes >> 20),
+        _ => format!("{}KB", bytes >> 10),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Version {
+    /// A hierarchy for each controller.
+    V1,
+    /// One hierarchy.
+    V2,
+}
+
+/// One setting of a group; `None` is no limit.
+#[derive(Clone, Copy, Debug)]
+enum Setting {
+    /// The CPU weight in the version's own unit.
+    Weight(i64),
+    /// Microseconds of CPU in the kernel's default period of 100 ms.
+    Quota(Option<i64>),
+    Memory(Option<u64>),
+    HugePages {
+        size: u64,
+        bytes: u64,
+    },
+}
+
+fn or(limit: Option<impl ToString>, unlimited: &str) -> String {
+    limit.map_or_else(|| unlimited.to_owned(), |limit| limit.to_string())
+}
+
+impl Setting {
+    /// The kernel's file and its content.
+    fn file(self, version: Version) -> (String, String) {
+        use Version::{V1, V2};
+        match (self, version) {
+            (Self::Weight(weight), V1) => ("cpu.shares".into(), weight.clamp(2, 262_144).to_string()),
+            (Self::Weight(weight), V2) => ("cpu.weight".into(), weight.clamp(1, 10_000).to_string()),
+            (Self::Quota(quota), V1) => ("cpu.cfs_quota_us".into(), or(quota, "-1")),
+            (Self::Quota(quota), V2) => ("cpu.max".into(), or(quota, "max")),
+            (Self::Memory(bytes), V1) => ("memory.limit_in_bytes".into(), or(bytes, "-1")),
+            (Self::Memory(bytes), V2) => ("memory.max".into(), or(bytes, "max")),
+            (Self::HugePages { size, bytes }, _) => {
+                let limit = if version == V1 { "limit_in_bytes" } else { "max" };
+                (format!("hugetlb.{}.{limit}", page_size(size)), bytes.to_string())
+            }
+        }
+    }
+
+    /// The property of a slice; `None` if systemd leaves the file alone.
+    fn property(self, version: Version) -> Option<String> {
+        let (weight, memory) = match version {
+            Version::V1 => ("CPUShares", "MemoryLimit"),
+            Version::V2 => ("CPUWeight", "MemoryMax"),
+        };
+        Some(match self {
+            Self::Weight(_) => format!("{weight}={}", self.file(version).1),
+            Self::Quota(quota) => {
+                format!(
+                    "CPUQuota={}",
+                    or(quota.map(|quota| format!("{}%", quota.unsigned_abs().div_ceil(1000))), "")
+                )
+            }
+            Self::Memory(bytes) => format!("{memory}={}", or(bytes, "infinity")),
+            Self::HugePages { .. } => return None,
+        })
+    }
+}
+
+/// The machine's control groups. All methods block.
+#[derive(Debug)]
+pub(crate) struct Cgroups {
+    root: PathBuf,
+    version: Version,
+    driver: Driver,
+}
+
+impl Cgroups {
+    /// The groups that are mounted at `root`.
+    pub(crate) fn new(root: &Path, driver: Driver) -> Self {
+        let version = if root.join("cgroup.controllers").exists() { Version::V2 } else { Version::V1 };
+        Self { root: root.to_owned(), version, driver }
+    }
+
+    /// Sets the limits of a sandbox's group, and the weight of its class.
+    pub(crate) fn limit(&self, config: &SandboxConfig) -> io::Result<()> {
+        let Some((group, pod)) = self.driver.path(config).zip(config.linux.cgroup.as_ref()) else {
+            return Ok(());
+        };
+        let cpu = convert::resources(pod.resources);
+        let weight = match self.version {
+            Version::V1 => cpu.cpu_shares,
+            // Kubernetes maps the range of shares linearly to the range of weights.
+            Version::V2 => 1 + (cpu.cpu_shares - 2) * 9999 / 262_142,
+        };
+        let memory = pod.resources.memory_limit_bytes;
+        let quota = Some(cpu.cpu_quota).filter(|quota| *quota > 0);
+        let mut settings = vec![Setting::Weight(weight), Setting::Quota(quota)];
+        settings.extend(
+            pod.huge_pages.iter().map(|(size, bytes)| Setting::HugePages { size: *size, bytes: *bytes }),
+        );
+        // Below the present usage, version 1 refuses a limit, but version 2 kills programs.
+        let stat = fs::read_to_string(self.folder("memory", &group).join("memory.stat")).unwrap_or_default();
+        let used = stat.lines().find_map(|line| line.strip_prefix("anon ")?.parse::<u64>().ok());
+        let fits = memory.zip(used).is_none_or(|(limit, used)| used <= limit);
+        settings.extend(fits.then_some(Setting::Memory(memory)));
+        self.set(&group, &settings)?;
+        self.weigh_class(&group, pod.class)?;
+        if fits { Ok(()) } else { Err(io::Error::other("the pod uses more memory than its new limit")) }
+    }
+
+    /// Removes the group of a sandbox that has ended.
+    pub(crate) fn remove(&self, config: &SandboxConfig) -> io::Result<()> {
+        let Some((group, pod)) = self.driver.path(config).zip(config.linux.cgroup.as_ref()) else {
+            return Ok(());
+        };
+        if self.driver == Driver::Systemd {
+            systemctl(&["stop"], &group, &[])?;
+            systemctl(&["revert", "--no-reload"], &group, &[])?;
+        }
+        let hierarchies = match self.version {
+            Version::V1 => fs::read_dir(&self.root)?.flatten().map(|entry| entry.path()).collect(),
+            Version::V2 => vec![self.root.clone()],
+        };
+        for hierarchy in hierarchies {
+            unless_missing(fs::remove_dir(hierarchy.join(group.trim_start_matches('/'))))?;
+        }
+        self.weigh_class(&group, pod.class)
+    }
+
+    /// Sets the weight of a pod's class: burstable pods together get what they request, best-effort pods the least.
+    fn weigh_class(&self, pod: &str, class: QosClass) -> io::Result<()> {
+        let group = pod.rsplit_once('/').map_or(pod, |(parent, _)| parent);
+        let (file, _) = Setting::Weight(0).file(self.version);
+        let read =
+            |pod: fs::DirEntry| fs::read_to_string(pod.path().join(&file)).ok()?.trim().parse::<i64>().ok();
+        let weight = match class {
+            QosClass::Guaranteed => return Ok(()),
+            QosClass::Burstable => {
+                fs::read_dir(self.folder("cpu", group)).into_iter().flatten().flatten().filter_map(read).sum()
+            }
+            QosClass::BestEffort => 0,
+        };
+        self.set(group, &[Setting::Weight(weight)])
+    }
+
+    /// Applies all settings that it can; returns the first error. Controllers that the kernel lacks are skipped.
+    fn set(&self, group: &str, settings: &[Setting]) -> io::Result<()> {
+        let (mut properties, mut result) = (Vec::new(), Ok(()));
+        for setting in settings {
+            if let Some(property) = setting.property(self.version).filter(|_| self.driver == Driver::Systemd)
+            {
+                properties.push(property);
+                continue;
+            }
+            let (file, content) = setting.file(self.version);
+            let path = self.folder(file.split('.').next().unwrap_or_default(), group).join(&file);
+            if path.exists() {
+                let named = |error| io::Error::other(format!("{}: {error}", path.display()));
+                result = result.and(fs::write(&path, content).map_err(named));
+            }
+        }
+        if properties.is_empty() {
+            result
+        } else {
+            result.and(systemctl(&["set-property", "--runtime"], group, &properties))
+        }
+    }
+
+    fn folder(&self, controller: &str, group: &str) -> PathBuf {
+        let hierarchy = if self.version == Version::V1 { controller } else { "" };
+        self.root.join(hierarchy).join(group.trim_start_matches('/'))
+    }
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+fn systemctl(command: &[&str], group: &str, properties: &[String]) -> io::Result<()> {
+    let slice = group.rsplit('/').next().unwrap_or(group);
+    let output = Command::new("systemctl").args(command).arg(slice).args(properties).output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("systemctl: {}", String::from_utf8_lossy(&output.stderr).trim())))
+}
+
+#[cfg(test)]
+mod tests {
+    use sampan_cri::{ContainerResources, PodCgroup};
+
+    use super::*;
+
+    fn sandbox(class: QosClass) -> SandboxConfig {
+        let mut config = convert::tests::sandbox();
+        let resources = ContainerResources {
+            cpu_limit_millis: Some(1500),
+            cpu_request_millis: Some(1000),
+            memory_limit_bytes: Some(8192),
+        };
+        config.linux.cgroup = Some(PodCgroup { class, resources, huge_pages: [(2 << 20, 0)].into() });
+        (config.pod.uid, config.attempt) = ("a-b".into(), 0);
+        config
+    }
+
+    #[test]
+    fn groups_have_kubernetes_names() {
+        assert_eq!(Driver::Files.path(&sandbox(QosClass::Guaranteed)).unwrap(), "/kubepods/poda-b");
+        assert_eq!(
+            Driver::Systemd.path(&sandbox(QosClass::BestEffort)).unwrap(),
+            "/kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-poda_b.slice"
+        );
+        assert_eq!(Driver::Files.path(&convert::tests::sandbox()), None);
+        assert_eq!([64 << 10, 2 << 20, 1 << 30].map(page_size), ["64KB", "2MB", "1GB"]);
+    }
+
+    #[test]
+    fn slices_get_properties() {
+        let settings =
+            [Setting::Weight(0), Setting::Quota(Some(25_500)), Setting::Quota(None), Setting::Memory(None)];
+        let found = settings.map(|setting| setting.property(Version::V2).unwrap());
+        assert_eq!(found, ["CPUWeight=1", "CPUQuota=26%", "CPUQuota=", "MemoryMax=infinity"]);
+    }
+
+    #[test]
+    fn version_2_limits_the_pod_and_weighs_its_class() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("cgroup.controllers"), "cpu memory hugetlb").unwrap();
+        let class = root.path().join("kubepods/burstable");
+        let expected = [
+            ("poda-b/cpu.weight", "39"),
+            ("poda-b/cpu.max", "150000"),
+            ("poda-b/memory.max", "8192"),
+            ("poda-b/hugetlb.2MB.max", "0"),
+            ("other/cpu.weight", "5"),
+            ("cpu.weight", "44"),
+        ];
+        for (file, _) in expected {
+            fs::create_dir_all(class.join(file).parent().unwrap()).unwrap();
+            fs::write(class.join(file), "5").unwrap();
+        }
+        let limit = || Cgroups::new(root.path(), Driver::Files).limit(&sandbox(QosClass::Burstable));
+        let read = |file| fs::read_to_string(class.join(file)).unwrap();
+        fs::write(class.join("poda-b/memory.stat"), "anon 9000\n").unwrap();
+        assert!(limit().is_err());
+        assert_eq!(read("poda-b/memory.max"), "5", "a limit below the usage is not set");
+        fs::write(class.join("poda-b/memory.stat"), "anon 4096\n").unwrap();
+        limit().unwrap();
+        for (file, content) in expected {
+            assert_eq!(read(file), content, "{file}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Guests in a pod that also has Linux containers: their sockets are in the pod's network namespace.
+//!
+//! A socket stays in the namespace in which it was created, so a thread enters the namespace only for that call.
+//! Addresses are not translated, and the kernel's rules for Linux pods enforce the network policies.
+
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use sampan_cri::SandboxConfig;
+use tokio::net::TcpListener;
+use wasmtime::StoreContextMut;
+use wasmtime::component::Linker;
+use wasmtime_wasi::p2::bindings::sockets::{network, tcp_create_socket, udp_create_socket};
+use wasmtime_wasi::p3::bindings::sockets::types::{self, HostTcpSocket, HostUdpSocket};
+use wasmtime_wasi::sockets::WasiSocketsView as _;
+
+use super::{PodConnectivity, PodNet, p2, p3};
+use crate::guest::Guest;
+use crate::host_ports::bind;
+
+/// A pod's network namespace, and the node's to return to.
+pub(super) struct Namespace {
+    pod: File,
+    node: File,
+}
+
+fn enter(namespace: &File) -> io::Result<()> {
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+/// Returns the thread to the node's namespace when it is dropped, also in a panic.
+struct Entered<'a>(&'a Namespace);
+
+impl Drop for Entered<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = enter(&self.0.node) {
+            // The thread would open other pods' sockets in this pod's network.
+            tracing::error!(%error, "a thread cannot leave a pod's network namespace");
+            std::process::abort();
+        }
+    }
+}
+
+impl PodNet {
+    /// The network of a sandbox whose address is in the network namespace at `path`.
+    pub(crate) fn in_namespace(
+        config: &SandboxConfig,
+        network: Arc<dyn PodConnectivity>,
+        path: &Path,
+    ) -> io::Result<Self> {
+        let namespace = Namespace { pod: File::open(path)?, node: File::open("/proc/thread-self/ns/net")? };
+        // A node that lacks the permission to return must not enter.
+        enter(&namespace.node)?;
+        // Guests use the namespace as guests of host-network pods use the node's.
+        Ok(Self { host_network: true, namespace: Some(namespace), ..Self::new(config, network) })
+    }
+
+    /// Calls `create` so that its sockets are in the pod's network.
+    pub(crate) fn inside<T>(&self, create: impl FnOnce() -> T) -> io::Result<T> {
+        let Some(namespace) = &self.namespace else { return Ok(create()) };
+        enter(&namespace.pod)?;
+        let _entered = Entered(namespace);
+        Ok(create())
+    }
+
+    async fn inside_async<T>(&self, create: impl Future<Output = T>) -> io::Result<T> {
+        let mut create = pin!(create);
+        std::future::poll_fn(|cx| self.inside(|| create.as_mut().poll(cx))?.map(Ok)).await
+    }
+
+    /// Listens on an address of the pod or of the node. In a namespace, the pod's loopback address is served too.
+    pub(crate) fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        if self.namespace.is_none() || !self.addresses.contains(&address.ip()) {
+            return bind(address);
+        }
+        let all = if address.is_ipv4() { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address };
+        self.inside(|| bind(all))?
+    }
+}
+
+type Store<'a> = StoreContextMut<'a, Guest>;
+
+/// Replaces the functions of WASI 0.2 and 0.3 that create sockets.
+pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+    let mut tcp = linker.instance(&format!("wasi:sockets/tcp-create-socket@{}", p2::VERSION))?;
+    tcp.func_wrap("create-tcp-socket", |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
+        let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+        p2::lower(net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?)
+    })?;
+    let mut udp = linker.instance(&format!("wasi:sockets/udp-create-socket@{}", p2::VERSION))?;
+    udp.func_wrap_async(
+        "create-udp-socket",
+        |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
+            Box::new(async move {
+                let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+                p2::lower(
+                    net.inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
+                        .await?,
+                )
+            })
+        },
+    )?;
+    let mut both = linker.instance(&format!("wasi:sockets/types@{}", p3::VERSION))?;
+    both.func_wrap(
+        "[static]tcp-socket.create",
+        |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
+            let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+            p3::lower(net.inside(|| HostTcpSocket::create(&mut sockets, family))?)
+        },
+    )?;
+    both.func_wrap_async(
+        "[static]udp-socket.create",
+        |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
+            Box::new(async move {
+                let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+                p3::lower(net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?)
+            })
+        },
+    )
+}
