@@ -12,6 +12,12 @@ install() {
   [ -n "${updated:-}" ] || { apt-get update -q; updated=1; }
   apt-get install -qy "$@"
 }
+# A container runtime, a registry, and the programs that the tests' Linux images are made of.
+install_linux() {
+  install containerd containerd runc; install docker-registry docker-registry; install ip iproute2
+  install /bin/busybox busybox-static; install /usr/sbin/nginx nginx-light; install /usr/bin/redis-server redis-server
+  install /usr/bin/python3 python3; install openssl openssl
+}
 # faults BINARY COUNT: servers in network namespaces of their own, under faults. Also needs loop devices.
 faults() {
   install ip iproute2; install nft nftables; install mkfs.ext4 e2fsprogs

@@ -115,7 +115,7 @@ def same_quantities(found, wanted, what=""):
 
 def run(world, wanted, slow, workers=6):
     """Runs the checks, prints a line for each, and returns how many failed."""
-    chosen = [one for one in CHECKS if (not wanted or one[0] in wanted) and (slow or not one[4])]
+    chosen = [one for one in CHECKS if (not wanted or {one[0], f"{one[0]}.{one[2].__name__}"} & {*wanted}) and (slow or not one[4])]
     if slow == "only":
         chosen = [one for one in chosen if one[4]]
     printing = threading.Lock()

@@ -1,7 +1,8 @@
-"""Manifests that several areas use. Every image is one that the program brings."""
+"""Manifests that several areas use. Every image is one that the program brings, unless `--linux` replaces it."""
 
 # It serves until it is deleted, and its module is small: nothing waits for a compiler.
 LASTING = {"name": "c", "image": "sampan/hello-http"}
+SHELL = "sampan/toolbox"
 
 
 def pod(name, labels=None, resources=None, **spec):

@@ -1,7 +1,7 @@
-"""What containers find in their surroundings, and what is told of their end. They are shells of the toolbox."""
+"""What containers find in their surroundings, and what is told of their end. They are shells."""
 
 from checks import check, equal, eventually
-from parts import pod
+from parts import SHELL, pod
 
 AT_ONCE = 600  # seconds: the first of these pods waits for a compiler
 # So that only one node needs to compile.
@@ -10,7 +10,7 @@ ONE_NODE = {"nodeSelector": {"kubernetes.io/hostname": "first"}}
 
 def shell(name, script, spec=None, **container):
     """A pod whose one container runs a script."""
-    one = {"name": "c", "image": "sampan/toolbox", "command": ["sh", "-c", script], **container}
+    one = {"name": "c", "image": SHELL, "command": ["sh", "-c", script], **container}
     value = pod(name, restartPolicy="Never", **ONE_NODE, **(spec or {}))
     value["spec"]["containers"] = [one]
     return value
@@ -141,7 +141,7 @@ def init_containers(test):
     mounts = [{"name": "v", "mountPath": "/v"}]
 
     def init(name, script):
-        return {"name": name, "image": "sampan/toolbox", "command": ["sh", "-c", script], "volumeMounts": mounts}
+        return {"name": name, "image": SHELL, "command": ["sh", "-c", script], "volumeMounts": mounts}
 
     first = [init("one", "echo 1 >>/v/f"), init("two", "echo 2 >>/v/f")]
     equal(prints(test, shell("good", "cat /v/f", {**share, "initContainers": first}, volumeMounts=mounts)), "1\n2\n")
@@ -180,10 +180,10 @@ def probes_and_hooks(test):
     eventually(restarted, "the probe restarts it", AT_ONCE)
     mounts, share = [{"name": "v", "mountPath": "/v"}], [{"name": "v", "emptyDir": {}}]
     hooks = {name: {"exec": {"command": ["sh", "-c", f"echo {name} >>/v/f"]}} for name in ("postStart", "preStop")}
-    hooked = {"name": "c", "image": "sampan/toolbox", "command": ["sleep", "600"], "lifecycle": hooks, "volumeMounts": mounts}
+    hooked = {"name": "c", "image": SHELL, "command": ["sleep", "600"], "lifecycle": hooks, "volumeMounts": mounts}
     # The reader is told to end together with the other, and goes on until it has seen the second hook.
     script = "trap : TERM; until grep -q preStop /v/f; do sleep 1; done; cat /v/f >/dev/termination-log"
-    reader = {"name": "r", "image": "sampan/toolbox", "command": ["sh", "-c", script], "volumeMounts": mounts}
+    reader = {"name": "r", "image": SHELL, "command": ["sh", "-c", script], "volumeMounts": mounts}
     value = pod("h", volumes=share, restartPolicy="Never", **ONE_NODE)
     value["spec"].update(containers=[hooked, reader], terminationGracePeriodSeconds=30)
     value["metadata"]["finalizers"] = ["example.com/read"]

@@ -1,0 +1,69 @@
+"""Which runtime runs an image, registry logins, and failures of containerd and of the node."""
+
+import signal
+
+from checks import check, equal, eventually
+from linux.images import BOTH, PRIVATE
+from linux.programs import start_nginx_with_sidecar
+from linux.tools import container, create, get, gone, has, kubectl, lines, sh, start, until, waits
+
+
+def first(pod):
+    return pod["status"]["containerStatuses"][0]
+
+
+@check("a private registry needs the right pull secret")
+def login(test):
+    for password in "wrong", "secret":
+        flags = f"--docker-server={PRIVATE}", "--docker-username=reader", f"--docker-password={password}"
+        kubectl(test, "create", "secret", "docker-registry", password, *flags)
+    echo = container(f"{PRIVATE}/echo:1", imagePullPolicy="Always")
+    equal(lines(test, "right", echo, imagePullSecrets=[{"name": "wrong"}, {"name": "secret"}]), ["entrypoint cmd"])
+    for name, secrets in ("none", []), ("wrong", [{"name": "wrong"}]):
+        create(test, name, echo, imagePullSecrets=secrets)
+        message = waits(test, name, "ErrImagePull", "ImagePullBackOff")
+        assert "auth" in message, message
+
+
+@check("an image for both platforms runs as WebAssembly, unless a runtime class says otherwise")
+def choice(test):
+    classes = test.kind("node.k8s.io/v1", "RuntimeClass")
+    for handler, scheme in ("runc", "containerd"), ("linux", "containerd"), (None, "wasm"):
+        if handler:
+            classes.create({"metadata": {"name": handler}, "handler": handler})
+        name, spec = handler or "default", {"runtimeClassName": handler} if handler else {}
+        lines(test, name, container(BOTH, imagePullPolicy="Always"), node="first", **spec)
+        equal(first(test.kind("v1", "Pod").get(name))["containerID"].split(":")[0], scheme)
+    create(test, "shared", container("sampan/hello", "a"), container(), shareProcessNamespace=True, node="first")
+    assert "spec.shareProcessNamespace" in waits(test, "shared", "CreateContainerConfigError")
+
+
+@check("a pod of both kinds outlives the node's program and containerd, and recovers from its sandbox's death", alone=True, slow=True)
+def restarts(test):
+    before = start_nginx_with_sidecar(test, "second")
+    address = before["status"]["podIP"]
+    for program in "containerd-second", "second":
+        test.world.restart(program)
+        eventually(lambda: "Ahoy" in sh(test, "web", "wget -qO- 127.0.0.1"), f"nginx and its sidecar after {program}")
+    found = until(test, "web", lambda status: status["initContainerStatuses"][0]["restartCount"] == 1, "a new sidecar")
+    equal((first(found)["containerID"], found["status"]["podIP"]), (first(before)["containerID"], address))
+    for task in test.world.ctr("second", "containers", "list", "-q", f'labels."io.kubernetes.pod.uid"=={before["metadata"]["uid"]}').split():
+        test.world.ctr("second", "tasks", "kill", "--signal", "KILL", task)
+    until(test, "web", lambda status: status["containerStatuses"][0]["restartCount"] > 0, "a new nginx")
+    eventually(lambda: "Ahoy" in get(address), "nginx and its sidecar in a new sandbox")
+
+
+@check("a containerd that hangs is a condition of the node, and WebAssembly still starts", alone=True, slow=True)
+def hangs(test):
+    start(test, "linux", node="first")
+    containerd = test.world.named["containerd-first"]
+    containerd.send_signal(signal.SIGSTOP)
+    try:
+        test.kind("v1", "Pod").delete("linux")
+        node = until(test, "first", lambda status: has(status, "LinuxRuntimeUnavailable"), "the condition", ("v1", "Node"))
+        assert has(node["status"], "Ready") and "timed out" in str(node["status"]["conditions"]), node["status"]
+        start(test, "wasm", container("sampan/hello-http"), node="first")
+    finally:
+        test.world.restart("containerd-first")
+    gone(test, "linux")
+    until(test, "first", lambda status: not has(status, "LinuxRuntimeUnavailable"), "its recovery", ("v1", "Node"))
