@@ -52,7 +52,8 @@ def variables(test):
     ]
     source = [{"configMapRef": {"name": "m"}}, {"prefix": "p_", "secretRef": {"name": "s"}}]
     resources = {"requests": {"memory": "32Mi"}, "limits": {"cpu": "1250m", "memory": "64Mi"}}
-    text = prints(test, shell("vars", "env; echo substituted $(KEY)", env=env, envFrom=source, resources=resources))
+    # Without a shell, which may drop variables whose names have dashes.
+    text = prints(test, shell("vars", "", command=["env", "substituted=$(KEY)"], env=env, envFrom=source, resources=resources))
     found = test.kind("v1", "Pod").get("vars")
     wanted = {
         "data_1": "value-1",
@@ -72,7 +73,7 @@ def variables(test):
     lines = text.splitlines()
     for name, value in wanted.items():
         assert f"{name}={value}" in lines, f"{name}={value} is not in {text}"
-    assert "substituted value-2" in lines, text
+    assert "substituted=value-2" in lines, text
 
 
 @check("containers without limits read what their node has", slow=True)

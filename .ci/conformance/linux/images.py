@@ -86,12 +86,13 @@ def push_blob(name, kind, content):
 
 def push_manifest(name, kind, **fields):
     content = json.dumps({"schemaVersion": 2, "mediaType": OCI + kind, **fields}).encode()
-    request("PUT", f"/v2/{name}/manifests/1", content, OCI + kind)
+    for tag in "1", "latest":
+        request("PUT", f"/v2/{name}/manifests/{tag}", content, OCI + kind)
     return describe(kind, content)
 
 
 def push(name, layers, system=LINUX, **config):
-    """Pushes an image with the tag 1; returns its entry for an index."""
+    """Pushes an image with the tags 1 and latest; returns its entry for an index."""
     layers = [push_blob(name, "layer.v1.tar", content) for content in layers]
     rootfs = {"type": "layers", "diff_ids": [one["digest"] for one in layers]}
     image = {**system, "rootfs": rootfs, "config": {"Env": ["PATH=/usr/sbin:/usr/bin:/bin"], **config}}
