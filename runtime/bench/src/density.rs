@@ -45,7 +45,7 @@ pub(crate) async fn run(sampan: &Path, counts: &[usize]) -> Result<(), BenchErro
     node.stop()
 }
 
-async fn wait_running(pods: &Api<Pod>, count: usize) -> Result<(), BenchError> {
+pub(crate) async fn wait_running(pods: &Api<Pod>, count: usize) -> Result<(), BenchError> {
     let begin = Instant::now();
     while begin.elapsed() < ROLLOUT_TIMEOUT {
         let waiting = ListParams::default().fields("status.phase!=Running").limit(1);

@@ -10,6 +10,7 @@ mod faults;
 mod http_load;
 mod idle;
 mod inside;
+mod linux;
 mod log_flood;
 mod node;
 mod pod_start;
@@ -44,6 +45,9 @@ struct Args {
     /// Idle HTTP pods whose memory is measured
     #[arg(long, value_delimiter = ',', default_values_t = [1000, 10000])]
     density: Vec<usize>,
+    /// Linux pods on a full node; the first number of --density is that of its WebAssembly pods
+    #[arg(long, default_value_t = 110)]
+    linux_pods: usize,
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
@@ -90,6 +94,8 @@ enum Section {
     Inside,
     Http,
     Density,
+    /// Linux pods beside `ctr run`; needs root, containerd and busybox-static
+    Linux,
     /// A log of 100 MB/s and its neighbours
     Logs,
     /// Replicas behind a service
@@ -143,6 +149,10 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Exec => exec::run(&args.sampan).await,
         Section::Inside => inside::run(&args.sampan, args.idle_seconds).await,
         Section::Http => http_load::run(&args.sampan).await,
+        Section::Linux => {
+            let wasm_pods = args.density.first().copied().unwrap_or(0);
+            linux::run(&args.sampan, args.idle_seconds, (args.linux_pods, wasm_pods)).await
+        }
         Section::Logs => log_flood::run(&args.sampan).await,
         Section::Application => application::run(&args.sampan, args.idle_seconds).await,
         Section::Machines => application::nodes::run(&args.sampan).await,

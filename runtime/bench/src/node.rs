@@ -55,7 +55,7 @@ impl NodeProcess {
         Err(BenchError::Failed("the control plane did not start".to_owned()))
     }
 
-    fn spawn_with(sampan: &Path, data: &Path, arguments: &[&str]) -> Result<Self, BenchError> {
+    pub(crate) fn spawn_with(sampan: &Path, data: &Path, arguments: &[&str]) -> Result<Self, BenchError> {
         // The kubeconfig of an earlier run would have an old port.
         drop(std::fs::remove_file(data.join("kubeconfig.yaml")));
         let child = Command::new(sampan)
@@ -79,7 +79,7 @@ impl NodeProcess {
     }
 
     /// Waits until pods can be created in the default namespace.
-    async fn wait_account(&self) -> Result<(), BenchError> {
+    pub(crate) async fn wait_account(&self) -> Result<(), BenchError> {
         let client = self.client().await?;
         let accounts = Api::<k8s_openapi::api::core::v1::ServiceAccount>::default_namespaced(client);
         let deadline = Instant::now() + START_TIMEOUT;

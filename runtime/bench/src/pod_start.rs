@@ -38,7 +38,7 @@ pub(crate) async fn run(sampan: &Path, in_a_row: usize, at_once: usize) -> Resul
 }
 
 /// Names of pods as they become Running, with the time.
-fn watch_running(pods: Api<Pod>) -> mpsc::UnboundedReceiver<(String, Instant)> {
+pub(crate) fn watch_running(pods: Api<Pod>) -> mpsc::UnboundedReceiver<(String, Instant)> {
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let Ok(stream) = pods.watch(&WatchParams::default().timeout(290), "0").await else { return };
