@@ -15,8 +15,6 @@ spec:
           image: meter
           args: [device]
           ports: [{containerPort: 1502}]
-          readinessProbe:
-            tcpSocket: {port: 1502}
           resources: {limits: {memory: 32Mi}}
 ---
 apiVersion: v1
@@ -34,6 +32,7 @@ metadata:
   name: gateway
 data:
   interval: "1"
+  LOG_LEVEL: info
 ---
 # Reads the meter and sends the readings over MQTT. What cannot be sent is kept here.
 apiVersion: v1
@@ -64,9 +63,11 @@ spec:
           env:
             - {name: METER, value: "meter:1502"}
             - {name: BROKER, value: "collector:1883"}
+            - {name: CLIENT_ID, value: gateway}
+            - {name: SAMPAN_STORE_DIR, value: /data/store}
           volumeMounts:
             - {name: readings, mountPath: /data}
-            - {name: config, mountPath: /etc/gateway}
+            - {name: config, mountPath: /etc/config}
           resources: {limits: {memory: 32Mi}}
       volumes:
         - name: readings
@@ -91,8 +92,6 @@ spec:
           image: meter
           args: [collector]
           ports: [{containerPort: 1883}]
-          readinessProbe:
-            tcpSocket: {port: 1883}
           resources: {limits: {memory: 32Mi}}
 ---
 apiVersion: v1

@@ -1,35 +1,31 @@
-//! Accepts messages like an MQTT broker, and prints them.
+//! Accepts messages like a broker of MQTT 3.1.1, and prints them.
 
-use std::io::{self, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io;
 
-use crate::mqtt::{self, Packet};
-use crate::setting;
+use sampan_guest::mqtt::wire::{Packet, kind};
+use sampan_guest::mqtt::{Qos, Version};
 
 pub fn run() -> io::Result<()> {
-    let listener = TcpListener::bind(setting("LISTEN", "0.0.0.0:1883"))?;
-    println!("the collector listens");
-    for stream in listener.incoming().flatten() {
-        if let Err(error) = serve(stream) {
-            println!("a client is gone: {error}");
-        }
-    }
-    Ok(())
+    crate::serve::serve("0.0.0.0:1883", &mut answer)
 }
 
-fn serve(mut stream: TcpStream) -> io::Result<()> {
-    loop {
-        let packet = mqtt::receive(&mut stream)?;
-        match &packet {
-            Packet::Publish { topic, message, .. } => {
-                println!("{topic}: {}", String::from_utf8_lossy(message));
+fn answer(input: &mut Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+    let mut output = Vec::new();
+    while let Some(packet) = Packet::take(input, 1 << 20)? {
+        let answer = match (packet.kind, packet.message(Version::V311)) {
+            (kind::CONNECT, _) => Packet::new(kind::CONNACK, &[0, 0]),
+            (kind::PINGREQ, _) => Packet::new(kind::PINGRESP, &[]),
+            (kind::DISCONNECT, _) => return Ok(None),
+            (kind::PUBLISH, Some((message, id))) if message.qos != Qos::ExactlyOnce => {
+                println!("{}: {}", message.topic, String::from_utf8_lossy(&message.payload));
+                if message.qos == Qos::AtMostOnce {
+                    continue;
+                }
+                Packet::new(kind::PUBACK, &id.to_be_bytes())
             }
-            Packet::Disconnect => return Ok(()),
-            _ => {}
-        }
-        // A message is acknowledged only after it was printed.
-        if let Some(answer) = mqtt::answer(&packet) {
-            stream.write_all(&answer)?;
-        }
+            _ => return Err(io::Error::other("the collector only accepts messages of QoS 0 and 1")),
+        };
+        output.extend(answer.encode());
     }
+    Ok(Some(output))
 }

@@ -3,13 +3,13 @@
 mod collector;
 mod device;
 mod gateway;
-mod modbus;
-mod mqtt;
+mod serve;
 
 use std::io;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    sampan_guest::logging::init();
     let role = std::env::args().nth(1).unwrap_or_default();
     let ended = match role.as_str() {
         "device" => device::run(),

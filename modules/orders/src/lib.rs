@@ -1,4 +1,6 @@
-//! Accepts orders by HTTP and stores them in a file, one order a line.
+//! Accepts orders by HTTP and stores them in a file, one order a line, or in the database that `DATABASE` names.
+
+mod redis;
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -10,6 +12,7 @@ use wasip2::http::types::{
 };
 
 const FILE: &str = "/data/orders";
+const DATABASE: &str = "DATABASE";
 const PATH: &str = "/api/orders";
 /// The longest order, in bytes.
 const LONGEST: usize = 200;
@@ -29,9 +32,9 @@ impl Guest for Orders {
         let path = target.split('?').next().unwrap_or_default();
         let (status, body) = match (request.method(), path) {
             (_, "/healthz") => (200, "ok\n".to_owned()),
-            (Method::Get, PATH) => (200, list()),
+            (Method::Get, PATH) => listed(200),
             (Method::Post, PATH) => match order(&request) {
-                Ok(()) => (201, list()),
+                Ok(()) => listed(201),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => (400, format!("{error}\n")),
                 Err(error) => (500, format!("the order is not kept: {error}\n")),
             },
@@ -53,17 +56,30 @@ fn order(request: &IncomingRequest) -> io::Result<()> {
     if text.is_empty() || text.len() > LONGEST || text.contains(char::is_control) {
         return Err(wrong("an order is one line of text"));
     }
+    if let Ok(database) = std::env::var(DATABASE) {
+        return redis::command(&database, &["RPUSH", "orders", text]).map(drop);
+    }
     let mut file = File::options().create(true).append(true).open(FILE)?;
     // In a single write, because other requests may write at the same time.
     file.write_all(format!("{text}\n").as_bytes())?;
     file.sync_all()
 }
 
-/// All orders, as a JSON array.
-fn list() -> String {
-    let held = fs::read_to_string(FILE).unwrap_or_default();
+/// The response with all orders.
+fn listed(status: u16) -> (u16, String) {
+    let orders = match std::env::var(DATABASE) {
+        Ok(database) => redis::command(&database, &["LRANGE", "orders", "0", "-1"]),
+        Err(_) => Ok(fs::read_to_string(FILE).unwrap_or_default().lines().map(str::to_owned).collect()),
+    };
+    match orders {
+        Ok(orders) => (status, json(&orders)),
+        Err(error) => (503, format!("the orders cannot be read: {error}\n")),
+    }
+}
+
+fn json(orders: &[String]) -> String {
     let mut json = String::from("[");
-    for order in held.lines() {
+    for order in orders {
         let comma = if json.len() > 1 { "," } else { "" };
         // Orders contain no control characters, so only these two characters need escaping.
         let _ = write!(json, "{comma}\"{}\"", order.replace('\\', "\\\\").replace('"', "\\\""));

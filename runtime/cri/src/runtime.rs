@@ -162,6 +162,12 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// A container's resource usage.
     async fn container_stats(&self, id: &ContainerId) -> Result<ContainerStats, RuntimeError>;
 
+    /// Whether a container's program declares that it is not ready, whatever its probes find.
+    /// [`ContainerEvent::Readiness`] follows a change.
+    fn declares_unready(&self, _id: &ContainerId) -> bool {
+        false
+    }
+
     /// The directory with the container's files outside its volumes, if the node can measure it.
     fn own_files(&self, _id: &ContainerId) -> Option<PathBuf> {
         None

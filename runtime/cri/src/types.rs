@@ -275,6 +275,11 @@ pub enum ContainerEvent {
         /// The container.
         container: ContainerId,
     },
+    /// Its program declared itself ready, or not ready.
+    Readiness {
+        /// Its pod.
+        pod: PodRef,
+    },
     /// Some events were lost: list again.
     Lagged,
 }

@@ -222,6 +222,13 @@ impl Manager {
         self.handle_event(&slot, Event::Container { name, record: Box::new(record) });
     }
 
+    /// The program of one of a pod's containers declared itself ready, or not ready.
+    pub fn readiness_changed(self: &Arc<Self>, uid: &str) {
+        if let Some(slot) = self.slots.get(uid) {
+            self.handle_event(&slot, Event::Tick);
+        }
+    }
+
     /// Fails a pod, which then may take `grace` to end.
     pub fn evict(self: &Arc<Self>, slot: &Arc<Slot>, message: String, grace: Duration) {
         let pod = slot.pod();
@@ -251,6 +258,11 @@ impl Manager {
             let mut inner = slot.inner.lock();
             let halting = matches!(event, Event::Halt { .. });
             inner.state.apply(event, now);
+            // Read under the pod's lock, so that an older declaration never replaces a newer one.
+            for history in inner.state.containers.values_mut() {
+                let unready = |record: &Record| self.context.config.runtime.declares_unready(&record.id);
+                history.declares_unready = history.newest().is_some_and(unready);
+            }
             let pod = inner.pod.clone();
             if halting {
                 inner.interrupted = running(&inner.state);

@@ -290,6 +290,10 @@ impl ContainerRuntime for Both {
         self.of(&id.0).container_stats(id).await
     }
 
+    fn declares_unready(&self, id: &ContainerId) -> bool {
+        self.of(&id.0).declares_unready(id)
+    }
+
     fn own_files(&self, id: &ContainerId) -> Option<std::path::PathBuf> {
         self.of(&id.0).own_files(id)
     }

@@ -21,7 +21,7 @@ type Call<'a> = Pin<Box<dyn Future<Output = wasmtime::Result<()>> + Send + 'a>>;
 
 /// Runs a container's command to its end.
 pub(crate) async fn run(
-    container: &Container,
+    container: &Arc<Container>,
     pre: &CommandPre,
     notices_stop: bool,
     launch: Arc<Launch>,
@@ -35,7 +35,12 @@ pub(crate) async fn run(
 }
 
 /// Runs any command within a container's limits.
-pub(crate) async fn call(container: &Container, pre: &CommandPre, launch: &Launch, streams: Stdio) -> Ended {
+pub(crate) async fn call(
+    container: &Arc<Container>,
+    pre: &CommandPre,
+    launch: &Launch,
+    streams: Stdio,
+) -> Ended {
     let call: Call<'_> = match pre {
         CommandPre::Core(pre) => Box::pin(core(container, pre, launch, streams)),
         CommandPre::P2(pre) => Box::pin(p2(container, pre, launch, streams)),
@@ -59,7 +64,7 @@ pub(crate) fn fuel<T>(store: &mut Store<T>) -> wasmtime::Result<()> {
 }
 
 async fn core(
-    container: &Container,
+    container: &Arc<Container>,
     pre: &wasmtime::InstancePre<CoreGuest>,
     launch: &Launch,
     streams: Stdio,
@@ -75,14 +80,13 @@ async fn core(
 }
 
 fn component_store(
-    container: &Container,
+    container: &Arc<Container>,
     engine: &wasmtime::Engine,
     launch: &Launch,
     streams: Stdio,
 ) -> wasmtime::Result<Store<Guest>> {
     let wasi = launch.wasi(&container.net, streams)?.build();
-    let memory = StoreMemory::new(container.memory.clone());
-    let guest = Guest::new(wasi, memory, container.net.clone(), container.stop.clone(), None);
+    let guest = Guest::new(wasi, container.clone(), None);
     let mut store = Store::new(engine, guest);
     store.limiter(Guest::memory_limiter);
     fuel(&mut store)?;
@@ -90,7 +94,7 @@ fn component_store(
 }
 
 async fn p2(
-    container: &Container,
+    container: &Arc<Container>,
     pre: &wasmtime_wasi::p2::bindings::CommandPre<Guest>,
     launch: &Launch,
     streams: Stdio,
@@ -101,7 +105,7 @@ async fn p2(
 }
 
 async fn p3(
-    container: &Container,
+    container: &Arc<Container>,
     pre: &wasmtime_wasi::p3::bindings::CommandPre<Guest>,
     launch: &Launch,
     streams: Stdio,

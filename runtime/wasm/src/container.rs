@@ -15,6 +15,7 @@ use crate::cpu::{CpuAccount, Turns};
 use crate::exec::terminal::Terminal;
 use crate::exit::Ended;
 use crate::fs::{self, Plan};
+use crate::host::HostState;
 use crate::launch::{Launch, Stdio, defaults};
 use crate::logs::{Log, Source};
 use crate::memory::MemoryAccount;
@@ -58,6 +59,8 @@ pub(crate) struct Container {
     default_memory: u64,
     /// The number of requests that the container has received, if it is an HTTP handler.
     pub requests: Requests,
+    /// The state of the interfaces beyond WASI, if its program imports any.
+    pub host: Option<Box<HostState>>,
 }
 
 /// A counter of requests.
@@ -87,6 +90,8 @@ pub(crate) struct Making {
     pub turns: Arc<Turns>,
     /// The memory limit in bytes if the container has none of its own.
     pub default_memory: u64,
+    /// See [`Container::host`].
+    pub host: Option<Box<HostState>>,
 }
 
 impl Container {
@@ -119,6 +124,7 @@ impl Container {
             launch: OnceCell::new(),
             default_memory: making.default_memory,
             requests: Requests::default(),
+            host: making.host,
         }
     }
 
@@ -209,6 +215,14 @@ impl Container {
             Ok(Arc::new(Launch::new(&self.config, &program.config, self.net.hostname(), files)))
         };
         self.launch.get_or_try_init(|| make).await.cloned()
+    }
+
+    /// The data that its instances were started with.
+    ///
+    /// # Errors
+    /// Before its first instance.
+    pub(crate) fn launched(&self) -> std::io::Result<&Arc<Launch>> {
+        self.launch.get().ok_or_else(|| std::io::Error::other("the container has not started"))
     }
 
     /// Records its end: in the log, its files, its state and on disk. The caller sends the event.

@@ -1,14 +1,14 @@
-//! The state of a guest's store: its WASI context, its memory limits, and its pod's network.
+//! The state of a guest's store: its WASI context, its memory limits, and its container.
 
 use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
-use tokio_util::sync::CancellationToken;
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
+use crate::container::Container;
 use crate::memory::StoreMemory;
 use crate::net::PodNet;
 use crate::outgoing::Outgoing;
@@ -23,31 +23,24 @@ pub(crate) struct Guest {
     http: WasiHttpCtx,
     outgoing: Outgoing,
     memory: StoreMemory,
-    net: Arc<PodNet>,
-    stop: CancellationToken,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Guest {
-    /// A guest of a pod; `stop` is its container's stop request, `slot` its slot in the instance pool.
+    /// A guest of a container; `slot` is its slot in the instance pool.
     #[must_use]
-    pub(crate) fn new(
-        wasi: WasiCtx,
-        memory: StoreMemory,
-        net: Arc<PodNet>,
-        stop: CancellationToken,
-        slot: Option<OwnedSemaphorePermit>,
-    ) -> Self {
+    pub(crate) fn new(wasi: WasiCtx, container: Arc<Container>, slot: Option<OwnedSemaphorePermit>) -> Self {
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_RESOURCES);
-        let outgoing = Outgoing::new(net.clone());
-        Self { wasi, table, http: WasiHttpCtx::new(), outgoing, memory, net, stop, _slot: slot }
+        let memory = StoreMemory::new(container.memory.clone());
+        let outgoing = Outgoing { container };
+        Self { wasi, table, http: WasiHttpCtx::new(), outgoing, memory, _slot: slot }
     }
 
-    /// The container's stop request.
+    /// The guest's container.
     #[must_use]
-    pub(crate) fn stop(&self) -> &CancellationToken {
-        &self.stop
+    pub(crate) fn container(&self) -> &Arc<Container> {
+        &self.outgoing.container
     }
 
     /// The guest's resources.
@@ -58,7 +51,7 @@ impl Guest {
     /// The pod's network.
     #[must_use]
     pub(crate) fn net(&self) -> &Arc<PodNet> {
-        &self.net
+        &self.container().net
     }
 
     /// The limiter of the guest's memories and tables.

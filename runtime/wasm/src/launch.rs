@@ -70,6 +70,16 @@ impl Launch {
         Self { arguments, environment, working_dir: self.working_dir.clone(), files: self.files.clone() }
     }
 
+    /// The environment variables.
+    pub(crate) fn environment(&self) -> &[(String, String)] {
+        &self.environment
+    }
+
+    /// The value of an environment variable.
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        self.environment.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
     /// The working directory.
     #[must_use]
     pub(crate) fn working_dir(&self) -> &str {

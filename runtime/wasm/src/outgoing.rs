@@ -1,6 +1,7 @@
 //! Outgoing requests of `wasi:http` guests: HTTP/1.1 with or without TLS, from the pod's
 //! own address, with the pod's own names.
 
+mod api_server;
 mod body;
 
 use std::io;
@@ -23,6 +24,7 @@ use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use self::body::Timed;
+use crate::container::Container;
 use crate::net::{MadeBy, PodNet, ResolveError};
 
 /// The timeout for guests that set none.
@@ -34,15 +36,8 @@ type Sent = Result<(Response<WasiBody>, Driver), Error>;
 
 /// The hooks of one guest.
 pub(crate) struct Outgoing {
-    net: Arc<PodNet>,
-}
-
-impl Outgoing {
-    /// Requests of a guest in this pod.
-    #[must_use]
-    pub(crate) fn new(net: Arc<PodNet>) -> Self {
-        Self { net }
-    }
+    /// The guest's container.
+    pub container: Arc<Container>,
 }
 
 impl WasiHttpHooks for Outgoing {
@@ -52,17 +47,25 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _processed: Box<dyn Future<Output = Result<(), Error>> + Send>,
     ) -> Box<dyn Future<Output = Sent> + Send> {
-        let net = self.net.clone();
-        Box::new(send(net, request, options.unwrap_or_default()))
+        let container = self.container.clone();
+        Box::new(async move {
+            let mut request = request;
+            if let Some(roots) = api_server::authorities(&container, request.uri()).await {
+                request.extensions_mut().insert(trusting(roots)?);
+            }
+            send(container.net.clone(), request, options.unwrap_or_default()).await
+        })
     }
 }
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
+/// Sends a request. A TLS configuration among its extensions replaces the machine's.
 async fn send(net: Arc<PodNet>, mut request: Request<WasiBody>, options: RequestOptions) -> Sent {
     let connect_timeout = options.connect_timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let (stream, remote) = tokio::time::timeout(connect_timeout, connect(&net, request.uri()))
+    let trust = request.extensions_mut().remove();
+    let (stream, remote) = tokio::time::timeout(connect_timeout, connect(&net, request.uri(), trust))
         .await
         .map_err(|_| Error::ConnectionTimeout)??;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -107,7 +110,11 @@ async fn send(net: Arc<PodNet>, mut request: Request<WasiBody>, options: Request
     Ok((response, Box::new(driver)))
 }
 
-async fn connect(net: &PodNet, uri: &Uri) -> Result<(Box<dyn Io>, SocketAddr), Error> {
+async fn connect(
+    net: &PodNet,
+    uri: &Uri,
+    trust: Option<Arc<ClientConfig>>,
+) -> Result<(Box<dyn Io>, SocketAddr), Error> {
     let authority = uri.authority().ok_or(Error::HttpRequestUriInvalid)?;
     let tls = uri.scheme() == Some(&Scheme::HTTPS);
     if !tls && uri.scheme() != Some(&Scheme::HTTP) {
@@ -121,7 +128,8 @@ async fn connect(net: &PodNet, uri: &Uri) -> Result<(Box<dyn Io>, SocketAddr), E
     }
     let host = authority.host().trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned()).map_err(|_| Error::HttpRequestUriInvalid)?;
-    let stream = TlsConnector::from(tls_config()?).connect(name, stream).await.map_err(Error::Tls)?;
+    let trust = trust.map_or_else(tls_config, Ok)?;
+    let stream = TlsConnector::from(trust).connect(name, stream).await.map_err(Error::Tls)?;
     Ok((Box::new(stream), remote))
 }
 
@@ -178,13 +186,18 @@ fn tls_config() -> Result<Arc<ClientConfig>, Error> {
     if added == 0 {
         tracing::warn!(errors = ?found.errors, "no trusted certificates on this machine: https requests of guests fail");
     }
+    let config = trusting(roots)?;
+    Ok(CONFIG.get_or_init(|| config).clone())
+}
+
+fn trusting(roots: RootCertStore) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::InternalError(Some(error.to_string())))?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    Ok(CONFIG.get_or_init(|| Arc::new(config)).clone())
+    Ok(Arc::new(config))
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use wasmtime_wasi_http::handler::ProxyPre;
 use crate::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig};
 use crate::engine::{EngineClass, Engines};
 use crate::guest::{CoreGuest, Guest};
-use crate::{lifecycle, net};
+use crate::host::{self, Imports};
+use crate::net;
 
 /// A linked command.
 pub(crate) enum CommandPre {
@@ -38,8 +39,8 @@ pub(crate) struct Program {
     pub run: Run,
     /// The image's configuration.
     pub config: ImageConfig,
-    /// Whether it imports the lifecycle interface, through which it notices the stop request.
-    pub notices_stop: bool,
+    /// What it imports beyond WASI.
+    pub imports: Imports,
 }
 
 /// Links images; several requests for the same image share the work.
@@ -90,33 +91,30 @@ impl Programs {
         let component = match &artifact.kind {
             ArtifactKind::CoreCommand(module) => {
                 let run = Run::Command(CommandPre::Core(self.core.instantiate_pre(module)?));
-                return Ok(Program { run, config, notices_stop: false });
+                return Ok(Program { run, config, imports: Imports::default() });
             }
             ArtifactKind::Component(component) => component,
         };
-        let notices_stop = component
-            .component_type()
-            .imports(component.engine())
-            .any(|(name, _)| name == lifecycle::INTERFACE);
+        let linker = match artifact.flavor.engine_class() {
+            EngineClass::Command => &self.command,
+            EngineClass::Handler => &self.handler,
+        };
+        let (pre, imports) = host::link(linker, component)?;
         let run = match artifact.flavor {
             Flavor::HttpP2 => {
-                let pre = self.handler.instantiate_pre(component)?;
                 Run::Handler(ProxyPre::P2(wasmtime_wasi_http::p2::bindings::ProxyPre::new(pre)?))
             }
             Flavor::HttpP3 => {
-                let pre = self.handler.instantiate_pre(component)?;
                 Run::Handler(ProxyPre::P3(wasmtime_wasi_http::p3::bindings::ServicePre::new(pre)?))
             }
             Flavor::CommandP3 => {
-                let pre = self.command.instantiate_pre(component)?;
                 Run::Command(CommandPre::P3(wasmtime_wasi::p3::bindings::CommandPre::new(pre)?))
             }
             Flavor::CommandP2 | Flavor::CoreP1 => {
-                let pre = self.command.instantiate_pre(component)?;
                 Run::Command(CommandPre::P2(wasmtime_wasi::p2::bindings::CommandPre::new(pre)?))
             }
         };
-        Ok(Program { run, config, notices_stop })
+        Ok(Program { run, config, imports })
     }
 }
 
@@ -127,7 +125,6 @@ fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Li
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
     wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
     net::add_to_linker(&mut linker)?;
-    lifecycle::add_to_linker(&mut linker)?;
     Ok(linker)
 }
 

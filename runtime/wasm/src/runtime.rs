@@ -274,6 +274,9 @@ impl Inner {
             ContainerState::Running { .. } => {}
         }
         if !grace.is_zero() {
+            if let Some(host) = &container.host {
+                host.lifecycle.ends_within(grace);
+            }
             container.stop.cancel();
             if tokio::time::timeout(grace, container.ended.cancelled()).await.is_ok() {
                 return;
@@ -433,6 +436,11 @@ impl ContainerRuntime for WasmRuntime {
             Some(Known::Earlier(_)) => Ok(ContainerStats::default()),
             None => Err(not_found("container", &id.0)),
         }
+    }
+
+    fn declares_unready(&self, id: &ContainerId) -> bool {
+        let Ok(container) = self.inner.container(id) else { return false };
+        container.host.as_ref().is_some_and(|host| !host.lifecycle.is_ready())
     }
 
     fn own_files(&self, id: &ContainerId) -> Option<PathBuf> {

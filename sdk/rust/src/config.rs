@@ -5,10 +5,21 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use crate::host::{self, wasi::config::store};
+
 /// The symbolic link to the folder with all files of the current version; the node replaces it atomically.
 const VERSION: &str = "..data";
 /// How often reading is tried again if the version changes meanwhile.
 const ATTEMPTS: u32 = 10;
+
+/// The present value of a key: the file of that name in `/etc/config`, else the environment variable.
+///
+/// # Errors
+/// When the file cannot be read, or is not UTF-8.
+pub fn get(key: &str) -> io::Result<Option<String>> {
+    host::require()?;
+    store::get(key).map_err(|(store::Error::Upstream(why) | store::Error::Io(why))| io::Error::other(why))
+}
 
 /// The values of a mounted ConfigMap or Secret by their keys, all of the same version.
 #[derive(Clone, Debug, PartialEq, Eq)]

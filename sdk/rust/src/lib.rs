@@ -1,23 +1,33 @@
-//! Functions for programs in pods that WASI lacks: configuration that can change, and notice of the container's stop.
+//! What a program in a pod needs and WASI does not give. All calls block; none needs threads or an async runtime.
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use sampan_guest::{Config, shutdown};
+//! use sampan_guest::{Store, config, logging, readiness, shutdown};
 //!
-//! let mut config = Config::open("/etc/config")?;
+//! logging::init();
+//! log::info!("start number {}", Store::open("default")?.increment("starts", 1)?);
+//! readiness::set(true);
 //! while !shutdown::within(Duration::from_secs(5)) {
-//!     if config.refresh()? {
-//!         println!("the configuration is another one");
-//!     }
-//!     println!("{}", config.get("greeting").unwrap_or("Hello"));
+//!     log::info!("{}", config::get("greeting")?.as_deref().unwrap_or("Hello"));
 //! }
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! The library is for commands built for `wasm32-wasip2`. It also compiles for other targets, so that tests can run
-//! on the development machine; there, no stop is ever requested.
+//! The library is for `wasm32-wasip2`; a module imports only the interfaces that it calls. It also compiles for
+//! other targets, so that tests can run on the development machine. There, [`mqtt`], [`modbus`], [`net`] and
+//! [`Config`] work, no stop is ever requested, and what needs a node fails with `ErrorKind::Unsupported`.
 
-mod config;
+pub mod api;
+pub mod config;
+pub mod device;
+mod host;
+pub mod logging;
+pub mod modbus;
+pub mod mqtt;
+pub mod net;
+pub mod readiness;
 pub mod shutdown;
+mod store;
 
 pub use config::Config;
+pub use store::Store;

@@ -172,6 +172,8 @@ pub struct ContainerHistory {
     pub first_attempt: u32,
     /// The state of the running container's probes, if it has any.
     pub health: Option<Box<Health>>,
+    /// Whether the running container's program declares that it is not ready.
+    pub declares_unready: bool,
     /// The running container's resources.
     pub share: Share,
     /// Whether `subPath` mounts of the running container have changed since it started.
@@ -203,6 +205,7 @@ impl ContainerHistory {
     /// Whether the running container receives requests.
     pub fn is_ready(&self) -> bool {
         self.newest().is_some_and(Record::is_running)
+            && !self.declares_unready
             && self.health.as_ref().is_none_or(|health| health.is_ready())
     }
 

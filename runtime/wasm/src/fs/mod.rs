@@ -8,6 +8,7 @@
 //! with a hard link to each file (or, across file systems, a
 //! copy that is written back when the container ends).
 
+pub(crate) mod inside;
 mod materialise;
 mod plan;
 

@@ -37,7 +37,6 @@ use crate::command::fuel;
 use crate::container::Container;
 use crate::cpu::Metered;
 use crate::guest::Guest;
-use crate::memory::StoreMemory;
 use crate::program::{Program, Run};
 use crate::record::Records;
 use crate::stdin::Stdin;
@@ -219,13 +218,11 @@ impl Handler {
         let Ok(Ok(slot)) = slot else { return Err(ExpirationError.into()) };
         let launch = self.container.launch(&self.records, &self.program).await?;
         let wasi = launch.wasi(&self.container.net, self.container.streams(Stdin::closed()))?.build();
-        let memory = StoreMemory::new(self.container.memory.clone());
-        let (net, stop) = (self.container.net.clone(), self.container.stop.clone());
         let engine = match pre {
             ProxyPre::P2(pre) => pre.engine(),
             ProxyPre::P3(pre) => pre.engine(),
         };
-        let mut store = Store::new(engine, Guest::new(wasi, memory, net, stop, Some(slot)));
+        let mut store = Store::new(engine, Guest::new(wasi, self.container.clone(), Some(slot)));
         store.limiter(Guest::memory_limiter);
         fuel(&mut store)?;
         let proxy = pre.instantiate_async(&mut store).await?;

@@ -13,6 +13,7 @@ use crate::container::{Container, Making};
 use crate::exit::Ended;
 use crate::fs::{Kind, Plan, plan};
 use crate::handler::{Handler, listen};
+use crate::host::HostState;
 use crate::host_ports;
 use crate::launch::Launch;
 use crate::logs::Log;
@@ -72,6 +73,7 @@ impl Inner {
         let (records, saved) = (self.records.clone(), record.clone());
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
         let making = Making {
+            host: HostState::of(&program, &self.events),
             record,
             net,
             log,
@@ -136,7 +138,7 @@ impl Inner {
             let log = container.log.clone();
             let _ = tokio::task::spawn_blocking(move || log.touch()).await;
             let ended = match &program.run {
-                Run::Command(pre) => command::run(&container, pre, program.notices_stop, launch).await,
+                Run::Command(pre) => command::run(&container, pre, program.imports.shutdown, launch).await,
                 Run::Handler(_) => Ended::CannotRun("the image is no command".to_owned()),
             };
             drop(program);

@@ -57,7 +57,7 @@ fn credentials(node: &Node) -> Mount {
     Mount { container_path, host_path: directory, read_only: true }
 }
 
-async fn get(address: &str, request: &str) -> String {
+pub(crate) async fn get(address: &str, request: &str) -> String {
     let ask = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -68,7 +68,7 @@ async fn get(address: &str, request: &str) -> String {
     tokio::time::timeout(TEST_TIMEOUT, ask).await.expect("an answer")
 }
 
-fn request(path: &str) -> String {
+pub(crate) fn request(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n")
 }
 

@@ -8,12 +8,20 @@ use serde::Deserialize;
 
 use super::super::error::Fault;
 use crate::artifact::ImageConfig;
+use crate::host::{SPIN_TEMPLATE, SPIN_VARIABLE};
 
 /// A locked application, with the fields that are used here.
 #[derive(Debug, Deserialize)]
 pub(super) struct Application {
     #[serde(default)]
     components: Vec<Component>,
+    #[serde(default)]
+    variables: BTreeMap<String, Variable>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Variable {
+    default: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -21,6 +29,9 @@ struct Component {
     id: String,
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// The component's variables: templates over those of the application.
+    #[serde(default)]
+    config: BTreeMap<String, String>,
     #[serde(default)]
     files: Vec<serde_json::Value>,
 }
@@ -40,7 +51,15 @@ impl Application {
                 "the Spin component {id:?} comes with files; files of images are not supported yet"
             )));
         }
-        let env = component.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let mut env: Vec<_> = component.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        for (name, Variable { default }) in &self.variables {
+            env.extend(
+                default.iter().map(|value| format!("{SPIN_VARIABLE}{}={value}", name.to_ascii_uppercase())),
+            );
+        }
+        for (name, template) in &component.config {
+            env.push(format!("{SPIN_TEMPLATE}{}={template}", name.to_ascii_uppercase()));
+        }
         Ok(ImageConfig { entrypoint: vec![component.id.clone()], env, ..ImageConfig::default() })
     }
 }
@@ -48,6 +67,14 @@ impl Application {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn variables_become_part_of_the_environment() {
+        let text = r#"{"variables": {"host": {"default": "db"}, "token": {"secret": true}},
+            "components": [{"id": "a", "config": {"url": "tcp://{{ host }}"}}]}"#;
+        let config = serde_json::from_str::<Application>(text).unwrap().image_config().unwrap();
+        assert_eq!(config.env, ["SPIN_VARIABLE_HOST=db", "SPIN_TEMPLATE_URL=tcp://{{ host }}"]);
+    }
 
     #[test]
     fn an_application_of_one_component_without_files_is_run() {

@@ -1,0 +1,55 @@
+//! Makes the call that each argument describes, and prints its result.
+
+mod devices;
+mod others;
+
+use std::time::Duration;
+
+use sampan_guest::{Store, config, logging, readiness, shutdown};
+
+type Outcome = Result<String, Box<dyn std::error::Error>>;
+
+fn main() {
+    logging::init();
+    for argument in std::env::args().skip(1) {
+        let words: Vec<_> = argument.split(' ').collect();
+        println!("{}", call(&words).unwrap_or_else(|error| format!("error: {error}")));
+    }
+}
+
+fn shown(value: impl std::fmt::Debug) -> Outcome {
+    Ok(format!("{value:?}"))
+}
+
+fn call(words: &[&str]) -> Outcome {
+    let store = || Store::open("default");
+    match *words {
+        ["config", key] => shown(config::get(key)?),
+        ["await", key, value] => {
+            while config::get(key)?.as_deref() != Some(value) && !shutdown::within(Duration::from_millis(20))
+            {
+                log::debug!("waiting");
+            }
+            shown(value)
+        }
+        ["log", level] => {
+            log::log!(level.parse().map_err(|_| "no level")?, "a line");
+            shown(())
+        }
+        ["ready", ready] => shown(ready.parse().map(readiness::set)?),
+        ["grace"] => shown(shutdown::grace_left().map(|left| left.as_secs() / 60)),
+        ["stop"] => shown(shutdown::within(Duration::MAX)),
+        ["get", key] => shown(store()?.get(key)?.map(String::from_utf8).transpose()?),
+        ["set", key, value] => shown(store()?.set(key, value)?),
+        ["delete", key] => shown(store()?.delete(key)?),
+        ["keys"] => shown(store()?.keys()?),
+        ["add", key, delta] => shown(store()?.increment(key, delta.parse()?)?),
+        ["append", key] => {
+            shown(store()?.update(key, |old| [old.unwrap_or_default(), vec![b'x']].concat())?.len())
+        }
+        ["wasmcloud"] => others::wasmcloud(),
+        ["spin", variable] => others::spin(variable),
+        ["config-keys"] => others::config_keys(),
+        _ => devices::call(words),
+    }
+}

@@ -1,0 +1,167 @@
+//! `wasi:config` and Spin's variables: the files of a directory, read at each call so that values follow a mounted
+//! ConfigMap, and then the environment.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+
+use wasmtime::component::{ComponentType, Lower};
+
+use super::{Instance, blocking, function};
+use crate::container::Container;
+use crate::fs::inside;
+use crate::launch::Launch;
+
+/// The prefix of the environment variables that set the variables of a Spin application, as in Spin.
+pub(crate) const SPIN_VARIABLE: &str = "SPIN_VARIABLE_";
+/// The prefix of the environment variables with the templates of a Spin component's variables.
+pub(crate) const SPIN_TEMPLATE: &str = "SPIN_TEMPLATE_";
+/// The most bytes that a call returns.
+const MAX_BYTES: usize = 4 << 20;
+
+#[derive(ComponentType, Lower)]
+#[component(variant)]
+enum Error {
+    #[component(name = "upstream")]
+    Upstream(String),
+    #[component(name = "io")]
+    Io(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        if error.raw_os_error().is_some() {
+            Self::Io(error.to_string())
+        } else {
+            Self::Upstream(error.to_string())
+        }
+    }
+}
+
+#[derive(ComponentType, Lower)]
+#[component(variant)]
+#[allow(dead_code, reason = "the interface has these cases")]
+enum SpinError {
+    #[component(name = "invalid-name")]
+    InvalidName(String),
+    #[component(name = "undefined")]
+    Undefined(String),
+    #[component(name = "provider")]
+    Provider(String),
+    #[component(name = "other")]
+    Other(String),
+}
+
+/// The sources of a container's configuration. Blocking.
+struct Sources<'a> {
+    directory: Option<File>,
+    launch: &'a Launch,
+}
+
+impl<'a> Sources<'a> {
+    fn of(launch: &'a Launch) -> io::Result<Self> {
+        let path = launch.variable("SAMPAN_CONFIG_DIR").unwrap_or("/etc/config");
+        Ok(Self { directory: inside::directory(&launch.files, path.as_ref())?, launch })
+    }
+
+    fn get(&self, key: &str) -> io::Result<Option<String>> {
+        match self.spin(SPIN_TEMPLATE, key) {
+            Some(template) => expand(template, &|name| self.plain(name)).map(Some),
+            None => self.plain(key),
+        }
+    }
+
+    fn plain(&self, key: &str) -> io::Result<Option<String>> {
+        let is_name = (1..=255).contains(&key.len()) && !key.contains(['/', '\0']) && !key.starts_with("..");
+        if let Some(directory) = self.directory.as_ref().filter(|_| is_name)
+            && let Some(bytes) = inside::read(directory, key, MAX_BYTES)?
+        {
+            let binary =
+                |_| io::Error::new(ErrorKind::InvalidData, format!("the value of {key} is not UTF-8"));
+            let text = str::from_utf8(&bytes).map_err(binary)?;
+            return Ok(Some(text.trim_start_matches('\u{feff}').to_owned()));
+        }
+        Ok(self.launch.variable(key).or_else(|| self.spin(SPIN_VARIABLE, key)).map(str::to_owned))
+    }
+
+    fn spin(&self, prefix: &str, key: &str) -> Option<&str> {
+        self.launch.variable(&format!("{prefix}{}", key.to_ascii_uppercase()))
+    }
+
+    /// All values that are text, by key.
+    fn all(&self) -> io::Result<Vec<(String, String)>> {
+        let variables = self.launch.environment().iter().map(|(name, _)| {
+            let of_spin = name.strip_prefix(SPIN_VARIABLE).or_else(|| name.strip_prefix(SPIN_TEMPLATE));
+            Ok(of_spin.map_or_else(|| name.clone(), str::to_ascii_lowercase))
+        });
+        let files = self.directory.as_ref().map(inside::names).transpose()?;
+        let (mut all, mut bytes) = (BTreeMap::new(), 0);
+        for key in variables.chain(files.into_iter().flatten()) {
+            let key = key?;
+            match self.get(&key) {
+                Ok(Some(value)) => {
+                    bytes += key.len() + value.len();
+                    all.insert(key, value);
+                }
+                Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error),
+                _ => {}
+            }
+            within_limit(bytes)?;
+        }
+        Ok(all.into_iter().collect())
+    }
+}
+
+fn within_limit(bytes: usize) -> io::Result<()> {
+    if bytes > MAX_BYTES {
+        return Err(io::Error::other(format!("the configuration is larger than {MAX_BYTES} bytes")));
+    }
+    Ok(())
+}
+
+/// Replaces each `{{ name }}` by the variable's value.
+fn expand(mut template: &str, value: &dyn Fn(&str) -> io::Result<Option<String>>) -> io::Result<String> {
+    let mut text = String::new();
+    while let Some((before, rest)) = template.split_once("{{")
+        && let Some((name, after)) = rest.split_once("}}")
+    {
+        let name = name.trim();
+        text += before;
+        text += &value(name)?.ok_or_else(|| io::Error::other(format!("the variable {name} has no value")))?;
+        within_limit(text.len())?;
+        template = after;
+    }
+    Ok(text + template)
+}
+
+/// The present value of a key.
+pub(super) async fn get(container: &Container, key: String) -> io::Result<Option<String>> {
+    let launch = container.launched()?.clone();
+    blocking(move || Sources::of(&launch)?.get(&key)).await
+}
+
+async fn variable(container: &Container, name: String) -> Result<String, SpinError> {
+    let value = get(container, name.clone()).await.map_err(|error| SpinError::Provider(error.to_string()))?;
+    value.ok_or(SpinError::Undefined(name))
+}
+
+pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    function!(instance, "get", |guest, key: String| get(guest.container(), key).await.map_err(Error::from))?;
+    function!(instance, "get-all", |guest| {
+        let launch = guest.container().launched()?.clone();
+        blocking(move || Sources::of(&launch)?.all()).await.map_err(Error::from)
+    })
+}
+
+pub(super) fn define_spin_v2(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    function!(instance, "get", |guest, name: String| variable(guest.container(), name).await)
+}
+
+pub(super) fn define_spin_v3(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    instance.func_wrap_concurrent("get", |accessor, (name,): (String,)| {
+        Box::pin(async move {
+            let container = accessor.with(|mut access| access.get().container().clone());
+            Ok((variable(&container, name).await,))
+        })
+    })
+}

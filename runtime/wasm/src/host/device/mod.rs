@@ -1,0 +1,79 @@
+//! Serial ports, GPIO lines and I²C buses. A guest opens only the devices that the kubelet granted its container.
+
+pub(super) mod gpio;
+pub(super) mod i2c;
+mod kernel;
+pub(super) mod serial;
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::time::Duration;
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use super::{Instance, blocking};
+use crate::container::Container;
+
+/// Opens a granted device by its path in the container or by its resource, and lets `prepare` set it up.
+async fn open(
+    container: &Container,
+    name: &str,
+    prepare: Box<dyn FnOnce(File) -> io::Result<File> + Send>,
+) -> Result<File, String> {
+    let mut devices = container.config.devices.iter();
+    let Some(device) =
+        devices.find(|device| device.resource == name || device.container_path.as_os_str() == name)
+    else {
+        return Err(format!(
+            "{name} is not granted to this container: ask for its resource in resources.limits"
+        ));
+    };
+    // The drivers accept changes through a descriptor that is only open for reading.
+    if !device.permissions.contains('r') || !device.permissions.contains('w') {
+        return Err(format!("{name} is not granted for both reading and writing"));
+    }
+    let (path, flags) = (device.host_path.clone(), libc::O_NONBLOCK | libc::O_NOCTTY);
+    let opened =
+        blocking(move || prepare(File::options().read(true).write(true).custom_flags(flags).open(path)?));
+    opened.await.map_err(|error| match error.raw_os_error() {
+        Some(libc::ENOTTY) => format!("{name} is another kind of device"),
+        _ => format!("{name}: {error}"),
+    })
+}
+
+/// Lets tasks wait for a device.
+#[allow(unsafe_code, reason = "tokio cannot check that the descriptor stays the same")]
+fn register(file: File) -> Result<AsyncFd<File>, String> {
+    // SAFETY: the file owns its descriptor, and no caller replaces the file.
+    unsafe { AsyncFd::register(file) }.map_err(|error| error.to_string())
+}
+
+/// Reads up to `max` bytes; returns no bytes if none arrive within `millis`.
+async fn read(file: &AsyncFd<File>, max: usize, millis: u32) -> Result<Vec<u8>, String> {
+    let mut bytes = vec![0; max];
+    let mut result = file.get_ref().read(&mut bytes);
+    if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+        let reading = file.async_io(Interest::READABLE, |mut file| file.read(&mut bytes));
+        let Ok(read) = tokio::time::timeout(Duration::from_millis(millis.into()), reading).await else {
+            return Ok(Vec::new());
+        };
+        result = read;
+    }
+    bytes.truncate(result.map_err(message)?);
+    if bytes.is_empty() && max > 0 { Err("the device was disconnected".to_owned()) } else { Ok(bytes) }
+}
+
+fn message(error: io::Error) -> String {
+    error.to_string()
+}
+
+pub(super) fn define_grants(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    instance.func_wrap("devices", |store, (): ()| {
+        let devices = store.data().container().config.devices.iter();
+        let devices =
+            devices.map(|device| (device.resource.clone(), device.container_path.display().to_string()));
+        Ok((devices.collect::<Vec<_>>(),))
+    })
+}

@@ -1,0 +1,163 @@
+//! `sampan:device/serial`: a terminal device in raw mode.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use rustix::termios::{self, ControlModes, InputModes, OptionalActions, QueueSelector, Termios};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use wasmtime::component::{ComponentType, Lift, Resource};
+
+use super::{message, open, read, register};
+use crate::host::{Instance, define_resource, function, give};
+
+/// The size of the kernel's buffer for received bytes.
+const MAX_READ_BYTES: u32 = 4096;
+
+#[derive(Clone, Copy, PartialEq, ComponentType, Lift)]
+#[component(enum)]
+#[repr(u8)]
+#[allow(dead_code, reason = "guests construct them")]
+enum Parity {
+    #[component(name = "none")]
+    None,
+    #[component(name = "even")]
+    Even,
+    #[component(name = "odd")]
+    Odd,
+}
+
+#[derive(Clone, Copy, PartialEq, ComponentType, Lift)]
+#[component(enum)]
+#[repr(u8)]
+#[allow(dead_code, reason = "guests construct them")]
+enum FlowControl {
+    #[component(name = "none")]
+    None,
+    #[component(name = "rts-cts")]
+    RtsCts,
+    #[component(name = "xon-xoff")]
+    XonXoff,
+}
+
+#[derive(ComponentType, Lift)]
+#[component(record)]
+struct Settings {
+    baud: u32,
+    #[component(name = "data-bits")]
+    data_bits: u8,
+    parity: Parity,
+    #[component(name = "stop-bits")]
+    stop_bits: u8,
+    #[component(name = "flow-control")]
+    flow_control: FlowControl,
+}
+
+impl Settings {
+    fn control_modes(&self) -> io::Result<ControlModes> {
+        let mut modes = match self.data_bits {
+            5 => ControlModes::CS5,
+            6 => ControlModes::CS6,
+            7 => ControlModes::CS7,
+            8 => ControlModes::CS8,
+            _ => return Err(io::Error::other("a character has 5 to 8 data bits")),
+        };
+        if !matches!(self.stop_bits, 1 | 2) {
+            return Err(io::Error::other("a character has 1 or 2 stop bits"));
+        }
+        modes.set(ControlModes::CSTOPB, self.stop_bits == 2);
+        modes.set(ControlModes::PARENB, self.parity != Parity::None);
+        modes.set(ControlModes::PARODD, self.parity == Parity::Odd);
+        modes.set(ControlModes::CRTSCTS, self.flow_control == FlowControl::RtsCts);
+        Ok(modes | ControlModes::CREAD | ControlModes::CLOCAL)
+    }
+
+    fn apply(&self, terminal: &mut Termios) -> io::Result<()> {
+        if self.baud == 0 {
+            return Err(io::Error::other("the baud rate is zero"));
+        }
+        terminal.make_raw();
+        terminal.control_modes = self.control_modes()?;
+        // Characters with a parity or framing error are dropped.
+        terminal.input_modes = InputModes::INPCK | InputModes::IGNPAR | InputModes::IGNBRK;
+        terminal
+            .input_modes
+            .set(InputModes::IXON | InputModes::IXOFF, self.flow_control == FlowControl::XonXoff);
+        Ok(terminal.set_speed(self.baud)?)
+    }
+
+    fn prepare(&self, file: File) -> io::Result<File> {
+        let mut terminal = termios::tcgetattr(&file)?;
+        self.apply(&mut terminal)?;
+        file.try_lock().map_err(|_| io::Error::other("the port is in use"))?;
+        termios::tcsetattr(&file, OptionalActions::Now, &terminal)?;
+        termios::tcflush(&file, QueueSelector::IFlush)?;
+        Ok(file)
+    }
+}
+
+/// An open port; it has no file only while it is dropped.
+struct Port(Option<AsyncFd<File>>);
+
+impl Port {
+    fn file(&self) -> io::Result<&AsyncFd<File>> {
+        Ok(self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?)
+    }
+}
+
+impl Drop for Port {
+    /// Closing waits up to 30 seconds until the written bytes are sent, which must not stop other guests.
+    fn drop(&mut self) {
+        if let (Some(file), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            let _ = file.get_ref().unlock();
+            runtime.spawn_blocking(Box::new(move || drop(file)) as Box<dyn FnOnce() + Send>);
+        }
+    }
+}
+
+async fn write(file: &AsyncFd<File>, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let written = file.async_io(Interest::WRITABLE, |mut file| file.write(bytes)).await?;
+        bytes = bytes.get(written..).unwrap_or_default();
+    }
+    Ok(())
+}
+
+pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    define_resource::<Port>(instance, "port")?;
+    function!(instance, "[static]port.open", |guest, name: String, settings: Settings| {
+        let file = open(guest.container(), &name, Box::new(move |file| settings.prepare(file))).await;
+        give(guest, file.and_then(register).map(|file| Port(Some(file))))?
+    })?;
+    function!(instance, "[method]port.read", |guest, port: Resource<Port>, max: u32, millis: u32| {
+        read(guest.table().get(&port)?.file()?, max.min(MAX_READ_BYTES) as usize, millis).await
+    })?;
+    function!(instance, "[method]port.write", |guest, port: Resource<Port>, bytes: Vec<u8>, millis: u32| {
+        let writing = write(guest.table().get(&port)?.file()?, &bytes);
+        let written = tokio::time::timeout(Duration::from_millis(millis.into()), writing).await;
+        written.map_err(io::Error::from).flatten().map_err(message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pseudo-terminals, on which the rest is tested, have neither parity nor other sizes than 8 bits.
+    #[test]
+    fn the_character_format_becomes_control_modes() {
+        for (data_bits, parity, stop_bits, expected) in [
+            (8, Parity::None, 1, Some(libc::CS8)),
+            (7, Parity::Even, 2, Some(libc::CS7 | libc::PARENB | libc::CSTOPB)),
+            (5, Parity::Odd, 1, Some(libc::CS5 | libc::PARENB | libc::PARODD)),
+            (9, Parity::None, 1, None),
+            (8, Parity::None, 0, None),
+        ] {
+            let settings =
+                Settings { baud: 9600, data_bits, parity, stop_bits, flow_control: FlowControl::None };
+            let modes = settings.control_modes().ok().map(|modes| modes.bits() ^ libc::CREAD ^ libc::CLOCAL);
+            assert_eq!(modes, expected);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! `sampan:lifecycle`: notifies a guest of the request to end its container (WASI has no signals), and lets it
+//! declare whether it is ready.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use sampan_cri::ContainerEvent;
+use tokio::sync::broadcast;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wasmtime_wasi::p2::{Pollable, subscribe};
+
+use super::Instance;
+use crate::container::Container;
+
+/// The least time between two reports of a container's readiness: each may cause a write to the API.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A container's declared readiness and the end of its grace period.
+pub(crate) struct Lifecycle {
+    state: Mutex<State>,
+    events: broadcast::Sender<ContainerEvent>,
+}
+
+struct State {
+    ready: bool,
+    /// When the newest report was sent, or will be.
+    report_at: Option<Instant>,
+    killed_at: Option<Instant>,
+}
+
+impl State {
+    /// Records a declaration; returns when to report it, unless no further report is needed.
+    fn declare(&mut self, ready: bool, now: Instant) -> Option<Instant> {
+        if std::mem::replace(&mut self.ready, ready) == ready || self.report_at.is_some_and(|at| at > now) {
+            return None;
+        }
+        self.report_at = Some(self.report_at.map_or(now, |last| now.max(last + REPORT_INTERVAL)));
+        self.report_at
+    }
+}
+
+impl Lifecycle {
+    pub(super) fn new(ready: bool, events: broadcast::Sender<ContainerEvent>) -> Self {
+        Self { state: Mutex::new(State { ready, report_at: None, killed_at: None }), events }
+    }
+
+    /// What the guest has declared last.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.state.lock().ready
+    }
+
+    /// Records a stop request; of several, the one that ends first counts.
+    pub(crate) fn ends_within(&self, grace: Duration) {
+        let mut state = self.state.lock();
+        state.killed_at = state.killed_at.into_iter().chain(Instant::now().checked_add(grace)).min();
+    }
+
+    fn declare(&self, ready: bool, container: &Container) {
+        let Some(at) = self.state.lock().declare(ready, Instant::now()) else { return };
+        let (events, pod) = (self.events.clone(), container.record().pod().clone());
+        tokio::spawn(async move {
+            tokio::time::sleep_until(at).await;
+            // This fails if no receiver exists.
+            let _ = events.send(ContainerEvent::Readiness { pod });
+        });
+    }
+}
+
+/// The guest's pollable: ready when the container is asked to end.
+struct Requested(CancellationToken);
+
+#[async_trait::async_trait]
+impl Pollable for Requested {
+    async fn ready(&mut self) {
+        self.0.cancelled().await;
+    }
+}
+
+pub(super) fn define_shutdown(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    instance.func_wrap("requested", |store, (): ()| Ok((store.data().container().stop.is_cancelled(),)))?;
+    instance.func_wrap("grace-left", |store, (): ()| {
+        let host = store.data().container().host.as_ref();
+        let left = host.and_then(|host| host.lifecycle.state.lock().killed_at).map(|at| at - Instant::now());
+        Ok((left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),))
+    })?;
+    instance.func_wrap("subscribe", |mut store, (): ()| {
+        let requested = Requested(store.data().container().stop.clone());
+        let table = store.data_mut().table();
+        let resource = table.push(requested)?;
+        Ok((subscribe(table, resource)?,))
+    })?;
+    instance.func_wrap_concurrent("wait", |accessor, (): ()| {
+        Box::pin(async move {
+            let stop = accessor.with(|mut access| access.get().container().stop.clone());
+            stop.cancelled().await;
+            Ok(())
+        })
+    })
+}
+
+pub(super) fn define_readiness(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    instance.func_wrap("set-ready", |store, (ready,): (bool,)| {
+        let container = store.data().container();
+        let Some(host) = &container.host else {
+            wasmtime::bail!("the container's own program does not import sampan:lifecycle/readiness");
+        };
+        host.lifecycle.declare(ready, container);
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quick_changes_share_one_later_report() {
+        let mut state = State { ready: false, report_at: None, killed_at: None };
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        for (ready, now, report) in [
+            (false, 0, None),
+            (true, 1, Some(1)),
+            (false, 2, Some(251)),
+            (true, 3, None),
+            (false, 900, Some(900)),
+        ] {
+            assert_eq!(state.declare(ready, at(now)), report.map(at), "at {now}");
+            assert_eq!(state.ready, ready);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! `wasi:logging`: lines on the guest's standard error, from the level that the configuration's `LOG_LEVEL` names.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use wasmtime::component::{ComponentType, Lift};
+use wasmtime_wasi::cli::WasiCliView as _;
+use wasmtime_wasi::p2::bindings::cli::stderr::Host as _;
+
+use super::{Instance, config};
+use crate::container::Container;
+
+/// The names of the levels, in their order.
+const NAMES: [&str; 7] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "CRITICAL", "OFF"];
+/// How long `LOG_LEVEL` is cached.
+const MAX_AGE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, ComponentType, Lift)]
+#[component(enum)]
+#[repr(u8)]
+#[allow(dead_code, reason = "guests construct them")]
+enum Level {
+    #[component(name = "trace")]
+    Trace,
+    #[component(name = "debug")]
+    Debug,
+    #[component(name = "info")]
+    Info,
+    #[component(name = "warn")]
+    Warn,
+    #[component(name = "error")]
+    Error,
+    #[component(name = "critical")]
+    Critical,
+}
+
+/// The lowest level that a container writes, and when that was read.
+#[derive(Default)]
+pub(super) struct Threshold(Mutex<Option<(usize, Instant)>>);
+
+async fn threshold(container: &Container) -> usize {
+    let cache = container.host.as_ref().map(|host| &host.log_level.0);
+    let cached = cache.and_then(|cache| *cache.lock());
+    if let Some((level, _)) = cached.filter(|(_, read)| read.elapsed() < MAX_AGE) {
+        return level;
+    }
+    let name = config::get(container, "LOG_LEVEL".to_owned()).await.ok().flatten();
+    let name = name.as_deref().unwrap_or("info").trim().to_ascii_uppercase().replace("WARNING", "WARN");
+    let known = NAMES.iter().position(|known| *known == name);
+    let level = known.unwrap_or(Level::Info as usize);
+    if known.is_none() && cached.is_none_or(|(before, _)| before != level) {
+        container.log.line(&format!("warning: LOG_LEVEL is none of {}; using INFO", NAMES.join(", ")));
+    }
+    if let Some(cache) = cache {
+        *cache.lock() = Some((level, Instant::now()));
+    }
+    level
+}
+
+pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    instance.func_wrap_async("log", |mut store, (level, context, message): (Level, String, String)| {
+        Box::new(async move {
+            let guest = store.data_mut();
+            if (level as usize) < threshold(guest.container()).await {
+                return Ok(());
+            }
+            let name = NAMES.get(level as usize).copied().unwrap_or_default();
+            let colon = if context.is_empty() { "" } else { ": " };
+            let line = format!("{name} {context}{colon}{}\n", message.trim_end());
+            let stderr = guest.cli().get_stderr()?;
+            // The interface cannot report that the stream is closed.
+            let _ = guest.table().delete(stderr)?.blocking_write_and_flush(line.into()).await;
+            Ok(())
+        })
+    })
+}

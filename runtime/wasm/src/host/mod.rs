@@ -1,0 +1,172 @@
+//! The interfaces beyond WASI's core (`sdk/wit`): configuration, stores, logging, lifecycle, devices.
+//!
+//! An interface is defined when an image that imports it is linked, so that other images do not pay for it.
+
+mod config;
+mod device;
+mod lifecycle;
+mod logging;
+mod store;
+
+use std::borrow::Cow;
+use std::io;
+
+use sampan_cri::ContainerEvent;
+use tokio::sync::{broadcast, oneshot};
+use wasmtime::component::types::ComponentItem;
+use wasmtime::component::{Component, InstancePre, Linker, LinkerInstance, Resource, ResourceType};
+
+pub(crate) use self::config::{SPIN_TEMPLATE, SPIN_VARIABLE};
+use crate::guest::Guest;
+use crate::program::{Program, Run};
+
+type Instance<'a> = LinkerInstance<'a, Guest>;
+type Define = fn(&mut Instance<'_>) -> wasmtime::Result<()>;
+
+const SHUTDOWN: &str = "sampan:lifecycle/shutdown@0.1.0";
+const READINESS: &str = "sampan:lifecycle/readiness@0.1.0";
+
+/// The interfaces by their import names. Versions of drafts match only exactly.
+const INTERFACES: &[(&str, Define)] = &[
+    ("fermyon:spin/key-value@2.0.0", store::spin::define_v2),
+    ("fermyon:spin/variables@2.0.0", config::define_spin_v2),
+    ("sampan:device/gpio@0.1.0", device::gpio::define),
+    ("sampan:device/grants@0.1.0", device::define_grants),
+    ("sampan:device/i2c-bus@0.1.0", device::i2c::define_open),
+    ("sampan:device/serial@0.1.0", device::serial::define),
+    (READINESS, lifecycle::define_readiness),
+    (SHUTDOWN, lifecycle::define_shutdown),
+    ("spin:key-value/key-value@3.0.0", store::spin::define_v3),
+    ("spin:variables/variables@3.0.0", config::define_spin_v3),
+    ("wasi:config/runtime@0.2.0-draft", config::define),
+    ("wasi:config/store@0.2.0-draft", config::define),
+    ("wasi:config/store@0.2.0-draft-2024-09-27", config::define),
+    ("wasi:config/store@0.2.0-rc.1", config::define),
+    ("wasi:i2c/i2c@0.2.0-draft", device::i2c::define),
+    ("wasi:keyvalue/atomics@0.2.0-draft", store::wasi::define_atomics_v1),
+    ("wasi:keyvalue/atomics@0.2.0-draft2", store::wasi::define_atomics_v2),
+    ("wasi:keyvalue/batch@0.2.0-draft", store::wasi::define_batch_v1),
+    ("wasi:keyvalue/batch@0.2.0-draft2", store::wasi::define_batch_v2),
+    ("wasi:keyvalue/store@0.2.0-draft", store::wasi::define_store_v1),
+    ("wasi:keyvalue/store@0.2.0-draft2", store::wasi::define_store_v2),
+    ("wasi:logging/logging", logging::define),
+    ("wasi:logging/logging@0.1.0-draft", logging::define),
+];
+
+/// Which of these interfaces a program imports.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Imports {
+    any: bool,
+    readiness: bool,
+    /// Whether it can notice the stop request.
+    pub shutdown: bool,
+}
+
+/// The state that all instances of a container share.
+pub(crate) struct HostState {
+    /// Readiness and grace period.
+    pub lifecycle: lifecycle::Lifecycle,
+    log_level: logging::Threshold,
+}
+
+impl HostState {
+    /// The state for a container of this program; `None` if it imports none of these interfaces.
+    pub(crate) fn of(program: &Program, events: &broadcast::Sender<ContainerEvent>) -> Option<Box<Self>> {
+        // A handler has no instance before its first request, and gets no request before it is ready.
+        let ready = !program.imports.readiness || matches!(program.run, Run::Handler(_));
+        program.imports.any.then(|| {
+            let lifecycle = lifecycle::Lifecycle::new(ready, events.clone());
+            Box::new(Self { lifecycle, log_level: logging::Threshold::default() })
+        })
+    }
+}
+
+/// Links a component with WASI and with the interfaces that it imports.
+///
+/// # Errors
+/// When it imports a function that the host does not have: the text names it.
+pub(crate) fn link(
+    wasi: &Linker<Guest>,
+    component: &Component,
+) -> wasmtime::Result<(InstancePre<Guest>, Imports)> {
+    let (mut linker, mut imports) = (Cow::Borrowed(wasi), Imports::default());
+    for (name, import) in component.component_type().imports(component.engine()) {
+        if let Some((_, define)) = INTERFACES.iter().find(|(known, _)| *known == name) {
+            define(&mut linker.to_mut().instance(name)?)?;
+            imports.any = true;
+            imports.readiness |= name == READINESS;
+            imports.shutdown |= name == SHUTDOWN;
+        } else if let ComponentItem::ComponentInstance(interface) = import.ty
+            && (name.starts_with("fermyon:spin/") || name.starts_with("spin:"))
+        {
+            // Spin's guests in Python and JavaScript import all of its interfaces, whichever they call.
+            let mut instance = linker.to_mut().instance(name)?;
+            for (item, export) in interface.exports(component.engine()) {
+                define_trap(&mut instance, name, item, &export.ty)?;
+            }
+        }
+    }
+    Ok((linker.instantiate_pre(component)?, imports))
+}
+
+/// Defines an item of an interface that the host lacks: a call ends the guest with the interface's name.
+fn define_trap(
+    instance: &mut Instance<'_>,
+    interface: &str,
+    name: &str,
+    item: &ComponentItem,
+) -> wasmtime::Result<()> {
+    let message = format!("the guest called {name} of {interface}, which sampan does not provide");
+    let trap = move || Err(wasmtime::Error::msg(message.clone()));
+    match item {
+        ComponentItem::ComponentFunc(function) if function.async_() => {
+            instance.func_new_concurrent(name, move |_, _, _, _| Box::pin(std::future::ready(trap())))
+        }
+        ComponentItem::ComponentFunc(_) => instance.func_new(name, move |_, _, _, _| trap()),
+        ComponentItem::Resource(_) => define_resource::<()>(instance, name),
+        _ => Ok(()),
+    }
+}
+
+/// Defines a resource whose values are in the guest's table.
+fn define_resource<T: 'static>(instance: &mut Instance<'_>, name: &str) -> wasmtime::Result<()> {
+    // A function pointer, so that wasmtime's generic code is compiled once for all resources.
+    let delete: fn(wasmtime::StoreContextMut<'_, Guest>, u32) -> wasmtime::Result<()> =
+        |mut store, index| Ok(store.data_mut().table().delete(Resource::<T>::new_own(index)).map(drop)?);
+    instance.resource(name, ResourceType::host::<T>(), delete)
+}
+
+/// Defines a function for which the guest waits. The body is asynchronous, and `?` in it ends the guest.
+macro_rules! function {
+    ($instance:expr, $name:expr, |$guest:ident $(, $argument:ident: $type:ty)*| $body:expr) => {
+        $instance.func_wrap_async($name, |mut store, ($($argument,)*): ($($type,)*)| {
+            Box::new(async move {
+                let $guest = store.data_mut();
+                Ok(($body,))
+            })
+        })
+    };
+}
+use function;
+
+/// Puts a new resource into the guest's table; an error is passed on to the guest.
+fn give<T: Send + 'static, E>(
+    guest: &mut Guest,
+    made: Result<T, E>,
+) -> wasmtime::Result<Result<Resource<T>, E>> {
+    Ok(match made {
+        Ok(value) => Ok(guest.table().push(value)?),
+        Err(error) => Err(error),
+    })
+}
+
+/// Runs blocking work outside the guests' threads.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (done, result) = oneshot::channel();
+    // Boxed, so that tokio's code for a task is compiled once for all callers.
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(done.send(work())));
+    tokio::task::spawn_blocking(work);
+    result.await.map_err(io::Error::other)?
+}

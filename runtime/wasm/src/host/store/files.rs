@@ -1,0 +1,146 @@
+//! A store on disk: a directory with a file for each key. Blocking.
+//!
+//! A file's name is the key, percent-encoded where a name requires it. If that is empty or too long, the name is
+//! `%%` and the key's SHA-256, and the file begins with a line that holds the encoded key.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+
+use percent_encoding::percent_decode_str;
+use rustix::fs::{AtFlags, Mode, OFlags};
+use sha2::{Digest as _, Sha256};
+
+use super::Entry;
+use crate::fs::inside;
+
+const MAX_KEY_BYTES: usize = 4096;
+const MAX_HEADER_BYTES: usize = 3 * MAX_KEY_BYTES + 1;
+pub(super) const MAX_VALUE_BYTES: usize = 16 << 20;
+/// The bytes of the keys in one page of a list.
+pub(super) const PAGE_BYTES: usize = 4 << 20;
+const HASHED: &str = "%%";
+/// The file that a writer fills and then renames. No key's name begins with a dot.
+const UNFINISHED: &str = ".new";
+
+pub(super) fn within(what: &str, bytes: usize, limit: usize) -> io::Result<()> {
+    if bytes > limit {
+        return Err(io::Error::other(format!("{what} is larger than {limit} bytes")));
+    }
+    Ok(())
+}
+
+fn encode(key: &str) -> String {
+    let mut encoded = String::new();
+    for (index, character) in key.char_indices() {
+        if matches!((index, character), (_, '/' | '%' | '\0'..='\x1f') | (0, '.')) {
+            encoded += percent_encoding::percent_encode_byte(character as u8);
+        } else {
+            encoded.push(character);
+        }
+    }
+    encoded
+}
+
+pub(super) fn file_name(key: &str) -> io::Result<String> {
+    within("the key", key.len(), MAX_KEY_BYTES)?;
+    let name = Some(encode(key)).filter(|name| (1..=255).contains(&name.len()));
+    Ok(name.unwrap_or_else(|| format!("{HASHED}{}", sampan_util::hex::encode(&Sha256::digest(key)))))
+}
+
+fn header(name: &str, key: &str) -> String {
+    if name.starts_with(HASHED) { encode(key) + "\n" } else { String::new() }
+}
+
+pub(super) fn get(directory: &File, key: &str) -> io::Result<Option<Vec<u8>>> {
+    let name = file_name(key)?;
+    let header = header(&name, key).len();
+    let Some(mut bytes) = inside::read(directory, &name, header + MAX_VALUE_BYTES)? else { return Ok(None) };
+    bytes.drain(..header.min(bytes.len()));
+    Ok(Some(bytes))
+}
+
+/// Replaces or deletes each key atomically and durably. The caller has locked the directory.
+pub(super) fn write(directory: &File, entries: &[Entry]) -> io::Result<()> {
+    for (key, value) in entries {
+        let name = file_name(key)?;
+        let Some(value) = value else {
+            remove(directory, &name)?;
+            continue;
+        };
+        within("the value", value.len(), MAX_VALUE_BYTES)?;
+        remove(directory, UNFINISHED)?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut file = File::from(rustix::fs::openat(directory, UNFINISHED, flags, Mode::from(0o666))?);
+        file.write_all(header(&name, key).as_bytes())?;
+        file.write_all(value)?;
+        file.sync_data()?;
+        rustix::fs::renameat(directory, UNFINISHED, directory, name)?;
+    }
+    directory.sync_all()
+}
+
+fn remove(directory: &File, name: &str) -> io::Result<()> {
+    match rustix::fs::unlinkat(directory, name, AtFlags::empty()) {
+        Err(rustix::io::Errno::NOENT) => Ok(()),
+        removed => Ok(removed?),
+    }
+}
+
+/// About `room` bytes of keys from the directory's entry number `cursor` on, and the next cursor.
+pub(super) fn keys(directory: &File, cursor: u64, mut room: usize) -> io::Result<(Vec<String>, Option<u64>)> {
+    let (mut keys, mut next) = (Vec::new(), None);
+    for (index, name) in (0..).zip(inside::names(directory)?).filter(|(index, _)| *index >= cursor) {
+        if room == 0 {
+            next = Some(index);
+            break;
+        }
+        let mut encoded = name?;
+        if encoded.starts_with(HASHED) {
+            let Some(file) = inside::file(directory, &std::mem::take(&mut encoded))? else { continue };
+            BufReader::new(file.take(MAX_HEADER_BYTES as u64)).read_line(&mut encoded)?;
+            encoded.pop();
+        } else if encoded.starts_with('.') {
+            continue;
+        }
+        room = room.saturating_sub(encoded.len());
+        keys.push(percent_decode_str(&encoded).decode_utf8_lossy().into_owned());
+    }
+    keys.sort();
+    Ok((keys, next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_is_a_key_and_pages_list_each_key_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = File::open(folder.path()).unwrap();
+        let long = ["x".repeat(255), "x".repeat(256), "/".repeat(MAX_KEY_BYTES)];
+        let short = ["", ".", "..", ".new", "../a", "%%", "%2F", "/", "a\n\0b", "größe"].map(str::to_owned);
+        let mut all = [short.as_slice(), &long].concat();
+        all.sort();
+        let entries: Vec<_> = all.iter().map(|key| (key.clone(), Some(format!("\n{key}").into()))).collect();
+        // A writer was interrupted.
+        std::fs::write(folder.path().join(UNFINISHED), "half").unwrap();
+        assert_eq!(keys(&directory, 0, PAGE_BYTES).unwrap(), (vec![], None));
+        write(&directory, &entries).unwrap();
+        for (key, value) in &entries {
+            assert_eq!(&get(&directory, key).unwrap(), value);
+        }
+        let (mut listed, mut cursor) = (Vec::new(), Some(0));
+        while let Some(at) = cursor {
+            let (page, next) = keys(&directory, at, 5).unwrap();
+            assert!(page.len() < all.len());
+            listed.extend(page);
+            cursor = next;
+        }
+        listed.sort();
+        assert_eq!(listed, all);
+        assert!(get(&directory, &"x".repeat(MAX_KEY_BYTES + 1)).is_err());
+        assert!(write(&directory, &[("a".into(), Some(vec![0; MAX_VALUE_BYTES + 1]))]).is_err());
+        write(&directory, &all.into_iter().map(|key| (key, None)).collect::<Vec<_>>()).unwrap();
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,149 @@
+//! Key-value stores in the container's own files, so that a volume decides how long they last and who shares them.
+//!
+//! [`Bucket`] has the operations, `files` the format on disk; `wasi` and `spin` translate the interfaces.
+
+mod files;
+pub(super) mod spin;
+pub(super) mod wasi;
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::{Instance, blocking, define_resource, function, give};
+use crate::container::Container;
+use crate::fs::inside;
+use crate::launch::Launch;
+use wasmtime::component::{Lower, Resource};
+
+/// How long a write waits for other writers.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const LOCK_RETRY: Duration = Duration::from_millis(2);
+
+/// A key and its value, if it has one.
+type Entry = (String, Option<Vec<u8>>);
+
+/// A store. It holds no open file; its directory is created by the first write.
+#[derive(Clone)]
+struct Bucket {
+    launch: Arc<Launch>,
+    /// Its directory in the container.
+    path: Arc<Path>,
+}
+
+impl Bucket {
+    fn open(container: &Container, name: &str) -> io::Result<Self> {
+        let launch = container.launched()?.clone();
+        let root = Path::new(launch.variable("SAMPAN_STORE_DIR").unwrap_or("/var/lib/keyvalue"));
+        let path = root.join(files::file_name(if name.is_empty() { "default" } else { name })?).into();
+        Ok(Self { launch, path })
+    }
+
+    /// Runs `work` on the directory; a store without one is empty.
+    async fn read<T: Default + Send + 'static>(
+        &self,
+        work: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let Self { launch, path } = self.clone();
+        blocking(move || {
+            inside::directory(&launch.files, &path)?.as_ref().map_or_else(|| Ok(T::default()), work)
+        })
+        .await
+    }
+
+    /// The directory, locked against the writers of all containers until it is closed.
+    async fn lock(&self) -> io::Result<File> {
+        let Self { launch, path } = self.clone();
+        let opened = blocking(move || {
+            inside::create_directory(&launch.files, &path)?;
+            Ok(inside::directory(&launch.files, &path)?.ok_or(ErrorKind::NotFound)?)
+        });
+        let named = |error| io::Error::other(format!("{} cannot be written: {error}", self.path.display()));
+        let (directory, begun) = (opened.await.map_err(named)?, Instant::now());
+        // Waiting in the kernel would take one of the threads that all guests share.
+        loop {
+            match directory.try_lock() {
+                Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_TIMEOUT => {
+                    tokio::time::sleep(LOCK_RETRY).await
+                }
+                Err(TryLockError::WouldBlock) => return Err(named(ErrorKind::ResourceBusy.into())),
+                Err(TryLockError::Error(error)) => return Err(named(error)),
+                Ok(()) => return Ok(directory),
+            }
+        }
+    }
+
+    async fn get(&self, key: String) -> io::Result<Option<Vec<u8>>> {
+        self.read(move |directory| files::get(directory, &key)).await
+    }
+
+    async fn get_many(&self, keys: Vec<String>) -> io::Result<Vec<Entry>> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            let value = self.get(key.clone()).await?;
+            bytes += value.as_ref().map_or(0, Vec::len);
+            files::within("the batch", bytes, files::MAX_VALUE_BYTES)?;
+            entries.push((key, value));
+        }
+        Ok(entries)
+    }
+
+    async fn exists(&self, key: String) -> io::Result<bool> {
+        self.read(move |directory| Ok(inside::file(directory, &files::file_name(&key)?)?.is_some())).await
+    }
+
+    /// A page of keys, and the cursor of the next page if there is one.
+    async fn keys(&self, cursor: u64) -> io::Result<(Vec<String>, Option<u64>)> {
+        self.read(move |directory| files::keys(directory, cursor, files::PAGE_BYTES)).await
+    }
+
+    /// Sets the keys that have a value, and deletes the others.
+    async fn write(&self, entries: Vec<Entry>) -> io::Result<()> {
+        let directory = self.lock().await?;
+        blocking(move || files::write(&directory, &entries)).await
+    }
+
+    /// Adds to a counter: eight bytes, little-endian, as in Spin and wasmCloud. `add` returns `None` on overflow.
+    async fn increment(
+        &self,
+        key: String,
+        add: Box<dyn FnOnce(u64) -> Option<u64> + Send>,
+    ) -> io::Result<u64> {
+        let directory = self.lock().await?;
+        blocking(move || {
+            let bytes = files::get(&directory, &key)?.map_or(Ok([0; 8]), <[u8; 8]>::try_from);
+            let bytes = bytes.map_err(|_| io::Error::other("the value is not a counter of eight bytes"))?;
+            let sum =
+                add(u64::from_le_bytes(bytes)).ok_or_else(|| io::Error::other("the counter overflows"))?;
+            files::write(&directory, &[(key, Some(sum.to_le_bytes().into()))]).map(|()| sum)
+        })
+        .await
+    }
+}
+
+/// Defines the resource and the functions that `wasi:keyvalue` and Spin 2 have in common; `E` is their error.
+fn define_common<E>(instance: &mut Instance<'_>, resource: &str, open: &str) -> wasmtime::Result<()>
+where
+    E: From<io::Error> + Lower + 'static,
+{
+    let method = |name: &str| format!("[method]{resource}.{name}");
+    define_resource::<Bucket>(instance, resource)?;
+    instance.func_wrap(open, |mut store, (name,): (String,)| {
+        let opened = Bucket::open(store.data().container(), &name);
+        Ok((give(store.data_mut(), opened.map_err(E::from))?,))
+    })?;
+    function!(instance, &method("get"), |guest, bucket: Resource<Bucket>, key: String| {
+        guest.table().get(&bucket)?.get(key).await.map_err(E::from)
+    })?;
+    function!(instance, &method("set"), |guest, bucket: Resource<Bucket>, key: String, value: Vec<u8>| {
+        guest.table().get(&bucket)?.write(vec![(key, Some(value))]).await.map_err(E::from)
+    })?;
+    function!(instance, &method("delete"), |guest, bucket: Resource<Bucket>, key: String| {
+        guest.table().get(&bucket)?.write(vec![(key, None)]).await.map_err(E::from)
+    })?;
+    function!(instance, &method("exists"), |guest, bucket: Resource<Bucket>, key: String| {
+        guest.table().get(&bucket)?.exists(key).await.map_err(E::from)
+    })
+}

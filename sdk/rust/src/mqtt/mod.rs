@@ -1,0 +1,26 @@
+//! A client for MQTT 3.1.1 and 5 over TCP that keeps its messages on disk until the broker has them.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//! use sampan_guest::mqtt::{Client, Event, Message, Options, Qos};
+//!
+//! let mut client = Client::open(Options::new("broker:1883", "gateway-7", "/data/outbox"))?;
+//! client.subscribe("commands/#", Qos::AtLeastOnce)?;
+//! client.publish(&Message::new("meter/energy", "1200"))?;
+//! while !sampan_guest::shutdown::requested() {
+//!     if let Some(Event::Message(command)) = client.poll(Duration::from_secs(1)) {
+//!         println!("{}", command.topic);
+//!     }
+//! }
+//! client.close(Duration::from_secs(5))?;
+//! # Ok::<(), std::io::Error>(())
+//! ```
+
+mod client;
+mod outbox;
+mod session;
+mod types;
+pub mod wire;
+
+pub use client::Client;
+pub use types::{Event, Message, Options, Properties, Qos, Version, WhenFull};

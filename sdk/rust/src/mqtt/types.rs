@@ -1,0 +1,138 @@
+//! Messages, options and events.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A version of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// MQTT 3.1.1.
+    V311 = 4,
+    /// MQTT 5.
+    V5 = 5,
+}
+
+/// A quality of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Qos {
+    /// Not acknowledged: lost if the connection breaks while it is sent.
+    AtMostOnce = 0,
+    /// Sent again until it is acknowledged.
+    AtLeastOnce = 1,
+    /// The broker accepts it once while it keeps the session, also if the program restarts. These are sent one at a
+    /// time. A received one may be repeated after a restart.
+    ExactlyOnce = 2,
+}
+
+/// A message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The topic, without wildcards.
+    pub topic: String,
+    /// The content.
+    pub payload: Vec<u8>,
+    /// The quality of service; a broker of MQTT 5 may announce a lower limit, which then applies.
+    pub qos: Qos,
+    /// Whether the broker keeps it for later subscribers.
+    pub retain: bool,
+    /// What only MQTT 5 transmits.
+    pub properties: Properties,
+}
+
+impl Message {
+    /// A message that is delivered at least once and not retained.
+    pub fn new(topic: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
+        let (topic, payload) = (topic.into(), payload.into());
+        Self { topic, payload, qos: Qos::AtLeastOnce, retain: false, properties: Properties::default() }
+    }
+}
+
+/// The properties of a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Properties {
+    /// The seconds after which it is no longer delivered; the time in the outbox counts, by the node's clock.
+    pub expiry: Option<u32>,
+    /// The payload's media type.
+    pub content_type: Option<String>,
+    /// The topic for a response.
+    pub response_topic: Option<String>,
+    /// What a response repeats, to identify its request.
+    pub correlation_data: Option<Vec<u8>>,
+    /// Names and values of the application.
+    pub user: Vec<(String, String)>,
+}
+
+/// What publishing does when the outbox is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenFull {
+    /// It fails with `ErrorKind::StorageFull`.
+    Refuse,
+    /// It deletes the oldest messages, an eighth of the outbox or 1 MiB at a time.
+    DropOldest,
+}
+
+/// The settings of a client.
+#[derive(Clone)]
+pub struct Options {
+    /// The broker, as `host:port`.
+    pub address: String,
+    /// The name of the session at the broker: unique, and the same after a restart.
+    pub client_id: String,
+    /// The directory for messages that the broker does not have yet. Only one client may use it at a time.
+    pub outbox: PathBuf,
+    /// The most bytes that wait there; 64 MiB. A message takes about 25 bytes more than its topic and payload.
+    pub outbox_bytes: u64,
+    /// [`WhenFull::Refuse`].
+    pub when_full: WhenFull,
+    /// [`Version::V311`].
+    pub version: Version,
+    /// User name and password.
+    pub login: Option<(String, String)>,
+    /// The message that the broker publishes if the connection ends without [`super::Client::close`].
+    pub will: Option<Message>,
+    /// The seconds between checks of the connection, 0 for none; 30.
+    pub keep_alive: u16,
+    /// The seconds for which a broker of MQTT 5 keeps the session without a connection; 30 days.
+    pub session_expiry: u32,
+    /// The time limit for connecting, and for sending to a broker that accepts no bytes; 15 seconds.
+    pub timeout: Duration,
+    /// The largest packet in both directions; 1 MiB. With MQTT 3.1.1 it must not exceed the broker's limit: the
+    /// broker would close the connection at each attempt to send such a message.
+    pub max_packet_bytes: u32,
+}
+
+impl Options {
+    /// The defaults that the fields name.
+    pub fn new(address: impl Into<String>, client_id: impl Into<String>, outbox: impl Into<PathBuf>) -> Self {
+        Self {
+            address: address.into(),
+            client_id: client_id.into(),
+            outbox: outbox.into(),
+            outbox_bytes: 64 << 20,
+            when_full: WhenFull::Refuse,
+            version: Version::V311,
+            login: None,
+            will: None,
+            keep_alive: 30,
+            session_expiry: 30 * 86_400,
+            timeout: Duration::from_secs(15),
+            max_packet_bytes: 1 << 20,
+        }
+    }
+}
+
+/// What [`super::Client::poll`] reports.
+#[derive(Debug)]
+pub enum Event {
+    /// The broker accepted the connection.
+    Connected,
+    /// The connection ended or could not be made. The client tries again, after pauses of up to 30 seconds.
+    Disconnected(io::Error),
+    /// The broker accepted the subscription of this filter.
+    Subscribed(String),
+    /// A message arrived. The next call acknowledges it, so that it comes again if the program fails before.
+    Message(Message),
+    /// A message or a subscription was given up; the text says which and why.
+    Discarded(String),
+}

@@ -1,0 +1,360 @@
+//! The packets of MQTT as bytes. Pure. The public part is enough to stand in for a broker in tests.
+
+use std::io::{self, ErrorKind};
+
+use super::{Message, Options, Properties, Qos, Version};
+
+/// The types of packets.
+#[allow(missing_docs, reason = "the protocol's names")]
+pub mod kind {
+    pub const CONNECT: u8 = 1;
+    pub const CONNACK: u8 = 2;
+    pub const PUBLISH: u8 = 3;
+    pub const PUBACK: u8 = 4;
+    pub const PUBREC: u8 = 5;
+    pub const PUBREL: u8 = 6;
+    pub const PUBCOMP: u8 = 7;
+    pub const SUBSCRIBE: u8 = 8;
+    pub const SUBACK: u8 = 9;
+    pub const UNSUBSCRIBE: u8 = 10;
+    pub const UNSUBACK: u8 = 11;
+    pub const PINGREQ: u8 = 12;
+    pub const PINGRESP: u8 = 13;
+    pub const DISCONNECT: u8 = 14;
+}
+
+// The identifiers of properties.
+const MESSAGE_EXPIRY: u8 = 0x02;
+const CONTENT_TYPE: u8 = 0x03;
+const RESPONSE_TOPIC: u8 = 0x08;
+const CORRELATION_DATA: u8 = 0x09;
+const SESSION_EXPIRY: u8 = 0x11;
+const SERVER_KEEP_ALIVE: u8 = 0x13;
+const RECEIVE_MAXIMUM: u8 = 0x21;
+const MAXIMUM_QOS: u8 = 0x24;
+const RETAIN_AVAILABLE: u8 = 0x25;
+const USER_PROPERTY: u8 = 0x26;
+const MAXIMUM_PACKET_SIZE: u8 = 0x27;
+
+/// The flag of a PUBLISH that may have been sent before.
+pub(super) const DUPLICATE: u8 = 8;
+/// The protocol's limit.
+pub(super) const MAX_PACKET_BYTES: u32 = (1 << 28) - 1;
+
+/// A packet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Packet {
+    /// One of [`kind`].
+    pub kind: u8,
+    pub(super) flags: u8,
+    body: Vec<u8>,
+}
+
+/// What a broker allows on a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub in_flight: u16,
+    pub packet_bytes: u32,
+    pub qos: Qos,
+    pub retain: bool,
+    pub keep_alive: Option<u16>,
+}
+
+pub(super) fn malformed() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "the other side does not follow MQTT")
+}
+
+pub(super) fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidInput, why.into())
+}
+
+impl Packet {
+    /// A packet with the fixed flags of its kind.
+    pub fn new(kind: u8, body: &[u8]) -> Self {
+        let flags = if matches!(kind, kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE) { 2 } else { 0 };
+        Self { kind, flags, body: body.to_vec() }
+    }
+
+    /// The bytes to send.
+    pub fn encode(&self) -> Vec<u8> {
+        [vec![self.kind << 4 | self.flags], with_length(&self.body)].concat()
+    }
+
+    /// Takes the first packet out of received bytes, if it is complete.
+    ///
+    /// # Errors
+    /// When it is malformed, or larger than `max_bytes`.
+    pub fn take(input: &mut Vec<u8>, max_bytes: u32) -> io::Result<Option<Self>> {
+        let mut reader = Reader(input);
+        let Some(([head], length)) = reader.array().zip(reader.length()) else {
+            return if input.len() < 5 { Ok(None) } else { Err(malformed()) };
+        };
+        let end = input.len() - reader.0.len() + length;
+        if end > max_bytes as usize {
+            return Err(io::Error::other(format!(
+                "a packet of {end} bytes exceeds the limit of {max_bytes}"
+            )));
+        }
+        let Some(body) = reader.bytes(length).map(<[u8]>::to_vec) else { return Ok(None) };
+        input.drain(..end);
+        Ok(Some(Self { kind: head >> 4, flags: head & 15, body }))
+    }
+
+    /// The message of a PUBLISH and its identifier, which is 0 if it needs no acknowledgement; `None` if malformed.
+    pub fn message(&self, version: Version) -> Option<(Message, u16)> {
+        let mut reader = Reader(&self.body);
+        let (topic, qos) = (reader.text()?, qos(self.flags >> 1 & 3)?);
+        let id = if qos == Qos::AtMostOnce { 0 } else { reader.word()? };
+        let (properties, _) = reader.properties(version)?;
+        Some((
+            Message { topic, payload: reader.0.to_vec(), qos, retain: self.flags & 1 == 1, properties },
+            id,
+        ))
+    }
+
+    /// Of a CONNACK: whether the broker had the session, and its limits.
+    pub(super) fn acceptance(&self, version: Version) -> io::Result<(bool, Limits)> {
+        let mut reader = Reader(&self.body);
+        match reader.array().ok_or_else(malformed)? {
+            [flags, 0] => Ok((flags & 1 == 1, reader.properties(version).ok_or_else(malformed)?.1)),
+            [_, code] => {
+                Err(io::Error::other(format!("the broker refuses the connection: {}", reason(code))))
+            }
+        }
+    }
+
+    /// Of any other acknowledgement: the identifier and the reason code.
+    pub(super) fn acknowledgement(&self, version: Version) -> Option<(u16, u8)> {
+        let mut reader = Reader(&self.body);
+        let id = reader.word()?;
+        if matches!(self.kind, kind::SUBACK | kind::UNSUBACK) {
+            reader.properties(version)?;
+        }
+        Some((id, reader.0.first().copied().unwrap_or(0)))
+    }
+
+    /// Of a DISCONNECT.
+    pub(super) fn disconnection(&self) -> io::Error {
+        let code = self.body.first().copied().unwrap_or(0);
+        io::Error::other(format!("the broker closed the connection: {}", reason(code)))
+    }
+
+    pub(super) fn connect(options: &Options) -> io::Result<Self> {
+        let (mut flags, mut payload) = (0, text(&options.client_id)?);
+        if let Some(will) = &options.will {
+            flags |= 0x04 | (will.qos as u8) << 3 | u8::from(will.retain) << 5;
+            payload.extend(section(options.version, &properties(&will.properties)?));
+            payload.extend([topic(&will.topic)?, binary(&will.payload)?].concat());
+        }
+        if let Some((user, password)) = &options.login {
+            flags |= 0xc0;
+            payload.extend([text(user)?, binary(password.as_bytes())?].concat());
+        }
+        let (expiry, size) = (options.session_expiry.to_be_bytes(), options.max_packet_bytes.to_be_bytes());
+        let own = section(
+            options.version,
+            &[&[SESSION_EXPIRY][..], &expiry, &[MAXIMUM_PACKET_SIZE], &size].concat(),
+        );
+        let head = [options.version as u8, flags];
+        let body = [&text("MQTT")?[..], &head, &options.keep_alive.to_be_bytes(), &own, &payload].concat();
+        Ok(Self::new(kind::CONNECT, &body))
+    }
+
+    pub(super) fn publish(version: Version, message: &Message, id: u16) -> io::Result<Self> {
+        let mut body = topic(&message.topic)?;
+        if message.qos != Qos::AtMostOnce {
+            body.extend(id.to_be_bytes());
+        }
+        body.extend(section(version, &properties(&message.properties)?));
+        body.extend(&message.payload);
+        Ok(Self { kind: kind::PUBLISH, flags: (message.qos as u8) << 1 | u8::from(message.retain), body })
+    }
+
+    /// A SUBSCRIBE, or without a quality of service an UNSUBSCRIBE.
+    pub(super) fn subscription(
+        version: Version,
+        filter: &str,
+        qos: Option<Qos>,
+        id: u16,
+    ) -> io::Result<Self> {
+        let mut levels = filter.rsplit('/').enumerate();
+        let valid = levels.all(|level| matches!(level, (0, "#") | (_, "+")) || !level.1.contains(['#', '+']));
+        if filter.is_empty() || !valid {
+            return Err(invalid(format!("{filter:?} is not a topic filter")));
+        }
+        let mut body = [id.to_be_bytes().to_vec(), section(version, &[]), text(filter)?].concat();
+        body.extend(qos.map(|qos| qos as u8));
+        Ok(Self::new(if qos.is_some() { kind::SUBSCRIBE } else { kind::UNSUBSCRIBE }, &body))
+    }
+}
+
+/// The meaning of a reason code, or of a return code of MQTT 3.1.1.
+pub(super) fn reason(code: u8) -> String {
+    let meaning = match code {
+        1 | 0x84 => "unsupported protocol version",
+        2 | 0x85 => "client identifier not valid",
+        3 | 0x88 | 0x89 | 0x8b => "server unavailable",
+        4 | 0x86 => "bad user name or password",
+        5 | 0x87 => "not authorized",
+        0x8d => "keep-alive timeout",
+        0x8e => "another client has the same identifier",
+        0x8f | 0x90 => "invalid topic",
+        0x95 => "packet too large",
+        0x96 | 0x97 => "quota exceeded",
+        _ => return format!("reason code {code:#04x}"),
+    };
+    meaning.to_owned()
+}
+
+fn qos(number: u8) -> Option<Qos> {
+    [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce].get(usize::from(number)).copied()
+}
+
+/// Bytes after their length, which is written with seven bits a byte.
+fn with_length(bytes: &[u8]) -> Vec<u8> {
+    let (mut all, mut rest) = (Vec::new(), bytes.len());
+    while rest >= 0x80 {
+        all.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    all.push(rest as u8);
+    all.extend(bytes);
+    all
+}
+
+fn section(version: Version, properties: &[u8]) -> Vec<u8> {
+    if version == Version::V5 { with_length(properties) } else { Vec::new() }
+}
+
+fn binary(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let length = u16::try_from(bytes.len()).map_err(|_| invalid("a field is longer than 65,535 bytes"))?;
+    Ok([&length.to_be_bytes(), bytes].concat())
+}
+
+/// Brokers close the connection on control characters and on Unicode's noncharacters.
+fn text(text: &str) -> io::Result<Vec<u8>> {
+    if text.contains(|c: char| c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || c as u16 >= 0xfffe) {
+        return Err(invalid(format!("{text:?} contains a character that MQTT does not allow")));
+    }
+    binary(text.as_bytes())
+}
+
+fn topic(name: &str) -> io::Result<Vec<u8>> {
+    if name.is_empty() || name.contains(['+', '#']) {
+        return Err(invalid(format!("the topic {name:?} is empty or contains a wildcard")));
+    }
+    text(name)
+}
+
+fn properties(all: &Properties) -> io::Result<Vec<u8>> {
+    let single = [
+        (MESSAGE_EXPIRY, all.expiry.map(|seconds| Ok(seconds.to_be_bytes().to_vec()))),
+        (CONTENT_TYPE, all.content_type.as_deref().map(text)),
+        (RESPONSE_TOPIC, all.response_topic.as_deref().map(topic)),
+        (CORRELATION_DATA, all.correlation_data.as_deref().map(binary)),
+    ];
+    let mut bytes = Vec::new();
+    for (id, value) in single.into_iter().filter_map(|(id, value)| Some((id, value?))) {
+        bytes.extend([vec![id], value?].concat());
+    }
+    for (name, value) in &all.user {
+        bytes.extend([vec![USER_PROPERTY], text(name)?, text(value)?].concat());
+    }
+    Ok(bytes)
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..length)
+    }
+
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.bytes(N)?.try_into().ok()
+    }
+
+    fn word(&mut self) -> Option<u16> {
+        self.array().map(u16::from_be_bytes)
+    }
+
+    fn length(&mut self) -> Option<usize> {
+        let count = self.0.iter().take(4).position(|byte| *byte < 0x80)? + 1;
+        Some(self.bytes(count)?.iter().rfold(0, |length, byte| length << 7 | usize::from(byte & 0x7f)))
+    }
+
+    fn binary(&mut self) -> Option<Vec<u8>> {
+        let length = self.word()?;
+        Some(self.bytes(length.into())?.to_vec())
+    }
+
+    fn text(&mut self) -> Option<String> {
+        String::from_utf8(self.binary()?).ok()
+    }
+
+    fn properties(&mut self, version: Version) -> Option<(Properties, Limits)> {
+        let length = if version == Version::V5 { self.length()? } else { 0 };
+        let (mut reader, mut message) = (Reader(self.bytes(length)?), Properties::default());
+        let mut limits = Limits {
+            in_flight: u16::MAX,
+            packet_bytes: u32::MAX,
+            qos: Qos::ExactlyOnce,
+            retain: true,
+            keep_alive: None,
+        };
+        while let Some([id]) = reader.array() {
+            match id {
+                MESSAGE_EXPIRY => message.expiry = Some(u32::from_be_bytes(reader.array()?)),
+                CONTENT_TYPE => message.content_type = Some(reader.text()?),
+                RESPONSE_TOPIC => message.response_topic = Some(reader.text()?),
+                CORRELATION_DATA => message.correlation_data = Some(reader.binary()?),
+                USER_PROPERTY => message.user.push((reader.text()?, reader.text()?)),
+                SERVER_KEEP_ALIVE => limits.keep_alive = Some(reader.word()?),
+                RECEIVE_MAXIMUM => limits.in_flight = reader.word().filter(|count| *count > 0)?,
+                MAXIMUM_QOS => limits.qos = qos(u8::from_be_bytes(reader.array()?))?,
+                RETAIN_AVAILABLE => limits.retain = reader.array()? == [1],
+                MAXIMUM_PACKET_SIZE => limits.packet_bytes = u32::from_be_bytes(reader.array()?),
+                // The others are skipped, by their types.
+                0x01 | 0x17 | 0x19 | 0x28..=0x2a => _ = reader.bytes(1)?,
+                0x22 | 0x23 => _ = reader.bytes(2)?,
+                SESSION_EXPIRY | 0x18 => _ = reader.bytes(4)?,
+                0x0b => _ = reader.length()?,
+                0x12 | 0x15 | 0x16 | 0x1a | 0x1c | 0x1f => _ = reader.binary()?,
+                _ => return None,
+            }
+        }
+        Some((message, limits))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_packet_is_taken_once_it_is_complete() {
+        for length in [0, 119, 120, 16_375, 16_376] {
+            let message = Message::new("a/b", vec![7; length]);
+            let mut bytes = Packet::publish(Version::V5, &message, 9).unwrap().encode();
+            let size = bytes.len() as u32;
+            for cut in [0, 1, 2, 3, bytes.len() - 1] {
+                assert_eq!(Packet::take(&mut bytes[..cut].to_vec(), size).unwrap(), None);
+            }
+            assert!(Packet::take(&mut bytes, size - 1).is_err());
+            bytes.push(0xc0);
+            let packet = Packet::take(&mut bytes, size).unwrap().unwrap();
+            assert_eq!((packet.message(Version::V5), bytes), (Some((message, 9)), vec![0xc0]));
+        }
+        assert!(Packet::take(&mut vec![0x30, 0xff, 0xff, 0xff, 0xff], u32::MAX).is_err());
+    }
+
+    #[test]
+    fn names_on_which_a_broker_would_disconnect_are_refused() {
+        for topic in ["", "a/+", "#", "a\n", "\u{ffff}", &"x".repeat(65_536)] {
+            assert!(Packet::publish(Version::V311, &Message::new(topic, ""), 1).is_err(), "{topic:?}");
+        }
+        for (filter, valid) in [("#", true), ("+/a/#", true), ("", false), ("#/a", false), ("a+", false)] {
+            assert_eq!(Packet::subscription(Version::V5, filter, None, 1).is_ok(), valid, "{filter}");
+        }
+    }
+}
