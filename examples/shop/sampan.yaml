@@ -2,4 +2,4 @@
 images:
   - name: orders
     module: ../../modules/dist/orders.wasm
-manifests: [shop.yaml]
+manifests: [shop.yaml, orders.yaml]

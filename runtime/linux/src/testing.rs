@@ -42,10 +42,19 @@ impl Containerd {
         let shell = json!({ "Cmd": ["/bin/sh"], "Env": ["PATH=/bin", "FROM=image"] });
         for (name, config) in [(PAUSE, forever), (&format!("docker.io/library/{BUSYBOX}"), shell)] {
             let archive = containerd.folder.path().join("image.tar");
-            write_image(&archive, name, &config);
+            write_image(&archive, name, &config, &[]);
             containerd.ctr(&["images", "import", archive.to_str().unwrap()]);
         }
         containerd
+    }
+
+    /// Adds an image with a program of this machine and its shared libraries.
+    pub fn import_program(&self, image: &str, program: &str) {
+        let libraries = String::from_utf8(Command::new("ldd").arg(program).output().unwrap().stdout).unwrap();
+        let files = libraries.split_whitespace().filter(|word| word.starts_with('/')).chain([program]);
+        let archive = self.folder.path().join("image.tar");
+        write_image(&archive, image, &json!({ "Env": ["PATH=/usr/bin:/bin"] }), &files.collect::<Vec<_>>());
+        self.ctr(&["images", "import", archive.to_str().unwrap()]);
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -128,9 +137,12 @@ state = "{folder}/state"
     )
 }
 
-/// Writes an OCI archive of the machine's busybox under a name.
-fn write_image(file: &Path, name: &str, config: &Value) {
+/// Writes an OCI archive of the machine's busybox and of these files under a name.
+fn write_image(file: &Path, name: &str, config: &Value, files: &[&str]) {
     let mut layer = tar::Builder::new(Vec::new());
+    for path in files {
+        add(&mut layer, path.trim_start_matches('/'), &fs::read(path).expect(path), 0o755);
+    }
     let busybox = fs::read("/bin/busybox").expect("the package busybox-static");
     add(&mut layer, "bin/busybox", &busybox, 0o755);
     let programs = Command::new("/bin/busybox").arg("--list").output().unwrap().stdout;

@@ -15,6 +15,10 @@ const COMMON: [File; 2] = [
     ("README.md", include_str!("../../templates/README.md")),
     (".gitignore", include_str!("../../templates/gitignore.txt")),
 ];
+/// The node's interfaces, for the languages that make their bindings from such files.
+const CONFIG: &str = include_str!("../../../../sdk/wit/deps/config.wit");
+const KEYVALUE: &str = include_str!("../../../../sdk/wit/deps/keyvalue.wit");
+const LOGGING: &str = include_str!("../../../../sdk/wit/deps/logging.wit");
 
 const RUST: [File; 4] = [
     SERVICE,
@@ -27,15 +31,21 @@ const C: [File; 3] = [
     ("sampan.yaml", include_str!("../../templates/c/sampan.yaml")),
     ("main.c", include_str!("../../templates/c/main.c")),
 ];
-const JS: [File; 5] = [
+const JS: [File; 8] = [
     SERVICE,
+    ("interfaces/config.wit", CONFIG),
+    ("interfaces/keyvalue.wit", KEYVALUE),
+    ("interfaces/logging.wit", LOGGING),
     ("sampan.yaml", include_str!("../../templates/js/sampan.yaml")),
     ("app.js", include_str!("../../templates/js/app.js")),
     ("package.json", include_str!("../../templates/js/package.json")),
     ("build.sh", include_str!("../../templates/js/build.sh")),
 ];
-const PYTHON: [File; 8] = [
+const PYTHON: [File; 11] = [
     SERVICE,
+    ("wit/deps/config.wit", CONFIG),
+    ("wit/deps/keyvalue.wit", KEYVALUE),
+    ("wit/deps/logging.wit", LOGGING),
     ("sampan.yaml", include_str!("../../templates/python/sampan.yaml")),
     ("app.py", include_str!("../../templates/python/app.py")),
     ("build.sh", include_str!("../../templates/python/build.sh")),

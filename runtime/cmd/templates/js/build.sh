@@ -6,5 +6,15 @@ mkdir -p wit/deps
 cp -r node_modules/@bytecodealliance/jco/lib/wit/builtin/0.2.12/* wit/deps/
 sed -i.bak 's/0\.2\.12/0.2.3/g' wit/deps/*/*.wit
 rm wit/deps/*/*.bak
-printf 'package local:app;\nworld app { export wasi:http/incoming-handler@0.2.3; }\n' >wit/world.wit
+cp interfaces/*.wit wit/deps/
+cat >wit/world.wit <<END
+package local:app;
+world app {
+  import wasi:config/store@0.2.0-rc.1;
+  import wasi:keyvalue/store@0.2.0-draft2;
+  import wasi:keyvalue/atomics@0.2.0-draft2;
+  import wasi:logging/logging@0.1.0-draft;
+  export wasi:http/incoming-handler@0.2.3;
+}
+END
 jco componentize app.js --wit wit -n app -o app.wasm

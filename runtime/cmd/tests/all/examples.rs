@@ -6,8 +6,13 @@ use std::time::{Duration, Instant};
 use futures::AsyncReadExt as _;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
-use kube::api::{Api, ListParams, LogParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{
+    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, LogParams, ObjectMeta,
+    Patch, PatchParams, PostParams,
+};
+use sampan_linux::testing::Containerd;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -70,7 +75,7 @@ async fn example(name: &str, flags: &[&str]) -> Cluster {
 }
 
 /// Repeats a request until the response contains this text.
-async fn answers(cluster: &Cluster, arguments: &[&str], part: &str) {
+pub(crate) async fn answers(cluster: &Cluster, arguments: &[&str], part: &str) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let output = Command::new("curl").args(["-sS", "--max-time", "10"]).args(arguments).output().unwrap();
@@ -186,14 +191,95 @@ async fn meter() {
     scale(0).await;
     let mut before = String::new();
     stream.read_to_string(&mut before).await.unwrap();
-    until("gateway", &|log| log.contains("readings are kept")).await;
+    // The gateway is replaced during the outage.
+    let outage =
+        |log: &str| log.rsplit("connected").next().unwrap().matches("readings are kept").count() >= 4;
+    let (_, gateway) = until("gateway", &outage).await;
+    let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client().await);
+    let debug = Patch::Merge(json!({"data": {"LOG_LEVEL": "debug"}}));
+    maps.patch("gateway", &PatchParams::default(), &debug).await.unwrap();
+    until("gateway", &|log| !readings(log).is_empty()).await;
+    let restart = Patch::Merge(json!({"spec": {"template": {"metadata": {"annotations": {"run": "2"}}}}}));
+    deployments.patch("gateway", &PatchParams::default(), &restart).await.unwrap();
+    let newest = eventually(&cluster, "another gateway", async || {
+        readings(&log_of("gateway").await.filter(|(_, name)| *name != gateway)?.0).pop()
+    })
+    .await;
     scale(1).await;
-    let (after, _) = until("collector", &|log| readings(log).len() >= 3).await;
-    // No reading is missing; the last one may be sent again, if its acknowledgement was lost.
+    let (after, _) = until("collector", &|log| readings(log).contains(&newest)).await;
+    // No reading is missing; the last ones are sent again if their acknowledgements were lost.
     let (before, after) = (readings(&before), readings(&after));
     let last = *before.last().unwrap();
-    assert!([last, last + 1].contains(&after[0]), "{before:?}, then {after:?}");
+    assert!((last.saturating_sub(9)..=last + 1).contains(&after[0]), "{before:?}, then {after:?}");
     assert!(after.windows(2).all(|pair| pair[1] == pair[0] + 1), "{after:?}");
+}
+
+/// Repeats a look at the cluster until it finds something.
+pub(crate) async fn eventually<T>(cluster: &Cluster, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "{what}: {}", cluster.errors());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operator() {
+    let cluster = example("operator", &[]).await;
+    let (client, pods, delete) = (cluster.client().await, cluster.pods().await, DeleteParams::default());
+    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("examples.sampan.dev", "v1", "Greeter"));
+    let greeters: Api<DynamicObject> = Api::default_namespaced_with(client.clone(), &kind);
+    let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
+    let leases: Api<Lease> = Api::default_namespaced(client);
+    let url_with = async |replicas: u32| {
+        let status = greeters.get("harbour").await.ok()?.data["status"].take();
+        status["url"].as_str().filter(|_| status["readyReplicas"] == replicas).map(str::to_owned)
+    };
+    let url = eventually(&cluster, "a status", async || url_with(1).await).await;
+    answers(&cluster, &[&url], "Ahoy from").await;
+
+    let holder = async || leases.get("greeter-operator").await.ok()?.spec?.holder_identity;
+    let first = holder().await.unwrap();
+    let leader = first.split_once('_').unwrap().0;
+    for pod in pods.list(&ListParams::default().labels("app=operator")).await.unwrap() {
+        let name = pod.metadata.name.unwrap();
+        let log = pods.logs(&name, &LogParams::default()).await.unwrap();
+        assert_eq!(log.contains("this replica leads"), name == leader, "{name}: {log}");
+    }
+    pods.delete(leader, &delete).await.unwrap();
+    eventually(&cluster, "another leader", async || holder().await.filter(|next| *next != first)).await;
+    let change = Patch::Merge(json!({"spec": {"greeting": "Moin", "replicas": 3}}));
+    greeters.patch("harbour", &PatchParams::default(), &change).await.unwrap();
+    eventually(&cluster, "three replicas", async || url_with(3).await).await;
+    answers(&cluster, &[&url], "Moin from").await;
+
+    deployments.delete("harbour", &delete).await.unwrap();
+    eventually(&cluster, "a new deployment", async || deployments.get("harbour").await.ok()).await;
+    greeters.delete("harbour", &delete).await.unwrap();
+    eventually(&cluster, "no deployment", async || deployments.get("harbour").await.err()).await;
+}
+
+#[ignore = "needs root, containerd and redis-server"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shop_database() {
+    let containerd = Containerd::start();
+    containerd.import_program("docker.io/library/redis:7.2-alpine", "/usr/bin/redis-server");
+    let (port, socket) = (free_port().to_string(), containerd.socket().display().to_string());
+    let flags =
+        ["--ingress-http-port", &port, "--ingress-https-port", "0", "--container-runtime-endpoint", &socket];
+    let mut cluster = example("shop-database", &flags).await;
+    let url = format!("http://127.0.0.1:{port}/api/orders");
+    answers(&cluster, &[&url], "[]").await;
+    answers(&cluster, &["-d", "thé", &url], r#"["thé"]"#).await;
+    let (pods, first) = (cluster.pods().await, cluster.wait_for("database-0", is_ready).await.metadata.uid);
+    pods.delete("database-0", &DeleteParams::default()).await.unwrap();
+    let replaced = async || pods.get("database-0").await.ok().filter(|pod| pod.metadata.uid != first);
+    eventually(&cluster, "another database pod", replaced).await;
+    answers(&cluster, &["-d", "rope", &url], r#"["thé","rope""#).await;
+    cluster.stop();
 }
 
 #[test]
@@ -204,5 +290,9 @@ fn every_example_has_a_test() {
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     names.sort();
-    assert_eq!(names, ["blue-green", "hello", "meter", "prune", "shop"], "a new example needs a test here");
+    assert_eq!(
+        names,
+        ["blue-green", "hello", "meter", "operator", "prune", "shop", "shop-database"],
+        "a new example needs a test here"
+    );
 }

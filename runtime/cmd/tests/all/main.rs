@@ -33,6 +33,7 @@ mod placement;
 mod pods;
 mod restart;
 mod scaling;
+mod sdk;
 mod servers;
 mod snapshots;
 mod upgrade;

@@ -1,0 +1,6 @@
+apiVersion: examples.sampan.dev/v1
+kind: Greeter
+metadata:
+  name: harbour
+spec:
+  greeting: Ahoy
