@@ -1,9 +1,12 @@
 //! The bindings of the node's interfaces, and waiting with a time limit.
 
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use wasip2::clocks::monotonic_clock::subscribe_duration;
+use wasip2::filesystem::preopens::get_directories;
+use wasip2::filesystem::types::{DescriptorFlags, OpenFlags, PathFlags};
 use wasip2::io::poll::{Pollable, poll};
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 
@@ -79,6 +82,21 @@ pub(crate) fn send(stream: &OutputStream, mut bytes: &[u8], timeout: Duration) -
         bytes = later;
     }
     Err(ErrorKind::TimedOut.into())
+}
+
+/// Makes a directory's entries durable. In WASI, the standard library can sync only files.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    if !PRESENT {
+        return std::fs::File::open(path)?.sync_all();
+    }
+    let path = std::env::current_dir()?.join(path);
+    let mounts =
+        get_directories().into_iter().filter_map(|(mount, at)| Some((mount, path.strip_prefix(at).ok()?)));
+    let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.iter().count()).ok_or(ErrorKind::NotFound)?;
+    let rest = format!("./{}", rest.display());
+    let directory =
+        mount.open_at(PathFlags::SYMLINK_FOLLOW, &rest, OpenFlags::DIRECTORY, DescriptorFlags::READ);
+    directory.and_then(|directory| directory.sync()).map_err(|code| io::Error::other(code.name()))
 }
 
 pub(crate) fn closed() -> io::Error {

@@ -59,6 +59,7 @@ pub(super) fn container(pod: &Pod, container: &Container, machine_memory: i64) -
         oom_score: oom_score(pod, container, machine_memory),
         beside: None,
         propagation: container.volume_mounts.iter().flatten().filter_map(propagation).collect(),
+        ..LinuxContainer::default()
     }
 }
 

@@ -22,6 +22,8 @@ enum State {
 struct Connection {
     link: Box<dyn Link>,
     input: Vec<u8>,
+    /// How many of the next bytes belong to a discarded message.
+    unwanted: usize,
     /// When the next PINGREQ is due.
     ping: Option<Deadline>,
     /// Until when the broker must send something.
@@ -142,8 +144,14 @@ impl Client {
                 Some(mut link) => {
                     link.send(&Packet::connect(&self.session.options)?.encode(), timeout)?;
                     let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(LONGEST_PAUSE));
-                    self.state =
-                        State::Open(Connection { link, input: Vec::new(), ping: None, answer, stable });
+                    self.state = State::Open(Connection {
+                        link,
+                        input: Vec::new(),
+                        unwanted: 0,
+                        ping: None,
+                        answer,
+                        stable,
+                    });
                 }
                 None if limit.passed() => return Err(silence()),
                 None => {}
@@ -163,23 +171,45 @@ impl Connection {
             self.link.send(&std::mem::take(&mut session.output), session.options.timeout)?;
         }
         session.settle()?;
-        let limit = session.options.max_packet_bytes;
-        let mut next = Packet::take(&mut self.input, limit)?;
-        if next.is_none() {
+        let buffered = self.input.len();
+        let mut event = self.handle_input(session)?;
+        if self.input.len() == buffered {
             // After progress, further messages may be sent without waiting for the broker.
             self.wait(session, if sends || session.backlog() < backlog { Duration::ZERO } else { time })?;
-            next = Packet::take(&mut self.input, limit)?;
-        }
-        let mut event = None;
-        while let Some(packet) = next.take() {
-            self.answer = None;
-            event = session.receive(&packet)?;
-            if event.is_none() && session.output.is_empty() {
-                next = Packet::take(&mut self.input, limit)?;
-            }
+            event = self.handle_input(session)?;
         }
         session.settle()?;
         Ok(event)
+    }
+
+    fn handle_input(&mut self, session: &mut Session) -> io::Result<Option<Event>> {
+        let mut event = None;
+        while event.is_none() && session.output.is_empty() {
+            self.skip();
+            event = match Packet::take(&mut self.input, session.options.max_packet_bytes) {
+                Ok(None) => break,
+                Ok(Some(packet)) => session.receive(&packet)?,
+                // A broker of MQTT 3.1.1 does not know the limit, and would send the message on every connection.
+                Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                    let Some((packet, size)) = Packet::beginning(&self.input) else { break };
+                    self.unwanted = size;
+                    self.skip();
+                    session.receive(&packet)?.map(|event| match event {
+                        Event::Message(Message { topic, .. }) => {
+                            Event::Discarded(format!("a message from {topic}: {error}"))
+                        }
+                        other => other,
+                    })
+                }
+                Err(error) => return Err(error),
+            };
+            self.answer = None;
+        }
+        Ok(event)
+    }
+
+    fn skip(&mut self) {
+        self.unwanted -= self.input.drain(..self.unwanted.min(self.input.len())).len();
     }
 
     fn wait(&mut self, session: &Session, time: Duration) -> io::Result<()> {

@@ -82,7 +82,7 @@ impl Outbox {
 
     fn add_segment(&mut self) -> io::Result<()> {
         File::create(self.path(self.end))?;
-        File::open(&self.folder)?.sync_all()?;
+        crate::host::sync_directory(&self.folder)?;
         self.segments.insert(self.end);
         Ok(())
     }

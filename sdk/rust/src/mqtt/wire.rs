@@ -83,7 +83,7 @@ impl Packet {
     /// Takes the first packet out of received bytes, if it is complete.
     ///
     /// # Errors
-    /// When it is malformed, or larger than `max_bytes`.
+    /// When it is malformed, or larger than `max_bytes` (`FileTooLarge`).
     pub fn take(input: &mut Vec<u8>, max_bytes: u32) -> io::Result<Option<Self>> {
         let mut reader = Reader(input);
         let Some(([head], length)) = reader.array().zip(reader.length()) else {
@@ -91,13 +91,23 @@ impl Packet {
         };
         let end = input.len() - reader.0.len() + length;
         if end > max_bytes as usize {
-            return Err(io::Error::other(format!(
-                "a packet of {end} bytes exceeds the limit of {max_bytes}"
-            )));
+            return Err(io::Error::new(
+                ErrorKind::FileTooLarge,
+                format!("a packet of {end} bytes exceeds the limit of {max_bytes}"),
+            ));
         }
         let Some(body) = reader.bytes(length).map(<[u8]>::to_vec) else { return Ok(None) };
         input.drain(..end);
         Ok(Some(Self { kind: head >> 4, flags: head & 15, body }))
+    }
+
+    /// Of a PUBLISH that is too large to keep: its beginning up to the identifier, once that is received, and its size.
+    pub(super) fn beginning(input: &[u8]) -> Option<(Self, usize)> {
+        let mut reader = Reader(input);
+        let ([head], length) = (reader.array()?, reader.length()?);
+        let size = input.len() - reader.0.len() + length;
+        let kept = length.min(usize::from(Reader(reader.0).word()?) + 4);
+        Some((Self { kind: head >> 4, flags: head & 15, body: reader.bytes(kept)?.to_vec() }, size))
     }
 
     /// The message of a PUBLISH and its identifier, which is 0 if it needs no acknowledgement; `None` if malformed.

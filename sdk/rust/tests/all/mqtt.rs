@@ -172,6 +172,19 @@ fn subscriptions_outlast_the_broker_and_unhandled_messages_come_again() {
 }
 
 #[test]
+fn a_received_message_that_is_too_large_holds_nothing_up() {
+    let mut broker = Broker::new(6);
+    broker.start("");
+    broker.tool("pub", &format!("-t in/large -q 1 -r -m {}", "x".repeat(100_000)));
+    let mut client =
+        Client::open(Options { max_packet_bytes: 100, ..broker.options(Version::V311) }).unwrap();
+    client.subscribe("in/#", Qos::AtLeastOnce).unwrap();
+    client.publish(&Message::new("in/small", "1")).unwrap();
+    until(&mut client, "a message from in/large");
+    assert_eq!(received(&mut client), Message::new("in/small", "1"));
+}
+
+#[test]
 fn version_5_carries_properties_and_follows_the_brokers_limits() {
     let mut broker = Broker::new(4);
     std::fs::write(broker.folder.path().join("acl"), "topic readwrite out/#\n").unwrap();
