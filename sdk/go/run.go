@@ -1,10 +1,11 @@
 // The elected replica reads a meter every second and publishes the reading.
-package main
+package export_wasi_cli_run
 
 import (
 	"fmt"
 
 	bindings "go.bytecodealliance.org/pkg/wit/runtime"
+	types "go.bytecodealliance.org/pkg/wit/types"
 
 	api "wit_component/sampan_library_api"
 	modbus "wit_component/sampan_library_modbus"
@@ -17,7 +18,8 @@ import (
 	logging "wit_component/wasi_logging_logging"
 )
 
-func main() {
+// Run is the program's entry point.
+func Run() types.Result[types.Unit, types.Unit] {
 	bucket := store.Open("default").Ok()
 	election := api.ElectionJoin("sample", 15).Ok()
 	meter := modbus.ClientTcp("localhost:1502", 1000)
@@ -44,4 +46,5 @@ func main() {
 		logging.Log(logging.Level_Info, "sample", text)
 	}
 	api.ElectionResign(election)
+	return types.Ok[types.Unit, types.Unit](types.Unit{})
 }
