@@ -138,10 +138,11 @@ impl Connection {
     }
 
     /// Lets the peer open many streams at once, and more be on its way unread: for connections of pods.
-    /// Over TCP nothing changes.
+    /// Both sides must call it.
     pub fn carry_many(&self) {
-        if let Link::Quic(connection) = &self.0.link {
-            quic::widen_for_pods(connection);
+        match &self.0.link {
+            Link::Quic(connection) => quic::widen_for_pods(connection),
+            Link::Tcp(handle) => handle.widen_for_pods(),
         }
     }
 

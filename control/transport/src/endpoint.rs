@@ -53,7 +53,7 @@ pub struct EndpointConfig {
     pub handshake_timeout: Duration,
     /// The time to a peer and back, before it has been measured.
     pub initial_rtt: Duration,
-    /// Streams that a peer may have open at once (between servers: 1,024; over TCP: 64 at most).
+    /// Streams that a peer may have open at once (between servers: 1,024; over TCP: 64 at most; for pods: 4,096).
     pub max_streams: u32,
     /// The protocols to offer: all that this build speaks, or what an older build spoke.
     pub protocols: ProtocolRange,
@@ -158,6 +158,7 @@ impl Endpoint {
         let settings = quic::endpoint_config(&config.reset_key)?;
         let bad = |source| TransportError::Bind { address: config.listen, source };
         let socket = UdpSocket::bind(config.listen).map_err(bad)?;
+        quic::widen_socket(&socket);
         let quic = quinn::Endpoint::new(settings, server, socket, Arc::new(TokioRuntime)).map_err(bad)?;
         let (arrivals, arrived) = mpsc::channel(ARRIVALS);
         let cancel = CancellationToken::new();

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub(crate) use streams::{MuxRead, MuxWrite};
 
 /// Streams that one side may have open at once, at most.
 const MAX_STREAMS: u32 = 64;
+/// The same on a connection for pods.
+const POD_STREAMS: usize = crate::quic::POD_STREAMS as usize;
 /// What the multiplexer lets every stream hold.
 const WINDOW: usize = yamux::DEFAULT_CREDIT as usize;
 /// The longest message on the control stream.
@@ -61,15 +63,17 @@ impl Settings {
         let streams = usize::try_from(max_streams.clamp(1, MAX_STREAMS)).unwrap_or(1);
         Self { keep_alive, idle_timeout, streams }
     }
+}
 
-    fn yamux(&self) -> yamux::Config {
-        // Each side's open streams, those not accepted yet, and some that one side has dropped and the
-        // other has not.
-        let all = self.streams * 4;
-        let mut config = yamux::Config::default();
-        config.set_max_num_streams(all).set_max_connection_receive_window(Some(all * WINDOW));
-        config
-    }
+/// The multiplexer's settings. They cannot be changed later, so they suit a connection for pods; the lower limit of
+/// other connections is enforced in [`Driver::arrived`].
+fn yamux_config() -> yamux::Config {
+    // Each side's open streams, those not accepted yet, and some that one side has dropped and the
+    // other has not.
+    let all = POD_STREAMS * 3 + POD_STREAMS / 2;
+    let mut config = yamux::Config::default();
+    config.set_max_connection_receive_window(Some(all * WINDOW)).set_max_num_streams(all);
+    config
 }
 
 /// The messages on the control stream.
@@ -95,6 +99,8 @@ struct State {
     begun: Instant,
     /// When bytes last came in, in milliseconds since `begun`.
     heard: AtomicU64,
+    /// How many streams each side may have open.
+    streams: AtomicUsize,
 }
 
 impl State {
@@ -164,9 +170,10 @@ where
         linger: AtomicBool::new(false),
         begun: Instant::now(),
         heard: AtomicU64::new(0),
+        streams: AtomicUsize::new(settings.streams),
     });
     let (opens, to_open) = mpsc::channel(settings.streams);
-    let (arrivals, inbound) = mpsc::channel(settings.streams);
+    let (arrivals, inbound) = mpsc::channel(POD_STREAMS);
     let (first, control) = oneshot::channel();
     let mode = match side {
         Side::Dialler => yamux::Mode::Client,
@@ -174,7 +181,7 @@ where
     };
     let io = Listening { io, state: Arc::clone(&state) };
     let driver = Driver {
-        connection: yamux::Connection::new(io.compat(), settings.yamux(), mode),
+        connection: yamux::Connection::new(io.compat(), yamux_config(), mode),
         to_open,
         opening: VecDeque::new(),
         arrivals,
@@ -195,6 +202,13 @@ where
 }
 
 impl Handle {
+    /// See [`crate::Connection::carry_many`].
+    pub(crate) fn widen_for_pods(&self) {
+        let more = POD_STREAMS - self.0.state.streams.swap(POD_STREAMS, Ordering::Relaxed);
+        self.0.may_open.add_permits(more);
+        self.0.may_accept.add_permits(more);
+    }
+
     /// Opens a stream; waits while there are as many as allowed.
     pub(crate) async fn open(&self) -> Result<(MuxRead, MuxWrite), String> {
         let opened = async {
@@ -321,12 +335,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     }
 
     fn arrived(&mut self, stream: yamux::Stream) {
+        let waiting = self.arrivals.max_capacity() - self.arrivals.capacity();
         // Other streams may show before it.
         if self.first.is_some() && stream.id().val() == FIRST {
             if let Some(first) = self.first.take() {
                 let _ = first.send(stream);
             }
-        } else if self.arrivals.try_send(stream).is_err() {
+        } else if waiting >= self.state.streams.load(Ordering::Relaxed)
+            || self.arrivals.try_send(stream).is_err()
+        {
             // It is dropped, which resets it.
             tracing::debug!("a stream beyond those allowed was refused");
         }

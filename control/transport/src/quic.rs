@@ -8,6 +8,7 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionError, IdleTimeout, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use quinn_proto::crypto::{CryptoError, HmacKey};
+use rustix::net::sockopt;
 use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use sha2::Sha256;
@@ -30,7 +31,7 @@ const SERVER_WINDOW: u32 = 16 << 20;
 /// Streams that a server may have open to another: forwarded requests are many.
 const SERVER_STREAMS: u32 = 1024;
 /// On a connection of pods: as many streams as clients have connections open at once,
-const POD_STREAMS: u32 = 4096;
+pub(crate) const POD_STREAMS: u32 = 4096;
 /// and so many that are not read (one [`STREAM_WINDOW`] each) before they hold up the others.
 const POD_WINDOW: u32 = 256 << 20;
 /// The buffer for received datagrams that were not read yet, in bytes; when it is full, the oldest are dropped.
@@ -122,6 +123,17 @@ pub(crate) fn client_config(
     let mut client = quinn::ClientConfig::new(Arc::new(crypto));
     client.transport_config(Arc::clone(transport));
     Ok(client)
+}
+
+/// Enlarges the socket's buffers: with the kernel's default of about 200 KiB, bursts of pods' packets are lost.
+pub(crate) fn widen_socket(socket: &std::net::UdpSocket) {
+    // Only a privileged process may exceed the machine's limit; others get as much as the limit allows.
+    let widened = sockopt::set_socket_recv_buffer_size_force(socket, DATAGRAMS)
+        .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, DATAGRAMS))
+        .and_then(|()| sockopt::set_socket_send_buffer_size(socket, DATAGRAMS));
+    if let Err(error) = widened {
+        tracing::debug!(%error, "the socket keeps its default buffers");
+    }
 }
 
 /// Two servers allow each other more: snapshots, and streams of forwarded requests.

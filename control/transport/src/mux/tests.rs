@@ -146,3 +146,22 @@ async fn the_reason_arrives_even_when_the_handle_is_dropped_at_once() {
         assert_eq!(timeout(Duration::from_secs(2), other.closed()).await.unwrap(), "off I go");
     }
 }
+
+#[tokio::test]
+async fn a_connection_for_pods_carries_a_thousand_streams_at_once() {
+    let (one, other) = pair(64);
+    one.widen_for_pods();
+    other.widen_for_pods();
+    let mut open = Vec::new();
+    let opening = async {
+        for number in 0..1000 {
+            let mut near = one.open().await.unwrap();
+            near.1.write_u16(number).await.unwrap();
+            let mut far = other.accept().await.unwrap();
+            far.1.write_u16(far.0.read_u16().await.unwrap()).await.unwrap();
+            assert_eq!(near.0.read_u16().await.unwrap(), number);
+            open.push((near, far));
+        }
+    };
+    timeout(Duration::from_secs(60), opening).await.unwrap();
+}
