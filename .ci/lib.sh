@@ -38,6 +38,15 @@ application() {
     echo "NOT CHECKED: an application on several machines (this machine allows no network namespaces)"
   fi
 }
+# network_scenario KUBECTL PART...: parts of .ci/network-scenario.
+network_scenario() {
+  install ip iproute2; install nft nftables; install ping iputils-ping; install python3 python3
+  if [ -e /proc/net/if_inet6 ] && unshare --mount --net true 2>/dev/null; then
+    for part in "${@:2}"; do .ci/network-scenario target/debug/sampan "$1" "$part"; done
+  else
+    echo "NOT CHECKED: the network (this machine allows no network namespaces, or has no IPv6)"
+  fi
+}
 need cargo "install Rust with rustup"
 need cc "install a C compiler"
 install curl curl

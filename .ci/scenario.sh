@@ -26,24 +26,4 @@ for _ in $(seq 300); do
   sleep 0.1
 done
 
-# step TEXT PATTERN COMMAND...: the command succeeds and its output matches.
-step() { check 0 "$@"; }
-# refused TEXT PATTERN COMMAND...: the command fails and its output matches.
-refused() { check 1 "$@"; }
-check() {
-  local wanted=$1 text=$2 pattern=$3 output code=0
-  shift 3
-  output=$(timeout 120 "$@" 2>&1 </dev/null) || code=$?
-  if { { [ "$wanted" = 0 ] && [ "$code" = 0 ]; } || { [ "$wanted" = 1 ] && [ "$code" != 0 ]; }; } &&
-    grep -qE -- "$pattern" <<<"$output"; then
-    passed=$((passed + 1)); echo "ok      $text"
-  else
-    failed=$((failed + 1)); echo "FAILED  $text"
-    echo "        command: $* (exit $code), wanted: $pattern"
-    head -n 30 <<<"$output" | sed 's/^/        | /'
-  fi
-}
-# "k" is a program, so that timeout and pipes work with it.
-mkdir "$work/bin"
-PATH=$work/bin:$PATH
-ln -s "$kubectl" "$work/bin/k"
+. "$here/.ci/steps.sh"

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -31,7 +31,7 @@ const OF_SERVICE: &str = "kubernetes.io/service-name";
 #[derive(Clone, Debug)]
 pub struct ApiService {
     /// The service's address: the first of the range.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// The servers that answer, kept current.
     pub servers: watch::Receiver<Vec<SocketAddr>>,
 }
@@ -65,7 +65,7 @@ pub(crate) enum Action {
 }
 
 /// What to do, given what there is and which servers answer. As long as no server is known, nothing.
-pub(crate) fn plan(observed: &Observed, address: Ipv4Addr, servers: &[SocketAddr]) -> Vec<Action> {
+pub(crate) fn plan(observed: &Observed, address: IpAddr, servers: &[SocketAddr]) -> Vec<Action> {
     // All are of one family: that of the first.
     let Some(v4) = servers.first().map(SocketAddr::is_ipv4) else { return Vec::new() };
     let servers = servers.iter().filter(|server| server.is_ipv4() == v4);
@@ -264,7 +264,7 @@ where
 mod tests {
     use super::*;
 
-    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 1);
+    const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 43, 0, 1));
 
     fn servers(texts: &[&str]) -> Vec<SocketAddr> {
         texts.iter().map(|text| text.parse().unwrap()).collect()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ipnet::Ipv4Net;
+use sampan_network::Cidrs;
 use sampan_store::{Compare, Op, RangeRequest, Revision, Storage, Txn};
 
 use crate::error::{CommandError, Doing};
@@ -16,9 +16,9 @@ const KEY: &[u8] = b"/sampan/cluster-facts";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterFacts {
     /// The range of pod addresses.
-    pub(crate) cluster_cidr: Ipv4Net,
+    pub(crate) cluster_cidr: Cidrs,
     /// The range of service addresses.
-    pub(crate) service_cidr: Ipv4Net,
+    pub(crate) service_cidr: Cidrs,
     /// The length of a node's part of the range; `None`: it follows from the number of its pods.
     pub(crate) node_prefix: Option<u8>,
 }
@@ -54,6 +54,10 @@ impl ClusterFacts {
     pub(crate) async fn alone(store: &dyn Storage, settings: &Settings) -> Result<Self, CommandError> {
         let ours = Self::of_settings(settings);
         let held = ours.held(store).await?;
+        if !ours.cluster_cidr.families().eq(held.service_cidr.families()) {
+            tracing::warn!(held = %held.cluster_cidr, "--cluster-cidr: a cluster keeps the address families with which it was created");
+            return Ok(Self { node_prefix: ours.node_prefix, ..held });
+        }
         Ok(Self { service_cidr: held.service_cidr, ..ours })
     }
 
@@ -78,7 +82,13 @@ impl ClusterFacts {
 
     /// The largest number of nodes.
     pub(crate) fn node_parts(&self) -> u32 {
-        let bits = self.node_prefix.unwrap_or(24).saturating_sub(self.cluster_cidr.prefix_len());
+        let prefix = |range| sampan_network::plan::prefix_in(range, self.node_prefix.unwrap_or(24));
+        let bits = self
+            .cluster_cidr
+            .iter()
+            .map(|range| prefix(range).saturating_sub(range.prefix_len()))
+            .min()
+            .unwrap_or(0);
         1_u32.checked_shl(bits.into()).unwrap_or(u32::MAX)
     }
 

@@ -2,16 +2,15 @@
 
 use std::ffi::OsStr;
 use std::io::Write as _;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use sampan_cri::{ContainerRuntime, ImageService, RuntimeError};
 use sampan_linux::{Both, BothImages, Client, Config, Found, LinuxImages, LinuxRuntime, Rotation};
-use sampan_network::{PodNetwork, cni, masquerade};
+use sampan_network::{Cidrs, PodNetwork, cni, masquerade};
 use serde_json::Value;
 
 use crate::error::{CommandError, Doing};
@@ -39,7 +38,7 @@ pub(crate) async fn beside(
     wasm: Runtime,
     settings: &NodeSettings,
     network: &PodNetwork,
-    cluster: Ipv4Net,
+    cluster: Cidrs,
 ) -> Result<Runtime, CommandError> {
     let Some(found) = sampan_linux::find(settings.container_runtime.as_deref()) else { return Ok(wasm) };
     let socket = found.path().display().to_string();
@@ -55,7 +54,7 @@ pub(crate) async fn beside(
         Config {
             directory: settings.data_dir.join("kubelet/linux"),
             keeps_running: settings.keeps_pods,
-            host_addresses: vec![Ipv4Addr::LOCALHOST.into(), settings.address()],
+            host_addresses: network.host_port_addresses(),
             rotation: Rotation {
                 max_bytes: settings.pods.logs.max_bytes,
                 max_files: settings.pods.logs.max_files,
@@ -66,7 +65,7 @@ pub(crate) async fn beside(
     if let Err(error) = masquerade::set_up(network.net(), cluster) {
         tracing::warn!(%error, "Linux pods reach nothing beyond the cluster: the kernel does not translate addresses");
     }
-    match (connect(&runtime, gateway).await, &found) {
+    match (connect(&runtime, &gateway).await, &found) {
         (Ok(()), _) => tracing::info!(socket, runtime = runtime.version(), "Linux containers can run"),
         (Err(why), Found::There(_)) => {
             tracing::warn!(
@@ -84,7 +83,7 @@ pub(crate) async fn beside(
             );
             let runtime = runtime.clone();
             tokio::spawn(async move {
-                while connect(&runtime, gateway).await.is_err() {
+                while connect(&runtime, &gateway).await.is_err() {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 tracing::info!(runtime = runtime.version(), "Linux containers can run");
@@ -98,7 +97,7 @@ pub(crate) async fn beside(
 }
 
 /// Finds the runtime's folders and installs this node's network there.
-async fn connect(runtime: &LinuxRuntime, gateway: Ipv4Addr) -> Result<(), String> {
+async fn connect(runtime: &LinuxRuntime, gateway: &[IpAddr]) -> Result<(), String> {
     let explain = |error: RuntimeError| sampan_util::error::chain(&error);
     runtime.list_sandboxes().await.map_err(explain)?;
     let config = runtime.configuration().await.map_err(explain)?;

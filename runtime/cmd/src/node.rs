@@ -1,17 +1,15 @@
 //! This machine's node: creates its network, images, WebAssembly runtime and kubelet.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use sampan_agent::NodeRouter;
 use sampan_client::{ApiLink, SharedInformers};
 use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::ingress::Counts;
 use sampan_network::policy::guard;
-use sampan_network::{FarPods, Overlay, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp, StandIn};
+use sampan_network::{Cidrs, FarPods, Overlay, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp};
 use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
 use sampan_wasm::images::ImageStore;
@@ -33,9 +31,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The range of pod addresses.
-    pub(crate) cluster_cidr: Ipv4Net,
+    pub(crate) cluster_cidr: Cidrs,
     /// The range of service addresses.
-    pub(crate) service_cidr: Ipv4Net,
+    pub(crate) service_cidr: Cidrs,
     /// The length of a node's part of the range; `None`: it follows from the number of its pods.
     pub(crate) prefix: Option<u8>,
     /// The index of this node's part.
@@ -83,15 +81,10 @@ pub(crate) async fn start(
     let (names, dns) = resolver::new(place, &settings.resolv_conf, &mut informers)?;
     resolver::serve(components, &services, &dns, names.clone());
     resolver::follow(components, api.client.clone(), names.clone());
-    let addresses = watch::channel(BTreeSet::from([network.node_address()]));
-    let policies = Policies::with_stand_in(
-        &settings.name,
-        network.net(),
-        addresses.1.clone(),
-        Some(StandIn::new(place.cluster_cidr)),
-    );
+    let addresses = watch::channel(BTreeSet::from_iter(network.node_addresses()));
+    let policies = Policies::new(&settings.name, place.cluster_cidr, network.net(), addresses.1.clone());
     let cluster = Arc::new(ClusterNetwork::new(place, &network, services, names, policies.clone()));
-    let (runtime, images) = containers(settings, cluster.clone())?;
+    let (runtime, images) = containers(settings, &network, cluster.clone())?;
     let counts = Counts::default();
     let around = services::Surroundings {
         node: &settings.name,
@@ -101,7 +94,7 @@ pub(crate) async fn start(
         runtime: runtime.clone(),
         client: api.client.clone(),
         addresses,
-        ingress: settings.ingress,
+        settings,
         counts: counts.clone(),
         remote: reached.elsewhere(),
     };
@@ -134,11 +127,12 @@ pub(crate) async fn start(
     config.dns = dns;
     config.max_pods = max_pods;
     config.static_pods = Some(static_pods::follow(components, &settings.pods.manifests));
-    config.api_service = place.service_cidr.hosts().next().map(|ip| (ip.to_string(), place.api_port));
+    config.api_service = place.service_cidr.at(1).next().map(|ip| (ip.to_string(), place.api_port));
     config.services = known;
     config.link = api.link;
     config.clock_skew = api.clock_skew;
     config.ingress = counts;
+    config.policies = Some(policies.clone());
     start_kubelet(components, settings, config, (network, policies), reached).await
 }
 
@@ -170,7 +164,7 @@ async fn pod_network(settings: &NodeSettings, place: &Place) -> Result<Arc<PodNe
     let range = RangeConfig {
         cluster: place.cluster_cidr,
         max_pods: settings.max_pods,
-        node_address: settings.ip,
+        node_addresses: settings.ips.clone(),
         node_index: place.index,
         node_prefix: place.prefix,
         ..RangeConfig::default()
@@ -257,6 +251,7 @@ fn check_room(settings: &NodeSettings, place: &Place) -> Result<(), CommandError
 /// The runtime and the images, which share the engines.
 fn containers(
     settings: &NodeSettings,
+    pods: &PodNetwork,
     network: Arc<ClusterNetwork>,
 ) -> Result<(WasmRuntime, Arc<ImageStore>), CommandError> {
     let engines =
@@ -268,7 +263,7 @@ fn containers(
     let mut config = RuntimeConfig::new(settings.data_dir.join("runtime"));
     config.network = network;
     config.rotation = settings.pods.logs;
-    config.host_addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), settings.address()];
+    config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())
         .doing(|| "the WebAssembly runtime cannot start".to_owned())?;
     Ok((runtime, images))

@@ -1,7 +1,7 @@
 //! Creates the node's resolver: in process for guests, and over UDP and TCP at the address of the
 //! cluster's DNS for all other programs on the machine.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,10 +35,10 @@ pub(crate) fn new(
     informers: &mut SharedInformers,
 ) -> Result<(Arc<Resolver>, NodeDns), CommandError> {
     let objects = Watched { services: informers.reader(), slices: informers.reader() };
-    let server = dns::address(place.service_cidr).map(IpAddr::V4);
+    let server = dns::address(place.service_cidr);
     let machine = Arc::new(Machine::new(resolv_conf, Path::new("/etc/hosts")));
-    let ranges = [place.cluster_cidr, place.service_cidr].map(ipnet::IpNet::V4);
-    let ranges = ranges.into_iter().chain(LOOPBACK_PODS.parse()).collect();
+    let ranges = place.cluster_cidr.iter().chain(place.service_cidr.iter());
+    let ranges = ranges.chain(LOOPBACK_PODS.parse()).collect();
     let serial = u32::try_from(Timestamp::now().as_second()).unwrap_or_default();
     let domain = dns::CLUSTER_DOMAIN;
     let zone = Zone::new(domain, server, ranges, serial)

@@ -19,8 +19,8 @@ use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::remote::RemotePods;
 use sampan_network::service::{PortName, Protocol};
 use sampan_network::{
-    Announcer, FarPods, IngressConfig, IngressProxy, LocalPods, PodNetwork, Policies, Proxy, ProxyConfig,
-    ServiceRange, own_addresses,
+    Announcer, Family, FarPods, IngressConfig, IngressProxy, LocalPods, PodNetwork, Policies, Proxy,
+    ProxyConfig, ServiceRange, own_addresses,
 };
 use sampan_wasm::{HostNetwork, MadeBy, ResolveError, Transport, WasmRuntime};
 use tokio::sync::watch;
@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::node::Place;
+use crate::settings::NodeSettings;
 
 /// After a change of the policies, further changes within this time are handled together with it.
 const BETWEEN: Duration = Duration::from_millis(500);
@@ -56,9 +57,9 @@ impl ClusterNetwork {
     ) -> Self {
         let mut host = HostNetwork::default();
         // The ranges of the cluster are configured, so only the loopback range of the default stays.
-        host.ranges.retain(|(network, _)| network.is_loopback());
+        host.ranges.retain(|range| range.addr().is_loopback());
         for range in [place.cluster_cidr, place.service_cidr, pods.net()] {
-            host.ranges.push((range.network(), range.prefix_len()));
+            host.ranges.extend(range.iter());
         }
         Self { host, services, names, policies, proxy: OnceLock::new(), far: OnceLock::new() }
     }
@@ -183,8 +184,7 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) client: kube::Client,
     /// The machine's own addresses, with the sender that updates them.
     pub(crate) addresses: (watch::Sender<BTreeSet<IpAddr>>, watch::Receiver<BTreeSet<IpAddr>>),
-    /// The ports for ingresses.
-    pub(crate) ingress: Ports,
+    pub(crate) settings: &'a NodeSettings,
     /// The counts of responses for ingresses.
     pub(crate) counts: Counts,
     /// Connects to pods of other nodes.
@@ -204,6 +204,7 @@ pub(crate) fn start(
     let (announcer, announced) = Announcer::new(around.node, around.client.clone(), informers);
     let config = ProxyConfig {
         announced,
+        mode: around.settings.proxy_mode,
         node: around.node.to_owned(),
         pods: around.place.cluster_cidr,
         own_pods: around.pods.net(),
@@ -233,17 +234,18 @@ pub(crate) fn start(
     let policies = around.network.policies.clone();
     let client = around.client.clone();
     components.start("policies", STOP_TIMEOUT, |shutdown| policies.follow(client, informers, shutdown));
-    let carrying = proxy.clone();
+    let (carrying, families) = (proxy.clone(), families(around.pods));
     components.start("services", STOP_TIMEOUT, |shutdown| async move {
-        tokio::join!(carrying.run(shutdown.clone()), own_addresses::follow(own, shutdown));
+        tokio::join!(carrying.run(shutdown.clone()), own_addresses::follow(families, own, shutdown));
         services.tear_down().await;
     });
-    let ports = around.ingress;
+    let ports = around.settings.ingress;
     if ports == (Ports { http: 0, https: 0 }) {
         return Ok(());
     }
     let config = IngressConfig {
         ports,
+        proxy_protocol: around.settings.proxy_protocol.clone(),
         addresses,
         proxy,
         names: Arc::clone(&around.network.names),
@@ -254,6 +256,16 @@ pub(crate) fn start(
     let ingresses = IngressProxy::new(config, informers).doing(|| "ingresses cannot be served".to_owned())?;
     components.start("ingresses", STOP_TIMEOUT, |shutdown| ingresses.run(shutdown));
     Ok(())
+}
+
+/// The families in which the node opens ports: IPv4, and IPv6 if the node or its pods use it.
+fn families(pods: &PodNetwork) -> Vec<Family> {
+    pods.node_addresses()
+        .into_iter()
+        .map(Family::of)
+        .chain(pods.net().families())
+        .chain([Family::V4])
+        .collect()
 }
 
 /// Creates an event which says that a client waits for a service's first pod. It does not use the event recorder,

@@ -1,15 +1,16 @@
 //! Converts the command line to settings: adds defaults and validates everything before any component starts.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Taint;
 use sampan_apiserver::OidcSettings;
 use sampan_controllers::Addresses;
 use sampan_network::ingress::Ports;
+use sampan_network::{Cidrs, Family, ProxyMode};
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
 use sampan_transport::ProtocolRange;
@@ -40,7 +41,7 @@ pub(crate) struct NodeSettings {
     /// The folder for claims' folders.
     pub(crate) storage_dir: PathBuf,
     pub(crate) name: String,
-    pub(crate) ip: Option<IpAddr>,
+    pub(crate) ips: Vec<IpAddr>,
     pub(crate) resolv_conf: PathBuf,
     /// The file with the settings of image registries; it may be missing if no option names it.
     pub(crate) registries: RegistriesFile,
@@ -48,6 +49,9 @@ pub(crate) struct NodeSettings {
     pub(crate) taints: Vec<Taint>,
     /// The ports for ingresses.
     pub(crate) ingress: Ports,
+    /// The load balancers that send PROXY protocol headers to these ports.
+    pub(crate) proxy_protocol: Vec<IpNet>,
+    pub(crate) proxy_mode: ProxyMode,
     pub(crate) max_pods: u32,
     /// The socket of the runtime for Linux containers; `None`: the one that is found on the machine.
     pub(crate) container_runtime: Option<String>,
@@ -80,11 +84,13 @@ impl NodeSettings {
             storage_dir: args.default_local_storage_path.unwrap_or_else(|| data_dir.join("storage")),
             data_dir,
             name: node_name::choose(args.node_name.as_deref())?,
-            ip: args.node_ip,
+            ips: node_ips(args.node_ip)?,
             resolv_conf: args.resolv_conf,
             labels: labels(&args.node_label)?,
             taints: taints(&args.node_taint)?,
             ingress: Ports { http: args.ingress_http_port, https: args.ingress_https_port },
+            proxy_protocol: args.ingress_proxy_protocol,
+            proxy_mode: args.proxy_mode,
             max_pods: args.max_pods,
             container_runtime: args.container_runtime_endpoint,
             keeps_pods: mode != Mode::Dev,
@@ -97,7 +103,7 @@ impl NodeSettings {
 
     /// The node's address.
     pub(crate) fn address(&self) -> IpAddr {
-        self.ip.unwrap_or_else(sampan_network::node_address::primary)
+        self.ips.first().copied().unwrap_or_else(sampan_network::node_address::primary)
     }
 }
 
@@ -154,8 +160,8 @@ pub(crate) struct Settings {
     pub(crate) tls_san: Vec<String>,
     pub(crate) kubeconfig: PathBuf,
     pub(crate) kubeconfig_mode: u32,
-    pub(crate) cluster_cidr: Ipv4Net,
-    pub(crate) service_cidr: Ipv4Net,
+    pub(crate) cluster_cidr: Cidrs,
+    pub(crate) service_cidr: Cidrs,
     pub(crate) node_prefix: Option<u8>,
     /// The addresses for services of type LoadBalancer.
     pub(crate) load_balancers: Addresses,
@@ -208,18 +214,12 @@ impl Settings {
     /// Adds the defaults of a mode and validates the options.
     fn new(mode: Mode, args: ClusterArgs) -> Result<Self, CommandError> {
         let node = NodeSettings::new(mode, args.node)?;
+        let family = if args.cluster_cidr.has_ipv6() { Family::V6 } else { Family::of(node.address()) };
         let (loopback, kubeconfig) = match mode {
-            Mode::Dev => (Ipv4Addr::LOCALHOST, node.data_dir.join("kubeconfig.yaml")),
-            Mode::Server | Mode::Agent => (Ipv4Addr::UNSPECIFIED, PathBuf::from("/etc/sampan/sampan.yaml")),
+            Mode::Dev => (Ipv4Addr::LOCALHOST.into(), node.data_dir.join("kubeconfig.yaml")),
+            Mode::Server | Mode::Agent => (family.unspecified(), PathBuf::from("/etc/sampan/sampan.yaml")),
         };
-        let service_cidr =
-            args.service_cidr.unwrap_or_else(|| service_range(mode, sampan_network::can_route()));
-        if overlap(&args.cluster_cidr, &service_cidr) {
-            return Err(CommandError::new(format!(
-                "--cluster-cidr {} and --service-cidr {service_cidr} overlap; choose ranges apart from each other",
-                args.cluster_cidr
-            )));
-        }
+        let service_cidr = service_ranges(mode, args.cluster_cidr, args.service_cidr)?;
         if args.node_monitor_grace_period < node.heartbeat * 2 {
             return Err(CommandError::new(format!(
                 "--node-monitor-grace-period must be at least {:?}: nodes renew their leases every {:?}",
@@ -230,14 +230,14 @@ impl Settings {
         Ok(Self {
             mode,
             node,
-            bind_address: args.bind_address.unwrap_or(loopback.into()),
+            bind_address: args.bind_address.unwrap_or(loopback),
             port: args.https_listen_port,
             advertise_address: args.advertise_address,
             tls_san: args.tls_san,
             kubeconfig: args.write_kubeconfig.unwrap_or(kubeconfig),
             kubeconfig_mode: args.write_kubeconfig_mode,
-            cluster_cidr: args.cluster_cidr.trunc(),
-            service_cidr: service_cidr.trunc(),
+            cluster_cidr: args.cluster_cidr,
+            service_cidr,
             node_prefix: None,
             load_balancers: args.load_balancer_range.unwrap_or_default(),
             agent: !args.disable_agent,
@@ -299,8 +299,30 @@ fn service_range(mode: Mode, routes: Result<(), String>) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(first, 43, 0, 0), 16)
 }
 
-fn overlap(a: &Ipv4Net, b: &Ipv4Net) -> bool {
-    a.contains(&b.network()) || b.contains(&a.network())
+/// The ranges of services: the given ones if they suit those of the pods, or the default of each family.
+fn service_ranges(mode: Mode, pods: Cidrs, given: Option<Cidrs>) -> Result<Cidrs, CommandError> {
+    let services = given.unwrap_or_else(|| {
+        pods.map(|range| match range {
+            IpNet::V4(_) => service_range(mode, sampan_network::can_route()).into(),
+            IpNet::V6(_) => Ipv6Net::new_assert(Ipv6Addr::new(0xfd00, 0x43, 0, 0, 0, 0, 0, 0), 112).into(),
+        })
+    });
+    let wrong = if pods.overlaps(services) {
+        "overlap; choose ranges apart from each other"
+    } else if !pods.families().eq(services.families()) {
+        "must have the same address families, in the same order"
+    } else {
+        return Ok(services);
+    };
+    Err(CommandError::new(format!("--cluster-cidr {pods} and --service-cidr {services} {wrong}")))
+}
+
+fn node_ips(given: Vec<IpAddr>) -> Result<Vec<IpAddr>, CommandError> {
+    match *given {
+        [] | [_] => Ok(given),
+        [one, other] if one.is_ipv4() != other.is_ipv4() => Ok(given),
+        _ => Err(CommandError::new("--node-ip takes one address, or one IPv4 and one IPv6 address")),
+    }
 }
 
 fn labels(given: &[String]) -> Result<BTreeMap<String, String>, CommandError> {
@@ -373,9 +395,15 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_ranges_are_detected() {
-        let net = |text: &str| text.parse().unwrap();
-        assert!(overlap(&net("10.0.0.0/8"), &net("10.43.0.0/16")));
-        assert!(!overlap(&net("10.42.0.0/16"), &net("10.43.0.0/16")));
+    fn the_ranges_of_services_suit_those_of_pods() {
+        for (pods, given, expected) in [
+            ("fd42::/56,10.42.0.0/16", "", "fd00:43::/112,10.43.0.0/16"),
+            ("10.0.0.0/8", "", "overlap"),
+            ("10.42.0.0/16,fd42::/56", "10.43.0.0/16", "same address families"),
+        ] {
+            let found = service_ranges(Mode::Server, pods.parse().unwrap(), given.parse().ok());
+            let found = found.map_or_else(|error| error.to_string(), |ranges| ranges.to_string());
+            assert!(found.contains(expected), "{found}");
+        }
     }
 }

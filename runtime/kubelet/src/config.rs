@@ -108,6 +108,8 @@ pub struct Config {
     pub clock_skew: Option<ClockSkew>,
     /// The number of requests that this node has answered for ingresses.
     pub ingress: sampan_network::ingress::Counts,
+    /// The network policies, which must know a pod before it starts.
+    pub policies: Option<sampan_network::Policies>,
     /// The container runtime.
     pub runtime: Arc<dyn ContainerRuntime>,
     /// The image service.
@@ -180,6 +182,7 @@ impl Config {
             link: None,
             clock_skew: None,
             ingress: sampan_network::ingress::Counts::default(),
+            policies: None,
             runtime,
             images,
             network,

@@ -49,7 +49,7 @@ pub struct Context {
     /// Containers that ended only because the node was shut down.
     pub interrupted: HashSet<ContainerId>,
     /// The addresses that pods had before the agent started, by UID.
-    pub former_addresses: Mutex<HashMap<String, IpAddr>>,
+    pub former_addresses: Mutex<HashMap<String, Vec<IpAddr>>>,
 }
 
 impl Context {
@@ -81,6 +81,6 @@ impl Context {
 
     /// The facts of a pod with these addresses.
     pub fn facts(&self, addresses: &[IpAddr]) -> PodFacts {
-        PodFacts { pod_ips: addresses.to_vec(), host_ip: self.config.network.node_address() }
+        PodFacts { pod_ips: addresses.to_vec(), host_ips: self.config.network.node_addresses() }
     }
 }

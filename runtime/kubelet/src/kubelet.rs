@@ -133,7 +133,7 @@ impl Kubelet {
                     && ledger::host_ports(&pod).iter().any(|port| port.port == i32::from(address.port()))
             };
             network.is_in_use(address.ip())
-                || address.ip() == network.node_address() && manager.all().iter().any(has_port)
+                || network.node_addresses().contains(&address.ip()) && manager.all().iter().any(has_port)
         })
     }
 
@@ -279,14 +279,11 @@ fn note_node(context: &Context, node: &Node) {
 }
 
 /// Reserves the addresses of earlier sandboxes for their pods.
-fn claim_addresses(config: &Config, sandboxes: &[SandboxStatus]) -> HashMap<String, IpAddr> {
+fn claim_addresses(config: &Config, sandboxes: &[SandboxStatus]) -> HashMap<String, Vec<IpAddr>> {
     let mut kept = HashMap::new();
     for sandbox in sandboxes {
-        for address in &sandbox.addresses {
-            let IpAddr::V4(v4) = address else { continue };
-            if config.network.claim(*v4) && !sandbox.ready {
-                kept.insert(sandbox.pod.uid.clone(), *address);
-            }
+        if let Some(addresses) = config.network.claim(&sandbox.addresses).filter(|_| !sandbox.ready) {
+            kept.insert(sandbox.pod.uid.clone(), addresses);
         }
     }
     kept

@@ -153,8 +153,8 @@ impl Manager {
     /// Releases the address that was reserved for a pod.
     fn release_former_address(&self, uid: &str) {
         let former = self.context.former_addresses.lock().remove(uid);
-        if let Some(std::net::IpAddr::V4(address)) = former {
-            self.context.config.network.release(address);
+        if let Some(addresses) = former {
+            self.context.config.network.release(&addresses);
         }
     }
 
@@ -277,8 +277,8 @@ impl Manager {
         if state.settled || state.gone || (state.halting.is_some() && !spec::is_deleted(pod)) {
             return;
         }
-        let node = self.context.config.network.node_address();
-        let status = status::status(pod, state, reported.as_ref(), node, now);
+        let node = self.context.config.network.node_addresses();
+        let status = status::status(pod, state, reported.as_ref(), &node, now);
         if reported.as_ref() != Some(&status) {
             self.context.statuses.set(&slot.uid, &status);
             *reported = Some(status);

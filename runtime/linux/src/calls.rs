@@ -113,7 +113,7 @@ impl Inner {
     pub(crate) async fn check_address(&self, id: &str, config: &SandboxConfig) -> Result<(), RuntimeError> {
         let network = self.sandbox_status(id).await?.network.unwrap_or_default();
         let wanted = config.addresses.first().map(ToString::to_string).unwrap_or_default();
-        if config.host_network || network.ip == wanted {
+        if config.host_network || network.ip.parse().is_ok_and(|ip| config.addresses.contains(&ip)) {
             return Ok(());
         }
         let why = format!(

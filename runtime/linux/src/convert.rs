@@ -17,7 +17,7 @@ use crate::proto::cri;
 
 /// The owner of a sandbox or container: the data directory of the node that created it. The node ignores all others.
 pub(crate) const OWNER: &str = "sampan.dev/owner";
-/// The pod's address, for the CNI plugin.
+/// The pod's addresses with commas between them, for the CNI plugin.
 const ADDRESS: &str = "sampan.dev/address";
 /// The configuration of a sandbox.
 const CONFIG: &str = "sampan.dev/sandbox";
@@ -61,8 +61,9 @@ pub(crate) fn sandbox(owner: &str, config: &SandboxConfig) -> cri::PodSandboxCon
     if let Ok(text) = serde_json::to_string(config) {
         annotations.insert(CONFIG.to_owned(), text);
     }
-    if let Some(address) = config.addresses.first() {
-        annotations.insert(ADDRESS.to_owned(), address.to_string());
+    if !config.addresses.is_empty() {
+        let addresses: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
+        annotations.insert(ADDRESS.to_owned(), addresses.join(","));
     }
     let dns = &config.dns;
     // Without servers the runtime copies the machine's `resolv.conf`.

@@ -1,49 +1,44 @@
-//! Addresses of load balancers: the node that a service's annotation names answers ARP requests for the service's
+//! Addresses of load balancers: the node that a service's annotation names answers ARP and NDP for the service's
 //! load balancer address on the local network.
 //!
-//! The node adds the address to the interface whose network contains it, so that the kernel answers the ARP requests.
+//! The node adds the address to the interface whose network contains it, so that the kernel answers the requests.
 //! The address has a short lifetime there: the node renews it while it can reach an API server, and the kernel
 //! removes it when this program or its connection to the servers ends, before another node takes the address over.
-//! After adding an address, the node sends ARP messages to its neighbours, because their ARP caches may still hold
+//! After adding an address, the node announces it to its neighbours, because their caches may still hold
 //! another machine's hardware address.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::AsRawFd as _;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
-use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
 use rtnetlink::Handle;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
+use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::packet_route::link::LinkAttribute;
 use sampan_api::ingress::BALANCER_NODE;
 use sampan_client::{Reader, SharedInformers};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::route::{explain, with_handle};
+use crate::neighbours;
+use crate::own_addresses::{address_of, is_own};
+use crate::route::{add_address, explain, remove_address, with_handle};
 
-/// The label on the interface that marks the addresses of load balancers.
-pub(crate) const LABEL: &str = "sampan-balance";
 /// The lifetime of an address on the interface, unless it is renewed: shorter than the time after which a node counts
 /// as lost.
 const LIFE: Duration = Duration::from_secs(20);
 /// The time between two renewals.
 const RENEW: Duration = Duration::from_secs(6);
-/// The pauses before the ARP messages that follow a new address: there are several because a neighbour may miss the
+/// The pauses before the announcements that follow a new address: there are several because a neighbour may miss the
 /// first.
 const TELL: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2)];
 /// The `RuntimeClass` that is requested to test the connection; it need not exist.
 const ANY: &str = "wasm";
-/// The length in bytes of an Ethernet frame with an ARP message.
-const FRAME: usize = 42;
 
 /// See the module's description.
 pub struct Announcer {
@@ -95,16 +90,12 @@ impl Announcer {
         matches!(tokio::time::timeout(RENEW, classes.get_opt(ANY)).await, Ok(Ok(_)))
     }
 
-    async fn keep(&self, wanted: BTreeSet<Ipv4Addr>) {
+    async fn keep(&self, wanted: BTreeSet<IpAddr>) {
         let held = self.held.borrow().clone();
         let mut now = BTreeSet::new();
-        let gone = |held: &IpAddr| match held {
-            IpAddr::V4(held) if !wanted.contains(held) => Some(*held),
-            _ => None,
-        };
-        let gone: Vec<Ipv4Addr> = held.iter().filter_map(gone).collect();
+        let gone: Vec<IpAddr> = held.difference(&wanted).copied().collect();
         for address in gone {
-            match with_handle(async |handle| remove(&handle, address).await).await {
+            match with_handle(async |handle| remove_address(&handle, address).await).await {
                 Ok(()) => tracing::info!(%address, "another node answers for this address from now on"),
                 Err(why) => {
                     tracing::warn!(%address, why, "an address that is not this node's any more stays")
@@ -112,10 +103,10 @@ impl Announcer {
             }
         }
         for address in wanted {
-            let is_new = !held.contains(&IpAddr::V4(address));
+            let is_new = !held.contains(&address);
             match with_handle(async |handle| put(&handle, address).await).await {
                 Ok(interface) => {
-                    now.insert(IpAddr::V4(address));
+                    now.insert(address);
                     if is_new {
                         tracing::info!(%address, interface, "this node answers for the address from now on");
                         tokio::spawn(tell(interface, address));
@@ -133,7 +124,7 @@ impl Announcer {
 }
 
 /// The load balancer addresses of the services whose annotation names this node.
-fn wanted(services: &[Arc<Service>], node: &str) -> BTreeSet<Ipv4Addr> {
+fn wanted(services: &[Arc<Service>], node: &str) -> BTreeSet<IpAddr> {
     let named = |service: &&Arc<Service>| {
         let annotations = service.metadata.annotations.as_ref();
         annotations.and_then(|all| all.get(BALANCER_NODE)).is_some_and(|named| named == node)
@@ -146,20 +137,12 @@ fn wanted(services: &[Arc<Service>], node: &str) -> BTreeSet<Ipv4Addr> {
 }
 
 /// Renews an address, or adds it to the interface whose network contains it. Returns the interface's name.
-async fn put(handle: &Handle, address: Ipv4Addr) -> Result<String, String> {
+async fn put(handle: &Handle, address: IpAddr) -> Result<String, String> {
     let known: Vec<AddressMessage> =
         handle.address().get().execute().try_collect().await.map_err(|error| explain(&error))?;
     let index =
         interface(&known, address).ok_or("no interface of this machine is in the network of the address")?;
-    let mut adding = handle.address().add(index, address.into(), 32).replace();
-    let life = u32::try_from(LIFE.as_secs()).unwrap_or(u32::MAX);
-    let mut cache = CacheInfo::default();
-    (cache.ifa_preferred, cache.ifa_valid) = (life, life);
-    adding
-        .message_mut()
-        .attributes
-        .extend([AddressAttribute::Label(LABEL.to_owned()), AddressAttribute::CacheInfo(cache)]);
-    adding.execute().await.map_err(|error| explain(&error))?;
+    add_address(handle, index, address, LIFE).await?;
     let link = handle.link().get().match_index(index).execute().try_next().await;
     let link = link.map_err(|error| explain(&error))?.ok_or("the interface is gone")?;
     let name = link.attributes.into_iter().find_map(|attribute| match attribute {
@@ -169,79 +152,24 @@ async fn put(handle: &Handle, address: Ipv4Addr) -> Result<String, String> {
     name.ok_or_else(|| "the interface has no name".to_owned())
 }
 
-async fn remove(handle: &Handle, address: Ipv4Addr) -> Result<(), String> {
-    let known: Vec<AddressMessage> =
-        handle.address().get().execute().try_collect().await.map_err(|error| explain(&error))?;
-    let is_meant = |message: &AddressMessage| is_announced(message) && own(message) == Some(address);
-    let meant: Vec<AddressMessage> = known.into_iter().filter(is_meant).collect();
-    for message in meant {
-        handle.address().del(message).execute().await.map_err(|error| explain(&error))?;
-    }
-    Ok(())
-}
-
-fn is_announced(message: &AddressMessage) -> bool {
-    message.attributes.iter().any(|one| matches!(one, AddressAttribute::Label(label) if label == LABEL))
-}
-
-fn own(message: &AddressMessage) -> Option<Ipv4Addr> {
-    message.attributes.iter().find_map(|attribute| match attribute {
-        AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
-        _ => None,
-    })
-}
-
 /// The index of the interface whose network contains an address.
-fn interface(known: &[AddressMessage], address: Ipv4Addr) -> Option<u32> {
-    let networks = known.iter().filter(|message| !is_announced(message)).filter_map(|message| {
-        let network = Ipv4Net::new(own(message)?, message.header.prefix_len).ok()?;
+fn interface(known: &[AddressMessage], address: IpAddr) -> Option<u32> {
+    let networks = known.iter().filter(|message| is_own(message)).filter_map(|message| {
+        let network = IpNet::new(address_of(message)?, message.header.prefix_len).ok()?;
         (network.contains(&address) && !network.addr().is_loopback())
             .then_some((network, message.header.index))
     });
     networks.max_by_key(|(network, _)| network.prefix_len()).map(|(_, index)| index)
 }
 
-/// Sends the neighbours ARP messages which say that this machine has an address.
-async fn tell(interface: String, address: Ipv4Addr) {
+/// Tells the neighbours that this machine has an address.
+async fn tell(interface: String, address: IpAddr) {
     for pause in TELL {
         tokio::time::sleep(pause).await;
-        if let Err(error) = tell_once(&interface, address) {
+        if let Err(error) = neighbours::announce(&interface, address) {
             return tracing::warn!(%address, %error, "neighbours may look for the address elsewhere for a while");
         }
     }
-}
-
-fn tell_once(interface: &str, address: Ipv4Addr) -> io::Result<()> {
-    let found = nix::ifaddrs::getifaddrs()?.find_map(|one| {
-        (one.interface_name == interface).then(|| one.address?.as_link_addr().copied()).flatten()
-    });
-    let link: LinkAddr = found.ok_or(io::ErrorKind::NotFound)?;
-    let hardware = link.addr().ok_or(io::ErrorKind::Unsupported)?;
-    let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
-    sendto(socket.as_raw_fd(), &frame(hardware, address), &link, MsgFlags::empty())?;
-    Ok(())
-}
-
-/// An ARP announcement (RFC 5227): a broadcast request for the machine's own address. Neighbours that have another
-/// hardware address for it in their caches replace that.
-fn frame(hardware: [u8; 6], address: Ipv4Addr) -> [u8; FRAME] {
-    let everybody = [0xff; 6];
-    let parts: [&[u8]; 8] = [
-        &everybody,
-        &hardware,
-        // The frame's type is ARP; then: Ethernet, IPv4, the lengths of both kinds of addresses, and "request".
-        &[8, 6],
-        &[0, 1, 8, 0, 6, 4, 0, 1],
-        &hardware,
-        &address.octets(),
-        &[0; 6],
-        &address.octets(),
-    ];
-    let mut frame = [0; FRAME];
-    for (to, from) in frame.iter_mut().zip(parts.into_iter().flatten()) {
-        *to = *from;
-    }
-    frame
 }
 
 #[cfg(test)]
@@ -259,13 +187,5 @@ mod tests {
         };
         let all = [service("a", "192.0.2.1"), service("b", "192.0.2.2"), service("a", "no address")];
         assert_eq!(wanted(&all, "a"), BTreeSet::from(["192.0.2.1".parse().unwrap()]));
-    }
-
-    #[test]
-    fn neighbours_are_told_in_a_frame_of_arp() {
-        let frame = frame([2, 0, 0, 0, 0, 9], Ipv4Addr::new(192, 0, 2, 7));
-        assert_eq!(frame[..14], [255, 255, 255, 255, 255, 255, 2, 0, 0, 0, 0, 9, 8, 6]);
-        assert_eq!(frame[22..32], [2, 0, 0, 0, 0, 9, 192, 0, 2, 7], "who has it");
-        assert_eq!(frame[38..], [192, 0, 2, 7]);
     }
 }

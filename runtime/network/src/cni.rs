@@ -1,7 +1,7 @@
 //! The network of a Linux pod, as a CNI plugin: a pair of virtual interfaces with a route on each side.
 //!
 //! The container runtime starts this program under the plugin's name, as root. The kubelet has chosen the pod's
-//! address and passes it in the pod's annotations, so the plugin needs no state and no connection to the node.
+//! addresses and passes them in the pod's annotations, so the plugin needs no state and no connection to the node.
 //!
 //! The route to the pod is in the same table as the one that makes the node's range local, and is more specific:
 //! in the main table it would be found only without additional rules. The pod reaches the machine through the
@@ -10,18 +10,21 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
 use futures::TryStreamExt as _;
+use ipnet::IpNet;
+use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
-use rtnetlink::packet_route::route::RouteScope;
-use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use rtnetlink::packet_route::route::RouteAttribute;
+use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
-use crate::route::{PROTOCOL, TABLE_LOCAL, explain};
+use crate::route::{self, LO, TABLE_LOCAL, explain};
+use crate::{Family, sysctl};
 
 /// The plugin's name.
 pub const PLUGIN: &str = "sampan-cni";
@@ -29,10 +32,8 @@ pub const PLUGIN: &str = "sampan-cni";
 const LOOPBACK: &str = "loopback";
 /// The file of the network's configuration; the runtime uses the first file of its folder.
 const CONFIGURATION: &str = "10-sampan.conflist";
-/// The position of the pod's address in the runtime's request.
+/// The position of the pod's addresses in the runtime's request; commas separate them.
 const ADDRESS: &str = "/runtimeConfig/io.kubernetes.cri.pod-annotations/sampan.dev~1address";
-/// The index of the loopback interface in every namespace.
-const LO: u32 = 1;
 /// The CNI specification's code for an input or output error.
 const IO_ERROR: u32 = 5;
 
@@ -118,27 +119,31 @@ impl Request {
     }
 
     async fn add(&self) -> Result<Value, String> {
-        let address = self.config.pointer(ADDRESS).and_then(Value::as_str);
-        let address: Ipv4Addr = address
-            .and_then(|text| text.parse().ok())
-            .ok_or("the pod has no address: sampan's node did not create it")?;
-        let gateway = self.config.get("gateway").and_then(Value::as_str).and_then(|text| text.parse().ok());
-        let gateway: Ipv4Addr = gateway.ok_or("the configuration has no gateway")?;
+        let addresses = addresses(&self.config)?;
         let (namespace, pod) = self.enter()?;
         let machine = connect(None).map_err(|error| error.to_string())?;
         let device = self.device();
-        let made = self.pair(&machine, &pod, &namespace, &device, address, gateway).await;
+        let made = self.pair(&machine, &pod, &namespace, &device, &addresses).await;
         if let Err(error) = made {
             // A half-configured pair is removed; the runtime gets the error.
             drop(self.delete().await);
             return Err(explain(&error));
         }
-        forward(&device).map_err(|error| format!("packets of {device} cannot be forwarded: {error}"))?;
+        let (mut ips, mut routes) = (Vec::new(), Vec::new());
+        for (address, gateway) in addresses {
+            let family = Family::of(address);
+            forward(&device, family)
+                .map_err(|error| format!("packets of {device} cannot be forwarded: {error}"))?;
+            ips.push(
+                json!({ "address": IpNet::from(address).to_string(), "gateway": gateway, "interface": 1 }),
+            );
+            routes.push(json!({ "dst": format!("{}/0", family.unspecified()), "gw": gateway }));
+        }
         Ok(json!({
             "cniVersion": self.version(),
             "interfaces": [{ "name": device }, { "name": self.interface, "sandbox": self.namespace }],
-            "ips": [{ "address": format!("{address}/32"), "gateway": gateway, "interface": 1 }],
-            "routes": [{ "dst": "0.0.0.0/0", "gw": gateway }],
+            "ips": ips,
+            "routes": routes,
         }))
     }
 
@@ -148,8 +153,7 @@ impl Request {
         pod: &Handle,
         namespace: &File,
         device: &str,
-        address: Ipv4Addr,
-        gateway: Ipv4Addr,
+        addresses: &[(IpAddr, IpAddr)],
     ) -> Result<(), rtnetlink::Error> {
         let peer = LinkMessageBuilder::<LinkUnspec>::new()
             .name(self.interface.clone())
@@ -161,25 +165,32 @@ impl Request {
             .build();
         machine.link().add(pair).execute().await?;
         let (outside, hardware) = find(machine, device).await?;
-        let (inside, _) = find(pod, &self.interface).await?;
+        let (inside, pods_hardware) = find(pod, &self.interface).await?;
         let up = LinkMessageBuilder::<LinkUnspec>::new().index(inside).up().build();
         pod.link().change(up).execute().await?;
-        pod.address().add(inside, address.into(), 32).execute().await?;
-        pod.neighbours().add(inside, gateway.into()).link_layer_address(&hardware).execute().await?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new;
-        let to_gateway =
-            route().destination_prefix(gateway, 32).output_interface(inside).scope(RouteScope::Link);
-        pod.route().add(to_gateway.build()).execute().await?;
-        pod.route().add(route().gateway(gateway).build()).execute().await?;
-        let to_pod = route()
-            .destination_prefix(address, 32)
-            .output_interface(outside)
-            // The source address that the pod sees for the machine's own packets.
-            .pref_source(gateway)
-            .scope(RouteScope::Link)
-            .table_id(TABLE_LOCAL)
-            .protocol(PROTOCOL);
-        machine.route().add(to_pod.build()).replace().execute().await
+        for &(address, gateway) in addresses {
+            let mut adding = pod.address().add(inside, address, IpNet::from(address).prefix_len());
+            if address.is_ipv6() {
+                // Neither side waits for the detection of duplicate addresses.
+                adding.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+                machine
+                    .neighbours()
+                    .add(outside, address)
+                    .link_layer_address(&pods_hardware)
+                    .execute()
+                    .await?;
+            }
+            adding.execute().await?;
+            pod.neighbours().add(inside, gateway).link_layer_address(&hardware).execute().await?;
+            pod.route().add(route::through(gateway.into(), inside, None)).execute().await?;
+            let mut default = route::of_family(address.into());
+            default.attributes.push(RouteAttribute::Gateway(gateway.into()));
+            pod.route().add(default).execute().await?;
+            let mut to_pod = route::through(address.into(), outside, Some(gateway));
+            to_pod.header.table = TABLE_LOCAL;
+            machine.route().add(to_pod).replace().execute().await?;
+        }
+        Ok(())
     }
 
     /// Removes the pair, and with it its routes. The namespace may be missing, for example after a restart of the machine.
@@ -190,6 +201,20 @@ impl Request {
             Err(_) => Ok(()),
         }
     }
+}
+
+/// The pod's addresses, each with the gateway of its family.
+fn addresses(config: &Value) -> Result<Vec<(IpAddr, IpAddr)>, &'static str> {
+    let list = |at: &str| -> Option<Vec<IpAddr>> {
+        config.pointer(at)?.as_str()?.split(',').map(|one| one.parse().ok()).collect()
+    };
+    let addresses = list(ADDRESS).ok_or("the pod has no address: sampan's node did not create it")?;
+    let gateways = list("/gateway").unwrap_or_default();
+    let with_gateway = |address: IpAddr| {
+        let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == address.is_ipv4());
+        Ok((address, *gateway.ok_or("the configuration has no gateway")?))
+    };
+    addresses.into_iter().map(with_gateway).collect()
 }
 
 /// Opens a netlink connection to the kernel, in the machine's network namespace or another: a socket stays in the one
@@ -222,23 +247,23 @@ async fn find(handle: &Handle, name: &str) -> Result<(u32, Vec<u8>), rtnetlink::
 
 /// Allows forwarding of an interface's packets to other interfaces, and of their responses from outside the machine,
 /// whatever the machine's settings for other packets are.
-fn forward(device: &str) -> io::Result<()> {
-    let routes = std::fs::read_to_string("/proc/net/route")?;
-    for interface in [device].into_iter().chain(ways_out(&routes)) {
-        let path = format!("/proc/sys/net/ipv4/conf/{interface}/forwarding");
-        if std::fs::read_to_string(&path)?.trim() != "1" {
-            std::fs::write(path, "1")?;
+fn forward(device: &str, family: Family) -> io::Result<()> {
+    let routes = std::fs::read_to_string(match family {
+        Family::V4 => "/proc/net/route",
+        Family::V6 => {
+            sysctl::ignore_routers(device)?;
+            sysctl::forward_ipv6_on_old_kernels()?;
+            "/proc/net/ipv6_route"
         }
-    }
-    Ok(())
+    })?;
+    [device].into_iter().chain(ways_out(&routes)).try_for_each(|interface| sysctl::forward(interface, family))
 }
 
-/// The interfaces with default routes, from the kernel's routing table.
+/// The interfaces with default routes, from the kernel's routing table for IPv4 or IPv6.
 fn ways_out(routes: &str) -> impl Iterator<Item = &str> {
-    routes.lines().filter_map(|line| {
-        let mut fields = line.split_whitespace();
-        let (interface, destination) = (fields.next()?, fields.next()?);
-        (destination == "00000000").then_some(interface)
+    routes.lines().filter_map(|line| match *line.split_whitespace().collect::<Vec<_>>() {
+        [interface, "00000000", ..] | [_, "00", .., interface] if interface != "lo" => Some(interface),
+        _ => None,
     })
 }
 
@@ -247,7 +272,7 @@ fn ways_out(routes: &str) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// When a file cannot be written.
-pub fn install(programs: &Path, configurations: &Path, gateway: Ipv4Addr) -> io::Result<Option<PathBuf>> {
+pub fn install(programs: &Path, configurations: &Path, gateways: &[IpAddr]) -> io::Result<Option<PathBuf>> {
     std::fs::create_dir_all(programs)?;
     std::fs::create_dir_all(configurations)?;
     let own = std::env::current_exe()?;
@@ -259,7 +284,7 @@ pub fn install(programs: &Path, configurations: &Path, gateway: Ipv4Addr) -> io:
     }
     let plugin = json!({
         "type": PLUGIN,
-        "gateway": gateway,
+        "gateway": gateways.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(","),
         "capabilities": { "io.kubernetes.cri.pod-annotations": true },
     });
     let text = json!({ "cniVersion": "1.0.0", "name": "sampan", "plugins": [plugin] }).to_string();
@@ -299,7 +324,7 @@ mod tests {
     fn the_plugin_is_installed_once_and_preferred_networks_are_reported() {
         let folder = tempfile::tempdir().unwrap();
         let (programs, networks) = (folder.path().join("bin"), folder.path().join("net.d"));
-        let gateway = Ipv4Addr::new(10, 42, 0, 1);
+        let gateway = &[IpAddr::from([10, 42, 0, 1])];
         for _ in 0..2 {
             assert_eq!(install(&programs, &networks, gateway).unwrap(), None);
         }

@@ -1,15 +1,13 @@
 //! Checks whether the pods' range is in use already: a machine may run another cluster whose pods
 //! have the same addresses, and a local route would make them unreachable.
 
-use std::net::Ipv4Addr;
-
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 /// A route of the machine, with the fields that matter here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownRoute {
     /// Its destination.
-    pub destination: Ipv4Net,
+    pub destination: IpNet,
     /// Whether it makes its destination local to this machine.
     pub local: bool,
     /// Whether an earlier run of this program created it.
@@ -17,11 +15,12 @@ pub struct KnownRoute {
 }
 
 /// The first route that overlaps `range` and was not created by this program. The default route does not count.
-pub fn find<'a>(routes: &'a [KnownRoute], range: &Ipv4Net) -> Option<&'a KnownRoute> {
+pub fn find<'a>(routes: &'a [KnownRoute], range: &IpNet) -> Option<&'a KnownRoute> {
     routes.iter().find(|route| {
         let destination = route.destination;
-        // A route to a whole private block does not mean that the range is in use.
-        let specific = destination.prefix_len() > 8 && destination.addr() != Ipv4Addr::UNSPECIFIED;
+        // A route to a whole private block, or a whole IPv6 site, does not mean that the range is in use.
+        let block = if destination.addr().is_ipv4() { 8 } else { 48 };
+        let specific = destination.prefix_len() > block && !destination.addr().is_unspecified();
         !route.ours && specific && (destination.contains(range) || range.contains(&destination))
     })
 }

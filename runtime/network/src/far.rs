@@ -13,15 +13,14 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::Overlay;
 use crate::proxy::{both_ways, listen, reset_on_close};
 use crate::remote::RemotePods;
 use crate::stand_in::StandIn;
+use crate::{Cidrs, Overlay};
 
 /// How long a socket stays open without a new connection.
 const KEPT: Duration = Duration::from_secs(60);
@@ -35,7 +34,7 @@ const DIAL: Duration = Duration::from_secs(10);
 pub struct FarPods(Arc<Inner>);
 
 struct Inner {
-    own: Ipv4Net,
+    own: Cidrs,
     /// Whether this machine's pods have addresses of the cluster's range, not loopback addresses.
     routed: bool,
     stand_in: StandIn,
@@ -61,10 +60,10 @@ struct ForwardedPort {
 impl FarPods {
     /// For a node whose pods have the range `own`, which is a part of `cluster` or of the loopback range. Must be
     /// called on the Tokio runtime that is to forward the connections.
-    pub fn new(cluster: Ipv4Net, own: Ipv4Net, overlay: Overlay, remote: Arc<dyn RemotePods>) -> Self {
+    pub fn new(cluster: Cidrs, own: Cidrs, overlay: Overlay, remote: Arc<dyn RemotePods>) -> Self {
         Self(Arc::new(Inner {
             own,
-            routed: cluster.contains(&own),
+            routed: cluster.overlaps(own),
             stand_in: StandIn::new(cluster),
             overlay,
             remote,
@@ -77,7 +76,7 @@ impl FarPods {
     /// `to` itself.
     pub fn here(&self, to: SocketAddr) -> Option<SocketAddr> {
         let IpAddr::V4(ip) = to.ip() else { return None };
-        if self.0.own.contains(&ip) || (self.0.routed && !ip.is_loopback()) {
+        if self.0.own.contains(to.ip()) || (self.0.routed && !ip.is_loopback()) {
             return None;
         }
         let node = self.0.overlay.node_of(ip)?;

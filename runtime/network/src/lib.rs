@@ -7,16 +7,19 @@
 //! is stored: a restarted node claims the addresses in its pods' statuses.
 
 mod announce;
+mod cidrs;
 pub mod cni;
 pub mod conflict;
 pub mod dns;
 mod far;
 pub mod ingress;
 pub mod masquerade;
+mod neighbours;
 mod netfilter;
 pub mod node_address;
 pub mod overlay;
 pub mod own_addresses;
+mod packet;
 pub mod plan;
 mod pod_network;
 pub mod policy;
@@ -28,8 +31,10 @@ pub mod route;
 pub mod service;
 mod service_range;
 mod stand_in;
+mod sysctl;
 
 pub use announce::Announcer;
+pub use cidrs::{Cidrs, Family, InvalidCidrs};
 pub use far::FarPods;
 pub use ingress::{IngressConfig, IngressProxy};
 pub use overlay::Overlay;
@@ -37,7 +42,7 @@ pub use plan::{Addressing, NetworkError, RangeConfig};
 pub use pod_network::{PodNetwork, SetUp};
 pub use policy::Policies;
 pub use privilege::can_route;
-pub use proxy::{LocalPods, Proxy, ProxyConfig};
+pub use proxy::{LocalPods, Proxy, ProxyConfig, ProxyMode};
 pub use range::PodRange;
 pub use service_range::ServiceRange;
 pub use stand_in::StandIn;

@@ -1,57 +1,61 @@
 //! Lets Linux pods connect to addresses outside the cluster: no machine there has a route to the pods, so their
 //! packets get the machine's address as their source.
 //!
-//! This is one rule in an nftables table of its own, set over netlink in one transaction. (`nft list ruleset`
+//! This is one rule for each family, in an nftables table of its own, set over netlink in one transaction. (`nft list ruleset`
 //! shows it, but that program is not needed.)
 
 use std::io;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use crate::netfilter::{self, Chain, Message, expression, number, value};
+use crate::packet::octets;
+use crate::{Cidrs, Family};
 
 /// The chain for outgoing packets, with the priority of address translation.
 const POSTROUTING: u32 = 4;
 const PRIORITY: i32 = 100;
-// The offsets of the addresses in an IPv4 header.
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
 
 /// Masquerades packets from `pods` to addresses outside `cluster`. Another call replaces the rule.
 ///
 /// # Errors
 /// When the kernel refuses, for example because it has no nftables.
-pub fn set_up(pods: Ipv4Net, cluster: Ipv4Net) -> io::Result<()> {
-    netfilter::commit(&table(pods, cluster))
+pub fn set_up(pods: Cidrs, cluster: Cidrs) -> io::Result<()> {
+    pods.iter().zip(cluster.iter()).try_for_each(|(pods, cluster)| netfilter::commit(&table(pods, cluster)))
 }
 
 /// All messages of the transaction.
-fn table(pods: Ipv4Net, cluster: Ipv4Net) -> Vec<Message> {
+fn table(pods: IpNet, cluster: IpNet) -> Vec<Message> {
+    let family = Family::of(pods.addr());
+    let (source, length) = family.source_field();
     let expressions =
-        [within(SOURCE, pods, true), within(DESTINATION, cluster, false), vec![expression("masq", &[])]];
+        [within(source, pods, true), within(source + length, cluster, false), vec![expression("masq", &[])]];
     let chain = Chain { name: "out", kind: "nat", hook: POSTROUTING, priority: PRIORITY };
-    netfilter::table(&format!("sampan-{}", pods.network()), &[(chain, vec![expressions.concat()])])
+    netfilter::table(
+        family,
+        &format!("sampan-{}", pods.network()).replace(':', "-"),
+        &[(chain, vec![expressions.concat()])],
+    )
 }
 
 /// Matches packets whose address at this offset is (or is not) in a range.
-fn within(offset: u32, range: Ipv4Net, wanted: bool) -> Vec<Vec<u8>> {
-    // Loads 4 bytes of the network header into register 1, masks them, and compares.
+fn within(offset: u32, range: IpNet, wanted: bool) -> Vec<Vec<u8>> {
+    let family = Family::of(range.addr());
+    let (_, length) = family.source_field();
+    // Loads the address from the network header into register 1, masks it, and compares.
     vec![
-        expression("payload", &[number(1, 1), number(2, 1), number(3, offset), number(4, 4)]),
+        expression("payload", &[number(1, 1), number(2, 1), number(3, offset), number(4, length)]),
         expression(
             "bitwise",
             &[
                 number(1, 1),
                 number(2, 1),
-                number(3, 4),
-                value(4, &range.netmask().octets()),
-                value(5, &[0; 4]),
+                number(3, length),
+                value(4, &octets(range.netmask())),
+                value(5, &octets(family.unspecified())),
             ],
         ),
-        expression(
-            "cmp",
-            &[number(1, 1), number(2, u32::from(!wanted)), value(3, &range.network().octets())],
-        ),
+        expression("cmp", &[number(1, 1), number(2, u32::from(!wanted)), value(3, &octets(range.network()))]),
     ]
 }
 
@@ -61,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_rule_names_both_ranges() {
-        let net = |text: &str| text.parse::<Ipv4Net>().unwrap();
+        let net = |text: &str| text.parse::<IpNet>().unwrap();
         let batch = netfilter::batch(&table(net("10.42.3.0/24"), net("10.42.0.0/16")));
         for range in [[10, 42, 3, 0], [10, 42, 0, 0]] {
             assert!(batch.windows(4).any(|part| part == range));

@@ -1,19 +1,22 @@
 //! Writes tables of nftables over netlink, each in one transaction; the program `nft` is not needed.
 
 use std::io;
+use std::os::fd::OwnedFd;
 
 use rustix::net::netlink::{self, SocketAddrNetlink};
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+
+use crate::Family;
 
 // Numbers of <linux/netlink.h> and <linux/netfilter/nf_tables.h>.
 pub(crate) const REQUEST: u16 = 1;
 pub(crate) const ACK: u16 = 4;
-const CREATE: u16 = 0x400;
+pub(crate) const CREATE: u16 = 0x400;
 const APPEND: u16 = 0x800;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
-const NFTABLES: u16 = 10;
-const NEW_TABLE: u16 = NFTABLES << 8;
+pub(crate) const NFTABLES: u16 = 10;
+pub(crate) const NEW_TABLE: u16 = NFTABLES << 8;
 const DELETE_TABLE: u16 = (NFTABLES << 8) | 2;
 const NEW_CHAIN: u16 = (NFTABLES << 8) | 3;
 const NEW_RULE: u16 = (NFTABLES << 8) | 6;
@@ -22,6 +25,24 @@ const NESTED: u16 = 0x8000;
 const ERROR: u16 = 2;
 /// The length in bytes of the netlink header that each message begins with.
 pub(crate) const HEADER: usize = 16;
+
+impl Family {
+    /// The kernel's number for the family.
+    pub(crate) fn number(self) -> u8 {
+        match self {
+            Self::V4 => IPV4,
+            Self::V6 => 10,
+        }
+    }
+
+    /// The offset of the source address in a packet, and its length in bytes; the destination follows it.
+    pub(crate) fn source_field(self) -> (u32, u32) {
+        match self {
+            Self::V4 => (12, 4),
+            Self::V6 => (8, 16),
+        }
+    }
+}
 
 /// A chain of rules, and the hook at which the kernel runs it.
 #[derive(Clone, Copy, Debug)]
@@ -45,8 +66,9 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    fn of_table(kind: u16, flags: u16, body: Vec<u8>) -> Self {
-        Self { kind, flags: REQUEST | ACK | flags, family: IPV4, about: 0, body }
+    /// A message that changes a table or a part of it.
+    pub(crate) fn of_table(family: Family, kind: u16, flags: u16, body: Vec<u8>) -> Self {
+        Self { kind, flags: REQUEST | ACK | flags, family: family.number(), about: 0, body }
     }
 
     fn of_batch(kind: u16) -> Self {
@@ -69,28 +91,49 @@ impl Message {
 }
 
 /// The messages that remove a table, whether or not it exists.
-pub(crate) fn removal(name: &str) -> Vec<Message> {
+pub(crate) fn removal(family: Family, name: &str) -> Vec<Message> {
     let table = text(1, name);
     // Removing a missing table would fail, so the table is created first if it is missing.
-    vec![Message::of_table(NEW_TABLE, CREATE, table.clone()), Message::of_table(DELETE_TABLE, 0, table)]
+    vec![
+        Message::of_table(family, NEW_TABLE, CREATE, table.clone()),
+        Message::of_table(family, DELETE_TABLE, 0, table),
+    ]
 }
 
 /// The messages that create a table with its chains and their rules, and replace a table of the same name. Each rule
 /// is a list of expressions.
-pub(crate) fn table(name: &str, chains: &[(Chain, Vec<Vec<Vec<u8>>>)]) -> Vec<Message> {
+pub(crate) fn table(family: Family, name: &str, chains: &[(Chain, Vec<Vec<Vec<u8>>>)]) -> Vec<Message> {
     let table = text(1, name);
-    let mut messages = removal(name);
-    messages.push(Message::of_table(NEW_TABLE, CREATE, table.clone()));
+    let mut messages = removal(family, name);
+    messages.push(Message::of_table(family, NEW_TABLE, CREATE, table));
     for (chain, rules) in chains {
-        let hook = nested(4, &[number(1, chain.hook), attribute(2, &chain.priority.to_be_bytes())]);
-        let made = [table.clone(), text(3, chain.name), hook, text(7, chain.kind)].concat();
-        messages.push(Message::of_table(NEW_CHAIN, CREATE, made));
-        for rule in rules {
-            let made = [table.clone(), text(2, chain.name), nested(4, rule)].concat();
-            messages.push(Message::of_table(NEW_RULE, CREATE | APPEND, made));
-        }
+        messages.push(chain.creation(family, name));
+        messages.extend(rules.iter().map(|rule| chain.rule(family, name, rule)));
     }
     messages
+}
+
+impl Chain {
+    /// The message that creates the chain in a table.
+    pub(crate) fn creation(&self, family: Family, table: &str) -> Message {
+        let hook = nested(4, &[number(1, self.hook), attribute(2, &self.priority.to_be_bytes())]);
+        Message::of_table(
+            family,
+            NEW_CHAIN,
+            CREATE,
+            [text(1, table), text(3, self.name), hook, text(7, self.kind)].concat(),
+        )
+    }
+
+    /// The message that appends a rule, a list of expressions.
+    pub(crate) fn rule(&self, family: Family, table: &str, rule: &[Vec<u8>]) -> Message {
+        Message::of_table(
+            family,
+            NEW_RULE,
+            CREATE | APPEND,
+            [text(1, table), text(2, self.name), nested(4, rule)].concat(),
+        )
+    }
 }
 
 /// Encodes messages as one transaction.
@@ -105,14 +148,28 @@ pub(crate) fn batch(messages: &[Message]) -> Vec<u8> {
 /// # Errors
 /// The first error that the kernel reports.
 pub(crate) fn commit(messages: &[Message]) -> io::Result<()> {
-    let socket = rustix::net::socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::NETFILTER))?;
-    rustix::net::sendto(&socket, &batch(messages), SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+    exchange(&open()?, &batch(messages)).map(drop)
+}
+
+/// Opens a netlink socket to netfilter.
+pub(crate) fn open() -> io::Result<OwnedFd> {
+    Ok(rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        Some(netlink::NETFILTER),
+    )?)
+}
+
+/// Sends a request over a netlink socket. Returns the responses, or the first error among them.
+pub(crate) fn exchange(socket: &OwnedFd, request: &[u8]) -> io::Result<Vec<u8>> {
+    rustix::net::sendto(socket, request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
     // The kernel has processed all messages when `sendto` returns, so all its responses can be read at once.
-    let mut answers = vec![0; 8192];
+    let (mut answers, mut part) = (Vec::new(), [0; 8192]);
     loop {
-        match rustix::net::recv(&socket, &mut answers[..], RecvFlags::DONTWAIT) {
-            Ok((count, _)) => check(answers.get(..count).unwrap_or_default())?,
-            Err(rustix::io::Errno::AGAIN) => return Ok(()),
+        match rustix::net::recv(socket, &mut part[..], RecvFlags::DONTWAIT) {
+            Ok((count, _)) => answers.extend_from_slice(part.get(..count).unwrap_or_default()),
+            Err(rustix::io::Errno::AGAIN) => return check(&answers).map(|()| answers),
             Err(error) => return Err(error.into()),
         }
     }
@@ -194,7 +251,7 @@ mod tests {
         assert_eq!(number(3, 1), [8_u16.to_ne_bytes(), 3_u16.to_ne_bytes(), [0, 0], [0, 1]].concat());
         assert_eq!(text(1, "ab").len(), 8, "padded");
         let chain = Chain { name: "out", kind: "nat", hook: 4, priority: -7 };
-        let batch = batch(&table("t", &[(chain, vec![vec![expression("masq", &[])]])]));
+        let batch = batch(&table(Family::V4, "t", &[(chain, vec![vec![expression("masq", &[])]])]));
         let kinds: Vec<u16> = messages(&batch).map(|(kind, _)| kind).collect();
         assert_eq!(kinds, [BATCH_BEGIN, NEW_TABLE, DELETE_TABLE, NEW_TABLE, NEW_CHAIN, NEW_RULE, BATCH_END]);
         let (_, made) = messages(&batch).nth(4).unwrap();

@@ -1,54 +1,85 @@
-//! Reads from an IPv4 packet what the overlay network needs. Pure.
+//! Reads the header of an IPv4 or IPv6 packet. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-/// The length in bytes of an IPv4 header without options.
-const HEADER: usize = 20;
-
-/// The source and the destination of a packet.
+/// The fields of a header that the overlay network and the policies need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ends {
+pub(crate) struct Header<'a> {
     /// The source address.
-    pub(super) from: Ipv4Addr,
+    pub(crate) from: IpAddr,
     /// The destination address.
-    pub(super) to: Ipv4Addr,
+    pub(crate) to: IpAddr,
+    /// The number of the protocol, or of the extension header, that follows.
+    pub(crate) protocol: u8,
+    /// The bytes after the header.
+    pub(crate) payload: &'a [u8],
+    /// The packet's length in bytes, as the header states it.
+    length: usize,
 }
 
-/// The source and the destination of a packet; `None` if it is not a complete IPv4 packet.
-pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
-    let header = packet.first_chunk::<HEADER>()?;
-    let [first, _, l0, l1, _, _, _, _, _, _, _, _, s0, s1, s2, s3, d0, d1, d2, d3] = *header;
-    let length = usize::from(u16::from_be_bytes([l0, l1]));
-    let whole = first >> 4 == 4 && first & 15 >= 5 && length == packet.len();
-    whole.then(|| Ends { from: Ipv4Addr::new(s0, s1, s2, s3), to: Ipv4Addr::new(d0, d1, d2, d3) })
+/// The header at the beginning of a packet; `None` if there is none.
+pub(crate) fn header(packet: &[u8]) -> Option<Header<'_>> {
+    let first = *packet.first()?;
+    match first >> 4 {
+        4 if first & 15 >= 5 => Some(Header {
+            from: field::<4>(packet, 12)?.into(),
+            to: field::<4>(packet, 16)?.into(),
+            protocol: *packet.get(9)?,
+            payload: packet.get(usize::from(first & 15) * 4..)?,
+            length: u16::from_be_bytes(field(packet, 2)?).into(),
+        }),
+        6 => Some(Header {
+            from: field::<16>(packet, 8)?.into(),
+            to: field::<16>(packet, 24)?.into(),
+            protocol: *packet.get(6)?,
+            payload: packet.get(40..)?,
+            length: 40 + usize::from(u16::from_be_bytes(field(packet, 4)?)),
+        }),
+        _ => None,
+    }
+}
+
+/// The same, but `None` unless the packet is complete.
+pub(crate) fn complete(packet: &[u8]) -> Option<Header<'_>> {
+    header(packet).filter(|header| header.length == packet.len())
+}
+
+/// The bytes at an offset.
+pub(crate) fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+/// An address as it stands in a packet.
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn packet(from: &str, to: &str, payload: usize) -> Vec<u8> {
-        let mut packet = vec![0; HEADER + payload];
-        packet[0] = 0x45;
-        let length = u16::try_from(packet.len()).unwrap();
-        packet[2..4].copy_from_slice(&length.to_be_bytes());
-        packet[12..16].copy_from_slice(&from.parse::<Ipv4Addr>().unwrap().octets());
-        packet[16..20].copy_from_slice(&to.parse::<Ipv4Addr>().unwrap().octets());
-        packet
+    /// A packet of a protocol to port 80.
+    pub(crate) fn packet(from: &str, to: &str, protocol: u8) -> Vec<u8> {
+        let head = if from.contains(':') {
+            vec![0x60, 0, 0, 0, 0, 4, protocol, 64]
+        } else {
+            vec![0x45, 0, 0, 24, 0, 0, 0, 0, 64, protocol, 0, 0]
+        };
+        [head, octets(from.parse().unwrap()), octets(to.parse().unwrap()), vec![9, 9, 0, 80]].concat()
     }
 
     #[test]
-    fn ends_are_read_of_whole_packets_only() {
-        let good = packet("10.42.0.2", "10.42.1.3", 8);
-        let found = ends(&good).unwrap();
-        assert_eq!((found.from.to_string(), found.to.to_string()), ("10.42.0.2".into(), "10.42.1.3".into()));
-        assert_eq!(ends(&good[..27]), None, "cut off");
-        assert_eq!(ends(&[0x45]), None);
-        assert_eq!(ends(&[]), None);
-        let mut other = good.clone();
-        other[0] = 0x60;
-        assert_eq!(ends(&other), None, "IPv6");
-        other[0] = 0x42;
-        assert_eq!(ends(&other), None, "a header shorter than there is");
+    fn only_whole_packets_are_complete() {
+        for (from, to) in [("10.42.0.2", "10.42.1.3"), ("fd42::2", "fd42:0:0:1::3")] {
+            let mut good = packet(from, to, 6);
+            let found = complete(&good).unwrap();
+            assert_eq!((found.from.to_string(), found.to.to_string()), (from.into(), to.into()));
+            assert!((0..good.len()).all(|length| complete(&good[..length]).is_none()));
+            good[0] = 0x42;
+            assert_eq!(complete(&good), None, "a header shorter than there is");
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+
+use crate::{Cidrs, cidrs};
 
 /// Why a node has no pod network.
 #[derive(Debug, thiserror::Error)]
@@ -14,13 +16,13 @@ pub enum NetworkError {
     #[error("cannot make the pod range {net} local: {why}")]
     Route {
         /// The range.
-        net: Ipv4Net,
+        net: Cidrs,
         /// The reason, for users.
         why: String,
     },
     /// Every address of the range is in use.
     #[error("no free address in the pod range {0}")]
-    Exhausted(Ipv4Net),
+    Exhausted(Cidrs),
 }
 
 /// How pods' addresses become local to the machine.
@@ -38,31 +40,31 @@ pub enum Addressing {
 #[derive(Clone, Debug)]
 pub struct RangeConfig {
     /// The range of the cluster's pods.
-    pub cluster: Ipv4Net,
+    pub cluster: Cidrs,
     /// The range to use if routes cannot be created.
     pub loopback: Ipv4Net,
     /// The index of this node's part of the range; the first node has 0.
     pub node_index: u32,
-    /// The prefix length of a node's part; `None`: it follows from `max_pods`.
+    /// The prefix length of a node's IPv4 part; `None`: it follows from `max_pods`.
     pub node_prefix: Option<u8>,
     /// The largest number of pods on the node.
     pub max_pods: u32,
     /// How addresses become local.
     pub addressing: Addressing,
-    /// The node's own address; `None`: the one that the kernel uses towards the outside.
-    pub node_address: Option<IpAddr>,
+    /// The node's own addresses; empty: those that the kernel uses towards the outside.
+    pub node_addresses: Vec<IpAddr>,
 }
 
 impl Default for RangeConfig {
     fn default() -> Self {
         Self {
-            cluster: net(Ipv4Addr::new(10, 42, 0, 0), 16),
+            cluster: net(Ipv4Addr::new(10, 42, 0, 0), 16).into(),
             loopback: net(Ipv4Addr::new(127, 42, 0, 0), 16),
             node_index: 0,
             node_prefix: None,
             max_pods: 110,
             addressing: Addressing::Auto,
-            node_address: None,
+            node_addresses: Vec::new(),
         }
     }
 }
@@ -83,31 +85,43 @@ pub fn node_prefix(max_pods: u32) -> u8 {
     u8::try_from(32_u32.saturating_sub(bits)).unwrap_or(0)
 }
 
+/// The prefix length of a node's part of `whole`, given that of IPv4 parts. An IPv6 part is a /64, or a 256th of a range
+/// that is smaller than a /56; it never has fewer addresses than the IPv4 part.
+pub fn prefix_in(whole: IpNet, ipv4_prefix: u8) -> u8 {
+    match whole {
+        IpNet::V4(_) => ipv4_prefix,
+        IpNet::V6(_) => (whole.prefix_len() + 8).max(64).min(ipv4_prefix.saturating_add(96)),
+    }
+}
+
 /// The `index`th part of `whole` with the given prefix length.
-pub fn part(whole: Ipv4Net, prefix: u8, index: u32) -> Result<Ipv4Net, NetworkError> {
-    if prefix < whole.prefix_len() || prefix > 30 {
+fn part(whole: IpNet, prefix: u8, index: u32) -> Result<IpNet, NetworkError> {
+    if prefix < whole.prefix_len() || prefix > whole.max_prefix_len() - 2 {
         return Err(NetworkError::Config(format!(
             "a node needs a /{prefix} of pod addresses, which the range {whole} does not hold; \
              give a larger range or fewer pods per node"
         )));
     }
-    let parts = 1_u64 << (prefix - whole.prefix_len());
-    if u64::from(index) >= parts {
-        return Err(NetworkError::Config(format!(
+    let base = cidrs::add(whole.network(), u128::from(index) << (whole.max_prefix_len() - prefix));
+    let found = base.and_then(|base| IpNet::new(base, prefix).ok());
+    found.filter(|found| whole.contains(found)).ok_or_else(|| {
+        let parts = 1_u128 << (prefix - whole.prefix_len());
+        NetworkError::Config(format!(
             "the pod range {whole} has {parts} parts of /{prefix}; node number {index} gets none"
-        )));
-    }
-    let base = u32::from(whole.network()) | (index << (32 - u32::from(prefix)));
-    Ok(net(Ipv4Addr::from(base), prefix))
+        ))
+    })
 }
 
-/// The node's part of the cluster's range and of the loopback range.
-pub fn node_ranges(config: &RangeConfig) -> Result<(Ipv4Net, Ipv4Net), NetworkError> {
-    let prefix = config.node_prefix.unwrap_or_else(|| node_prefix(config.max_pods));
-    if !config.loopback.addr().is_loopback() {
-        return Err(NetworkError::Config(format!("{} is no loopback range", config.loopback)));
+impl RangeConfig {
+    /// The prefix length of the node's IPv4 part. It determines the number of pod addresses in both families.
+    pub(crate) fn prefix(&self) -> u8 {
+        self.node_prefix.unwrap_or_else(|| node_prefix(self.max_pods))
     }
-    Ok((part(config.cluster, prefix, config.node_index)?, part(config.loopback, prefix, config.node_index)?))
+
+    /// The node's part of the cluster's ranges, or of the loopback range.
+    pub(crate) fn part_of(&self, whole: Cidrs) -> Result<Cidrs, NetworkError> {
+        whole.try_map(|whole| part(whole, prefix_in(whole, self.prefix()), self.node_index))
+    }
 }
 
 /// The result of the attempt to make the routed range local.
@@ -171,11 +185,16 @@ mod tests {
     #[test]
     fn both_ranges_are_cut_alike() {
         let config = RangeConfig { node_index: 2, max_pods: 10_000, ..Default::default() };
-        let (routed, loopback) = node_ranges(&config).unwrap();
-        assert_eq!(routed.to_string(), "10.42.128.0/18");
-        assert_eq!(loopback.to_string(), "127.42.128.0/18");
-        let wrong = RangeConfig { loopback: "10.0.0.0/16".parse().unwrap(), ..Default::default() };
-        assert!(node_ranges(&wrong).is_err());
+        for (whole, own) in [
+            ("10.42.0.0/16,fd42::/56", Some("10.42.128.0/18,fd42:0:0:2::/64")),
+            ("127.42.0.0/16", Some("127.42.128.0/18")),
+            ("fd42::/64", Some("fd42::200:0:0:0/72")),
+            ("fd42::/112", Some("fd42::8000/114")),
+            ("fd42::/120", None),
+        ] {
+            let found = config.part_of(whole.parse().unwrap()).ok();
+            assert_eq!(found.map(|found| found.to_string()).as_deref(), own, "{whole}");
+        }
     }
 
     #[test]

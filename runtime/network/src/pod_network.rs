@@ -3,12 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Instant;
 
-use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 
 use crate::plan::{self, Addressing, Choice, NetworkError, RangeConfig};
 use crate::range::PodRange;
-use crate::{node_address, route};
+use crate::{Cidrs, node_address, route};
 
 /// How the pods' addresses became local.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,41 +25,49 @@ pub enum SetUp {
 #[derive(Debug)]
 pub struct PodNetwork {
     range: Mutex<PodRange>,
-    net: Ipv4Net,
+    net: Cidrs,
     set_up: SetUp,
-    node: IpAddr,
+    /// The node's own addresses, the primary one first.
+    node: Mutex<Vec<IpAddr>>,
+    /// Whether the user has named them.
+    node_is_fixed: bool,
 }
 
 impl PodNetwork {
     /// Sets up the node's part of the range: tries the local route, and falls back to loopback
     /// addresses if the configuration allows it.
     pub async fn set_up(config: &RangeConfig) -> Result<Self, NetworkError> {
-        let (routed, loopback) = plan::node_ranges(config)?;
-        let attempt = match config.addressing {
+        let routed = config.part_of(config.cluster)?;
+        // Loopback addresses are IPv4, so they cannot replace the primary addresses of an IPv6 cluster.
+        let addressing = if routed.first().addr().is_ipv6() { Addressing::Routed } else { config.addressing };
+        let attempt = match addressing {
             Addressing::Loopback => None,
             Addressing::Auto | Addressing::Routed => Some(route::add_local(routed).await),
         };
-        let (net, set_up) = match plan::choose(config.addressing, attempt) {
+        let (net, set_up) = match plan::choose(addressing, attempt) {
             Choice::Routed => (routed, SetUp::Routed),
-            Choice::Loopback { why } => (loopback, SetUp::Loopback { why }),
+            Choice::Loopback { why } => (config.part_of(config.loopback.into())?, SetUp::Loopback { why }),
             Choice::Refused { why } => return Err(NetworkError::Route { net: routed, why }),
         };
         match &set_up {
             SetUp::Routed => tracing::info!(range = %net, "pod addresses are routed"),
+            SetUp::Loopback { why } if routed.has_ipv6() => {
+                tracing::warn!(range = %net, why, "pods of this node have loopback addresses, and no IPv6")
+            }
             SetUp::Loopback { why } => {
                 tracing::info!(range = %net, why, "pod addresses are loopback addresses")
             }
         }
-        Ok(Self {
-            range: Mutex::new(PodRange::new(net)),
-            net,
-            set_up,
-            node: config.node_address.unwrap_or_else(node_address::primary),
-        })
+        let node_is_fixed = !config.node_addresses.is_empty();
+        let node = if node_is_fixed { config.node_addresses.clone() } else { vec![node_address::primary()] };
+        let range = Mutex::new(PodRange::new(config.prefix()));
+        let network = Self { range, net, set_up, node: Mutex::new(node), node_is_fixed };
+        network.detect_node_addresses();
+        Ok(network)
     }
 
     /// The node's range.
-    pub fn net(&self) -> Ipv4Net {
+    pub fn net(&self) -> Cidrs {
         self.net
     }
 
@@ -69,37 +76,63 @@ impl PodNetwork {
         &self.set_up
     }
 
-    /// The node's own address.
-    pub fn node_address(&self) -> IpAddr {
-        self.node
+    /// The node's own addresses, the primary one first; never empty.
+    pub fn node_addresses(&self) -> Vec<IpAddr> {
+        self.node.lock().clone()
     }
 
-    /// Allocates an address for a pod.
-    pub fn allocate(&self) -> Result<Ipv4Addr, NetworkError> {
-        self.range.lock().allocate(Instant::now()).ok_or(NetworkError::Exhausted(self.net))
+    /// The addresses at which host ports are opened: the loopback address and the node's own.
+    pub fn host_port_addresses(&self) -> Vec<IpAddr> {
+        let mut all = [vec![Ipv4Addr::LOCALHOST.into()], self.node_addresses()].concat();
+        all.dedup();
+        all
     }
 
-    /// Marks an address as in use by a pod of an earlier run. Returns false if it is not available.
-    pub fn claim(&self, address: Ipv4Addr) -> bool {
-        self.range.lock().claim(address)
+    /// Looks up the machine's present address in each family of its pods, unless the user has named the addresses.
+    /// While the machine has none, the node keeps the last ones.
+    pub fn detect_node_addresses(&self) {
+        let found: Vec<IpAddr> = self.net.families().filter_map(node_address::of_family).collect();
+        if !self.node_is_fixed && !found.is_empty() {
+            *self.node.lock() = found;
+        }
     }
 
-    /// Reserves the range's first address for the machine itself, as the gateway of Linux pods. `None` if pods'
+    /// Allocates a pod's addresses: one of each family, at the same offset in their ranges.
+    pub fn allocate(&self) -> Result<Vec<IpAddr>, NetworkError> {
+        let offset = self.range.lock().allocate(Instant::now()).ok_or(NetworkError::Exhausted(self.net))?;
+        Ok(self.net.at(offset).collect())
+    }
+
+    /// Marks addresses as in use by a pod of an earlier run. Returns the pod's addresses in the node's present
+    /// ranges; `None` if they are not available.
+    pub fn claim(&self, addresses: &[IpAddr]) -> Option<Vec<IpAddr>> {
+        let offset = self.offset(addresses)?;
+        self.range.lock().claim(offset).then(|| self.net.at(offset).collect())
+    }
+
+    /// Reserves each range's first address for the machine itself, as the gateway of Linux pods. `None` if pods'
     /// addresses are loopback addresses: other network namespaces cannot reach those.
-    pub fn reserve_gateway(&self) -> Option<Ipv4Addr> {
-        let first = self.net.hosts().next().filter(|_| self.set_up == SetUp::Routed)?;
-        self.range.lock().claim(first);
-        Some(first)
+    pub fn reserve_gateway(&self) -> Option<Vec<IpAddr>> {
+        (self.set_up == SetUp::Routed).then(|| {
+            self.range.lock().claim(1);
+            self.net.at(1).collect()
+        })
     }
 
-    /// Releases an address.
-    pub fn release(&self, address: Ipv4Addr) {
-        self.range.lock().release(address, Instant::now());
+    /// Releases a pod's addresses.
+    pub fn release(&self, addresses: &[IpAddr]) {
+        if let Some(offset) = self.offset(addresses) {
+            self.range.lock().release(offset, Instant::now());
+        }
     }
 
     /// Whether a pod has this address.
     pub fn is_in_use(&self, address: IpAddr) -> bool {
-        matches!(address, IpAddr::V4(address) if self.range.lock().is_used(address))
+        self.net.offset(address).is_some_and(|offset| self.range.lock().is_used(offset))
+    }
+
+    fn offset(&self, addresses: &[IpAddr]) -> Option<u32> {
+        addresses.iter().find_map(|address| self.net.offset(*address))
     }
 
     /// Reverts the changes that [`PodNetwork::set_up`] made to the machine.
@@ -125,7 +158,7 @@ mod tests {
     async fn loopback_addresses_can_be_bound_without_any_set_up() {
         let network = loopback().await;
         assert_eq!(network.net().to_string(), "127.42.0.0/24");
-        let address = network.allocate().unwrap();
+        let address = network.allocate().unwrap()[0];
         assert!(tokio::net::TcpListener::bind((address, 0)).await.is_ok());
     }
 
@@ -134,7 +167,7 @@ mod tests {
         // A part of the range that no other test or cluster of this machine uses.
         let config = RangeConfig { node_index: 213, ..Default::default() };
         let network = PodNetwork::set_up(&config).await.unwrap();
-        let address = network.allocate().unwrap();
+        let address = network.allocate().unwrap()[0];
         let bound = tokio::net::TcpListener::bind((address, 0)).await;
         network.tear_down().await;
         assert!(bound.is_ok(), "{address} is not local after {:?}", network.how());

@@ -5,19 +5,15 @@
 //! that was released first is reused earlier.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
-
-use ipnet::Ipv4Net;
 
 /// How long a released address is not reused.
 pub const REUSE_DELAY: Duration = Duration::from_secs(30);
 
-/// Allocates the addresses of a network, without its first (network) and last (broadcast) address.
+/// Allocates the addresses of a network, without its first (network) and last (broadcast) address. An address
+/// is its offset in the network, which is the same for IPv4 and IPv6.
 #[derive(Debug)]
 pub struct PodRange {
-    net: Ipv4Net,
-    first: u32,
     last: u32,
     /// Addresses from here on were never allocated.
     untouched: u32,
@@ -29,46 +25,24 @@ pub struct PodRange {
 }
 
 impl PodRange {
-    /// A range with every address free.
-    pub fn new(net: Ipv4Net) -> Self {
-        let network = u32::from(net.network());
-        let broadcast = u32::from(net.broadcast());
-        // A /31 or /32 has neither network nor broadcast address.
-        let (first, last) =
-            if net.prefix_len() >= 31 { (network, broadcast) } else { (network + 1, broadcast - 1) };
+    /// A range of the size of an IPv4 network with this prefix length, with every address free.
+    pub fn new(prefix: u8) -> Self {
         Self {
-            net,
-            first,
-            last,
-            untouched: first,
+            last: u32::MAX.checked_shr(prefix.into()).unwrap_or(0).saturating_sub(1),
+            untouched: 1,
             free: BTreeSet::new(),
             resting: VecDeque::new(),
             used: HashSet::new(),
         }
     }
 
-    /// The network whose addresses these are.
-    pub fn net(&self) -> Ipv4Net {
-        self.net
-    }
-
-    /// The number of addresses, used or not.
-    pub fn capacity(&self) -> usize {
-        usize::try_from(self.last - self.first).unwrap_or(usize::MAX).saturating_add(1)
-    }
-
     /// Whether an address is in use.
-    pub fn is_used(&self, address: Ipv4Addr) -> bool {
-        self.used.contains(&u32::from(address))
-    }
-
-    /// How many addresses are in use.
-    pub fn used(&self) -> usize {
-        self.used.len()
+    pub fn is_used(&self, address: u32) -> bool {
+        self.used.contains(&address)
     }
 
     /// Allocates the lowest address that is free and not recently released; `None` if all are in use.
-    pub fn allocate(&mut self, now: Instant) -> Option<Ipv4Addr> {
+    pub fn allocate(&mut self, now: Instant) -> Option<u32> {
         self.wake(now);
         let address = self
             .free
@@ -76,14 +50,13 @@ impl PodRange {
             .or_else(|| self.touch())
             .or_else(|| self.resting.pop_front().map(|(_, address)| address))?;
         self.used.insert(address);
-        Some(Ipv4Addr::from(address))
+        Some(address)
     }
 
     /// Allocates this address, for a pod that had it before. Returns false if it is in use or not in
     /// this range.
-    pub fn claim(&mut self, address: Ipv4Addr) -> bool {
-        let address = u32::from(address);
-        if address < self.first || address > self.last || self.used.contains(&address) {
+    pub fn claim(&mut self, address: u32) -> bool {
+        if address == 0 || address > self.last || self.used.contains(&address) {
             return false;
         }
         if address >= self.untouched {
@@ -96,8 +69,7 @@ impl PodRange {
     }
 
     /// Releases an address. One that is not in use is ignored.
-    pub fn release(&mut self, address: Ipv4Addr, now: Instant) {
-        let address = u32::from(address);
+    pub fn release(&mut self, address: u32, now: Instant) {
         if self.used.remove(&address) {
             self.resting.push_back((now, address));
         }
@@ -126,38 +98,29 @@ impl PodRange {
 mod tests {
     use super::*;
 
-    fn range(net: &str) -> PodRange {
-        PodRange::new(net.parse().unwrap())
-    }
-
-    fn ip(text: &str) -> Ipv4Addr {
-        text.parse().unwrap()
-    }
-
     #[test]
     fn addresses_come_in_order_without_network_and_broadcast() {
         let now = Instant::now();
-        let mut range = range("10.42.3.0/30");
-        assert_eq!(range.capacity(), 2);
-        assert_eq!(range.allocate(now), Some(ip("10.42.3.1")));
-        assert_eq!(range.allocate(now), Some(ip("10.42.3.2")));
+        let mut range = PodRange::new(30);
+        assert_eq!(range.allocate(now), Some(1));
+        assert_eq!(range.allocate(now), Some(2));
         assert_eq!(range.allocate(now), None);
     }
 
     #[test]
     fn a_released_address_rests_before_it_is_used_again() {
         let now = Instant::now();
-        let mut range = range("10.42.0.0/24");
+        let mut range = PodRange::new(24);
         let first = range.allocate(now).unwrap();
         range.release(first, now);
-        assert_eq!(range.allocate(now), Some(ip("10.42.0.2")));
+        assert_eq!(range.allocate(now), Some(2));
         assert_eq!(range.allocate(now + REUSE_DELAY), Some(first));
     }
 
     #[test]
     fn a_resting_address_is_better_than_none() {
         let now = Instant::now();
-        let mut range = range("10.42.3.0/30");
+        let mut range = PodRange::new(30);
         let first = range.allocate(now).unwrap();
         let second = range.allocate(now).unwrap();
         range.release(second, now);
@@ -169,22 +132,22 @@ mod tests {
     #[test]
     fn a_claimed_address_is_not_handed_out_and_those_below_it_are() {
         let now = Instant::now();
-        let mut range = range("10.42.0.0/24");
-        assert!(range.claim(ip("10.42.0.3")));
-        assert!(!range.claim(ip("10.42.0.3")));
-        assert!(!range.claim(ip("10.43.0.3")));
-        assert!(!range.claim(ip("10.42.0.255")));
+        let mut range = PodRange::new(24);
+        assert!(range.claim(3));
+        assert!(!range.claim(3));
+        assert!(!range.claim(0));
+        assert!(!range.claim(255));
         let got: Vec<_> = (0..3).filter_map(|_| range.allocate(now)).collect();
-        assert_eq!(got, [ip("10.42.0.1"), ip("10.42.0.2"), ip("10.42.0.4")]);
-        range.release(ip("10.42.0.2"), now);
-        assert!(range.claim(ip("10.42.0.2")), "a resting address can be claimed");
-        assert_eq!(range.used(), 4);
+        assert_eq!(got, [1, 2, 4]);
+        range.release(2, now);
+        assert!(range.claim(2), "a resting address can be claimed");
+        assert_eq!(range.used.len(), 4);
     }
 
     #[test]
     fn releasing_twice_does_not_hand_an_address_out_twice() {
         let now = Instant::now();
-        let mut range = range("10.42.0.0/24");
+        let mut range = PodRange::new(24);
         let first = range.allocate(now).unwrap();
         range.release(first, now);
         range.release(first, now);

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::Ipv4Net;
 
 use crate::pod_network::SetUp;
-use crate::route;
+use crate::{Cidrs, route};
 
 /// The range of the loopback addresses on a machine that cannot have the services' own addresses.
 const STAND_IN: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 43, 0, 0), 16);
@@ -14,7 +14,7 @@ const STAND_IN: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 43, 0, 0), 16);
 /// The services' addresses on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceRange {
-    range: Ipv4Net,
+    range: Cidrs,
     how: How,
 }
 
@@ -30,8 +30,8 @@ enum How {
 
 impl ServiceRange {
     /// Makes `range` local, by a route if the pods' addresses are local by a route too.
-    pub async fn set_up(range: Ipv4Net, pods: &SetUp) -> Self {
-        if range.addr().is_loopback() {
+    pub async fn set_up(range: Cidrs, pods: &SetUp) -> Self {
+        if range.iter().all(|range| range.addr().is_loopback()) {
             return Self { range, how: How::Loopback };
         }
         let why = match pods {
@@ -53,7 +53,9 @@ impl ServiceRange {
     /// The address at which this machine serves a service's address. Any other address is returned unchanged.
     pub fn here(&self, address: SocketAddr) -> SocketAddr {
         match address.ip() {
-            IpAddr::V4(ip) if self.how == How::StoodFor && self.range.contains(&ip) => {
+            IpAddr::V4(ip)
+                if self.how == How::StoodFor && !ip.is_loopback() && self.range.contains(ip.into()) =>
+            {
                 let host = u32::from(ip) & u32::from(STAND_IN.hostmask());
                 let ip = Ipv4Addr::from(u32::from(STAND_IN.network()) | host);
                 SocketAddr::new(ip.into(), address.port())
@@ -64,8 +66,13 @@ impl ServiceRange {
 
     /// Whether a service is served at an address on this machine.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let IpAddr::V4(ip) = address.to_canonical() else { return false };
-        self.range.contains(&ip) || (self.how == How::StoodFor && STAND_IN.contains(&ip))
+        let address = address.to_canonical();
+        self.range.contains(address) || (self.how == How::StoodFor && Cidrs::from(STAND_IN).contains(address))
+    }
+
+    /// Whether this machine can serve a service's address: no loopback address can replace an IPv6 address.
+    pub(crate) fn can_serve(&self, address: IpAddr) -> bool {
+        address.is_ipv4() || self.how == How::Routed
     }
 
     /// Reverts the changes that [`ServiceRange::set_up`] made to the machine.

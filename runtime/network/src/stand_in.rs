@@ -5,29 +5,30 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use crate::RangeConfig;
+use crate::{Cidrs, RangeConfig};
 
 /// The cluster's range and the loopback range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StandIn {
-    cluster: Ipv4Net,
+    /// `None` if the cluster has only IPv6, which has no loopback range.
+    cluster: Option<Ipv4Net>,
     loopback: Ipv4Net,
 }
 
 impl StandIn {
     /// For a cluster whose pods have this range.
-    pub fn new(cluster: Ipv4Net) -> Self {
-        Self { cluster: cluster.trunc(), loopback: RangeConfig::default().loopback }
+    pub fn new(cluster: Cidrs) -> Self {
+        Self { cluster: cluster.ipv4(), loopback: RangeConfig::default().loopback }
     }
 
     /// The loopback address that stands for a pod's address. A loopback address is returned unchanged.
     pub fn here(&self, pod: Ipv4Addr) -> Option<Ipv4Addr> {
-        if pod.is_loopback() { Some(pod) } else { moved(pod, self.cluster, self.loopback) }
+        if pod.is_loopback() { Some(pod) } else { moved(pod, self.cluster?, self.loopback) }
     }
 
     /// The address at the same offset in the other range.
     pub fn counterpart(&self, address: Ipv4Addr) -> Option<Ipv4Addr> {
-        moved(address, self.cluster, self.loopback).or_else(|| moved(address, self.loopback, self.cluster))
+        moved(address, self.cluster?, self.loopback).or_else(|| moved(address, self.loopback, self.cluster?))
     }
 }
 

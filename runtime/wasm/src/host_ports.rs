@@ -42,7 +42,7 @@ pub(crate) fn of_handler(ports: &[ContainerPort], net: &PodNet, node: &[IpAddr])
     if net.is_host_network() {
         return addresses(node, own);
     }
-    let mut all = addresses(net.address().as_slice(), own);
+    let mut all = addresses(net.addresses(), own);
     all.extend(addresses(node, tcp.iter().filter_map(|port| port.host_port)));
     all
 }

@@ -1,7 +1,7 @@
 //! An admission plugin for the address ranges of services. It reads the `ServiceCIDR` objects before a service gets
 //! its address, and refuses to delete a `ServiceCIDR` or `IPAddress` that a service still uses.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use async_trait::async_trait;
 use sampan_api::meta::ObjectMeta;
@@ -35,7 +35,7 @@ impl UsedRanges {
             .flat_map(ranges)
             .collect();
         let lost = |address: &str| {
-            let Ok(address) = address.parse::<Ipv4Addr>() else { return false };
+            let Ok(address) = address.parse::<IpAddr>() else { return false };
             ranges(range).iter().any(|range| holds(*range, address))
                 && !others.iter().any(|range| holds(*range, address))
         };

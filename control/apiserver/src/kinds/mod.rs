@@ -79,7 +79,7 @@ pub(crate) struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         let usual = Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16);
-        Self { service_ranges: ServiceRanges::new(usual) }
+        Self { service_ranges: ServiceRanges::new(vec![usual.into()]) }
     }
 }
 

@@ -2,7 +2,7 @@
 //! default roles, the address range of services, and the default flow schemas and priority levels.
 
 use futures::future::try_join_all;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::scheme;
 use sampan_api::status::Status;
@@ -23,11 +23,10 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const SCHEDULING: &str = "scheduling.k8s.io";
 
 /// Makes what is missing.
-pub(super) async fn run(state: &ServerState, services: Ipv4Net) -> Result<(), Status> {
+pub(super) async fn run(state: &ServerState, services: &[IpNet]) -> Result<(), Status> {
     let namespace = |name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let class = |(name, value, description): (&str, i64, &str)| json!({"metadata": {"name": name}, "value": value, "description": description});
-    let range =
-        json!({"metadata": {"name": service_range::DEFAULT}, "spec": {"cidrs": [services.to_string()]}});
+    let range = json!({"metadata": {"name": service_range::DEFAULT}, "spec": {"cidrs": services.iter().map(IpNet::to_string).collect::<Vec<_>>()}});
     tokio::try_join!(
         make(state, "", "namespaces", NAMESPACES.map(namespace).to_vec()),
         make(state, SCHEDULING, "priorityclasses", SYSTEM.map(class).to_vec()),

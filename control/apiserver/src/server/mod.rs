@@ -9,7 +9,7 @@ mod local;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use parking_lot::RwLock;
 use sampan_api::status::Status;
 use sampan_store::{Storage, StorageError};
@@ -124,8 +124,8 @@ pub struct Config {
     pub revocations: Option<Arc<dyn Revocations>>,
     /// Takes over connections that agreed on another protocol than HTTP.
     pub handover: Option<Arc<dyn Handover>>,
-    /// Where services get their addresses.
-    pub service_range: Ipv4Net,
+    /// Where services get their addresses: one range, or one of each family. The first is the default.
+    pub service_ranges: Vec<IpNet>,
     /// Whether `storage` is the cluster's own or a copy.
     pub mode: Mode,
     /// Of several servers over one store, whether this one does what only one needs to do; without it,
@@ -151,7 +151,7 @@ impl Config {
             figures: None,
             revocations: None,
             handover: None,
-            service_range: Settings::default().service_ranges.first(),
+            service_ranges: Settings::default().service_ranges.all(),
             mode: Mode::Primary,
             leading: None,
         }
@@ -187,7 +187,7 @@ impl ApiServer {
             .map_err(|e| ServerError::TokenKey(e.into()))?;
         let audit = audit.map(|path| audit_log(&path, config.audit_policy.as_deref())).transpose()?;
         let oidc = config.oidc.map(Oidc::new).transpose().map_err(ServerError::Oidc)?;
-        let ranges = ServiceRanges::new(config.service_range);
+        let ranges = ServiceRanges::new(config.service_ranges.clone());
         let strategies = kinds::all(&Settings { service_ranges: ranges.clone() });
         let places = strategies
             .iter()
@@ -225,7 +225,7 @@ impl ApiServer {
         if mode == Mode::Primary {
             tokio::spawn(event_ttl::run(Arc::clone(&state.storage), leading.clone(), shutdown));
             definitions::start(&state, leading.clone()).await;
-            bootstrap::run(&state, config.service_range)
+            bootstrap::run(&state, &config.service_ranges)
                 .await
                 .map_err(|status| ServerError::Bootstrap(Box::new(status)))?;
             aggregation::publish(&state, &pki).await;

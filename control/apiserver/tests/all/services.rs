@@ -34,8 +34,10 @@ async fn taken(storage: &dyn Storage) -> Vec<String> {
 
 async fn small(range: &str) -> Cluster {
     let range = range.parse().unwrap();
-    cluster_with(std::sync::Arc::new(sampan_store::MemoryStore::new()), |config| config.service_range = range)
-        .await
+    cluster_with(std::sync::Arc::new(sampan_store::MemoryStore::new()), |config| {
+        config.service_ranges = vec![range]
+    })
+    .await
 }
 
 #[tokio::test]
@@ -119,7 +121,8 @@ async fn a_dry_run_takes_nothing() {
 async fn several_servers_never_give_an_address_twice_and_use_up_the_range() {
     let c = small("10.0.0.0/26").await;
     let storage = std::sync::Arc::clone(&c.storage);
-    let other = cluster_with(storage, |config| config.service_range = "10.0.0.0/26".parse().unwrap()).await;
+    let other =
+        cluster_with(storage, |config| config.service_ranges = vec!["10.0.0.0/26".parse().unwrap()]).await;
     let names: Vec<String> = (0..62).map(|i| format!("s{i}")).collect();
     let made = names.iter().enumerate().map(|(i, name)| {
         let server = if i % 2 == 0 { &c } else { &other };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use sampan_client::{Change, ObjectKey, Reader, SharedInformers, WorkQueue};
 
-use super::members;
+use super::{hints, members};
 
 /// Queues the services whose endpoints may have changed.
 pub(crate) fn follow(informers: &mut SharedInformers, queue: &WorkQueue<ObjectKey>) {
@@ -25,6 +25,11 @@ pub(crate) fn follow(informers: &mut SharedInformers, queue: &WorkQueue<ObjectKe
 
     let (sender, services, pods) = (queue.clone(), informers.reader::<Service>(), informers.reader::<Pod>());
     informers.on_change(move |change: &Change<Node>| {
+        if !matches!(change, Change::Updated { old, new } if hints::weight(old) == hints::weight(new)) {
+            for service in services.list_where(hints::is_auto) {
+                sender.add(ObjectKey::of(&*service));
+            }
+        }
         let matters = match change {
             Change::Updated { old, new } => members::zone(old) != members::zone(new),
             Change::Added(_) | Change::Deleted(_) => true,

@@ -121,6 +121,7 @@ impl Controller {
             Some(service) => plan(&Observed {
                 service,
                 pods: &members::pods(service, &self.pods),
+                nodes: &|| self.nodes.list(),
                 node: &|name| self.nodes.get(&ObjectKey::new("", name)),
                 slices: &own,
             }),

@@ -2,6 +2,7 @@
 
 pub(crate) mod affected;
 mod controller;
+mod hints;
 pub(crate) mod members;
 pub mod mirror;
 pub(crate) mod pack;

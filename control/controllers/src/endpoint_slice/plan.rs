@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use super::members;
 use super::pack::{Action, Template, pack};
+use super::{hints, members};
 
 /// At most so many endpoints are in a slice.
 pub const MAX_ENDPOINTS: usize = 100;
@@ -29,6 +29,8 @@ pub struct Observed<'a> {
     pub pods: &'a [Arc<Pod>],
     /// Finds a node.
     pub node: &'a dyn Fn(&str) -> Option<Arc<Node>>,
+    /// Lists all nodes.
+    pub nodes: &'a dyn Fn() -> Vec<Arc<Node>>,
     /// Its slices that this controller made.
     pub slices: &'a [Arc<EndpointSlice>],
 }
@@ -36,10 +38,11 @@ pub struct Observed<'a> {
 /// What to do so that a service's slices match its endpoints.
 pub fn plan(observed: &Observed<'_>) -> Vec<Action> {
     let service = observed.service;
-    let groups = match members::selector(service) {
+    let mut groups = match members::selector(service) {
         Some(_) => members::groups(service, observed.pods, observed.node),
         None => Vec::new(),
     };
+    hints::add(service, &mut groups, observed.nodes);
     pack(&template(service), &groups, observed.slices, MAX_ENDPOINTS)
 }
 

@@ -48,7 +48,7 @@ fn step(
     pods: &[Arc<Pod>],
     slices: &[Arc<EndpointSlice>],
 ) -> (Vec<Arc<EndpointSlice>>, Vec<Action>) {
-    let actions = plan(&Observed { service, pods, node: &node, slices });
+    let actions = plan(&Observed { service, pods, node: &node, nodes: &Vec::new, slices });
     (apply(slices, &actions), actions)
 }
 

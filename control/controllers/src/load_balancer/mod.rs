@@ -8,7 +8,7 @@ mod range;
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -54,7 +54,7 @@ struct Readers {
     classes: Reader<IngressClass>,
     addresses: Addresses,
     /// The addresses that were assigned since the controller started.
-    given: Arc<Mutex<HashMap<ObjectKey, Ipv4Addr>>>,
+    given: Arc<Mutex<HashMap<ObjectKey, Vec<IpAddr>>>>,
 }
 
 /// Adds the controller's handlers; the future is the controller.
@@ -166,13 +166,10 @@ impl Readers {
             let mut given = self.given.lock().clone();
             let services = self.services.list();
             let assigned = range::assign(&service, &services, &given, &self.addresses, &nodes, &slices);
-            match assigned.address {
-                Some(address) => given.insert(key.clone(), address),
-                None => given.remove(key),
-            };
+            given.insert(key.clone(), assigned.addresses.clone());
             *self.given.lock() = given;
             self.answer_by(&api, &service, assigned.node.as_deref()).await?;
-            plan::status(&service, assigned.address.iter().map(ToString::to_string).collect())
+            plan::status(&service, assigned.addresses.iter().map(ToString::to_string).collect())
         };
         let Some(status) = status else { return Ok(()) };
         let patch = Patch::Merge(json!({"status": status}));

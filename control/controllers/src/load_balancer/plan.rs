@@ -10,6 +10,8 @@ use k8s_openapi::api::networking::v1::{
 };
 use sampan_api::ingress::{CLASS_ANNOTATION, Class, is_served};
 
+use crate::endpoint_slice::members;
+
 /// A node with this label takes nothing from outside.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -53,7 +55,14 @@ pub(super) fn service(
         let name = node.metadata.name.as_deref().unwrap_or_default();
         with_endpoints.as_ref().is_none_or(|names| names.contains(name))
     };
-    status(service, all_addresses(nodes.iter().map(|node| &**node).filter(|node| takes(node))))
+    let mut all = all_addresses(nodes.iter().map(|node| &**node).filter(|node| takes(node)));
+    let families = members::families(service);
+    let fits = |address: &String| families.contains(&members::address_type(address));
+    // Nodes without an address of the service's families serve it at those that they have.
+    if all.iter().any(fits) {
+        all.retain(fits);
+    }
+    status(service, all)
 }
 
 /// The nodes that accept a service's connections: with `externalTrafficPolicy: Local`, those with ready endpoints.

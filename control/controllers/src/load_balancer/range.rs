@@ -3,21 +3,22 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sampan_api::ingress::BALANCER_NODE;
 use sampan_client::ObjectKey;
 
 use super::plan;
+use crate::endpoint_slice::members;
 
 /// The ranges from which services get addresses. Empty: services have the nodes' addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Addresses(Vec<(Ipv4Addr, Ipv4Addr)>);
+pub struct Addresses(Vec<(IpAddr, IpAddr)>);
 
 impl Addresses {
     /// Whether there are no ranges.
@@ -26,33 +27,47 @@ impl Addresses {
         self.0.is_empty()
     }
 
-    fn contains(&self, address: Ipv4Addr) -> bool {
+    fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&address))
     }
 
-    fn iter(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.0.iter().flat_map(|(first, last)| u32::from(*first)..=u32::from(*last)).map(Ipv4Addr::from)
+    /// The addresses of one family, in order.
+    fn of_family(&self, family: &str) -> impl Iterator<Item = IpAddr> {
+        let ranges = self.0.iter().filter_map(move |bounds| match (*bounds, family) {
+            ((IpAddr::V4(first), IpAddr::V4(last)), members::IPV4) => {
+                Some(IpAddrRange::V4(Ipv4AddrRange::new(first, last)))
+            }
+            ((IpAddr::V6(first), IpAddr::V6(last)), members::IPV6) => {
+                Some(IpAddrRange::V6(Ipv6AddrRange::new(first, last)))
+            }
+            _ => None,
+        });
+        ranges.flatten()
     }
 }
 
 impl FromStr for Addresses {
     type Err = String;
 
-    /// Parses `192.0.2.240-192.0.2.250`, `192.0.2.240/28`, or one address; commas separate several of these.
+    /// Parses `192.0.2.240-192.0.2.250`, `192.0.2.240/28`, or one address, in either family; commas separate several of these.
     fn from_str(text: &str) -> Result<Self, String> {
         let part = |part: &str| {
             let part = part.trim();
-            let bounds = match part.split_once('-') {
+            let bounds: Option<(IpAddr, IpAddr)> = match part.split_once('-') {
                 Some((first, last)) => first.trim().parse().ok().zip(last.trim().parse().ok()),
                 None => part
-                    .parse::<Ipv4Net>()
+                    .parse::<IpNet>()
                     .ok()
-                    .or_else(|| part.parse::<Ipv4Addr>().ok().map(Ipv4Net::from))
+                    .or_else(|| part.parse::<IpAddr>().ok().map(IpNet::from))
                     .map(|net| (net.network(), net.broadcast())),
             };
-            bounds.filter(|(first, last)| first <= last).ok_or_else(|| {
-                format!("{part:?} is no range of addresses such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")
-            })
+            bounds.filter(|(first, last)| first <= last && first.is_ipv4() == last.is_ipv4()).ok_or_else(
+                || {
+                    format!(
+                        "{part:?} is no range of addresses such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28"
+                    )
+                },
+            )
         };
         text.split(',').map(part).collect::<Result<_, _>>().map(Self)
     }
@@ -68,16 +83,16 @@ impl fmt::Display for Addresses {
 /// The address and the node that a service is assigned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Assigned {
-    /// The address; `None`: no address is free, or the requested one is not.
-    pub(super) address: Option<Ipv4Addr>,
+    /// An address for each of the service's families, unless none is free, or the requested one is not.
+    pub(super) addresses: Vec<IpAddr>,
     /// The node that answers for the address; `None`: no node can at present.
     pub(super) node: Option<String>,
 }
 
-/// The address that a service has.
-fn held(service: &Service) -> Option<Ipv4Addr> {
-    let balancer = service.status.as_ref()?.load_balancer.as_ref()?;
-    balancer.ingress.as_ref()?.first()?.ip.as_ref()?.parse().ok()
+/// The addresses that a service has.
+fn held(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let points = service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    points.into_iter().flatten().filter_map(|point| point.ip.as_ref()?.parse().ok())
 }
 
 /// The node that answers for a service's address.
@@ -89,23 +104,27 @@ pub(super) fn node_of(service: &Service) -> Option<&str> {
 pub(super) fn assign(
     service: &Service,
     services: &[Arc<Service>],
-    given: &HashMap<ObjectKey, Ipv4Addr>,
+    given: &HashMap<ObjectKey, Vec<IpAddr>>,
     addresses: &Addresses,
     nodes: &[Arc<Node>],
     slices: &[Arc<EndpointSlice>],
 ) -> Assigned {
     let key = ObjectKey::of(service);
     let others = services.iter().filter(|other| plan::is_balanced(other) && ObjectKey::of(&***other) != key);
-    let mut used: BTreeSet<Ipv4Addr> = others.filter_map(|other| held(other)).collect();
-    used.extend(given.iter().filter(|(other, _)| **other != key).map(|(_, address)| *address));
-    let is_free = |address: &Ipv4Addr| addresses.contains(*address) && !used.contains(address);
+    let mut used: BTreeSet<IpAddr> = others.flat_map(|other| held(other)).collect();
+    used.extend(given.iter().filter(|(other, _)| **other != key).flat_map(|(_, addresses)| addresses));
+    let is_free = |address: &IpAddr| addresses.contains(*address) && !used.contains(address);
     let asked = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_ref()?.parse().ok());
-    let had = held(service).or_else(|| given.get(&key).copied());
-    let address = match asked {
-        // A service that requests a certain address gets no other: it waits until that address is free.
-        Some(asked) => Some(asked).filter(is_free),
-        None => had.filter(is_free).or_else(|| addresses.iter().find(is_free)),
+    let of_family = |family: &str| {
+        let fits = |address: &IpAddr| address.is_ipv4() == (family == members::IPV4);
+        let had = held(service).chain(given.get(&key).into_iter().flatten().copied());
+        match asked.filter(fits) {
+            // A service that requests a certain address gets no other: it waits until that address is free.
+            Some(asked) => Some(asked).filter(is_free),
+            None => had.filter(fits).chain(addresses.of_family(family)).find(is_free),
+        }
     };
+    let addresses: Vec<IpAddr> = members::families(service).into_iter().filter_map(of_family).collect();
     let with_endpoints = plan::nodes_with_endpoints(service, slices);
     let can = |node: &&Arc<Node>| {
         let name = node.metadata.name.as_deref().unwrap_or_default();
@@ -119,8 +138,8 @@ pub(super) fn assign(
         nodes.iter().filter(can).filter_map(|node| node.metadata.name.as_deref()).collect();
     // Services are spread over the nodes, and few of them move when a node comes or goes.
     able.sort_by_key(|node| (Some(*node) != node_of(service), weight(&key, node)));
-    let node = able.first().filter(|_| address.is_some()).map(|node| (*node).to_owned());
-    Assigned { address, node }
+    let node = able.first().filter(|_| !addresses.is_empty()).map(|node| (*node).to_owned());
+    Assigned { addresses, node }
 }
 
 fn weight(service: &ObjectKey, node: &str) -> u64 {
@@ -151,10 +170,10 @@ mod tests {
     }
 
     fn assigned(of: &Service, all: &[Arc<Service>], nodes: &[Arc<Node>]) -> (String, String) {
-        let range = "192.0.2.10-192.0.2.12".parse().unwrap();
+        let range = "2001:db8::/64,192.0.2.10-192.0.2.12".parse().unwrap();
         let found = assign(of, all, &HashMap::new(), &range, nodes, &[]);
-        let address = found.address.map(|address| address.to_string());
-        (address.unwrap_or_default(), found.node.unwrap_or_default())
+        let addresses: Vec<_> = found.addresses.iter().map(IpAddr::to_string).collect();
+        (addresses.join(","), found.node.unwrap_or_default())
     }
 
     #[test]
@@ -164,7 +183,8 @@ mod tests {
             ("192.0.2.5, 192.0.2.7 - 192.0.2.9", Some("192.0.2.5-192.0.2.5,192.0.2.7-192.0.2.9")),
             ("192.0.2.9-192.0.2.7", None),
             ("", None),
-            ("fe80::/64", None),
+            ("2001:db8::10/126", Some("2001:db8::10-2001:db8::13")),
+            ("192.0.2.9-2001:db8::1", None),
         ] {
             let read = text.parse::<Addresses>().ok().map(|range| range.to_string());
             assert_eq!(read.as_deref(), shown, "{text}");
@@ -199,5 +219,15 @@ mod tests {
         for (ip, address) in [("192.0.2.11", "192.0.2.11"), ("192.0.2.12", ""), ("192.0.2.99", "")] {
             assert_eq!(assigned(&ask(ip), &all, &nodes).0, address, "{ip}");
         }
+    }
+
+    #[test]
+    fn a_service_with_two_families_gets_an_address_of_each() {
+        let mut both = Service::clone(&service("both", Some("192.0.2.11"), None));
+        both.spec.as_mut().unwrap().ip_families = Some(vec!["IPv4".into(), "IPv6".into()]);
+        assert_eq!(
+            assigned(&both, &[service("one", Some("2001:db8::"), None)], &[]).0,
+            "192.0.2.11,2001:db8::1"
+        );
     }
 }

@@ -24,8 +24,8 @@ use crate::router::NodeRouter;
 use peer::Peer;
 use way::Way;
 
-/// The largest number of packets that wait for the task of their node.
-const WAITING: usize = 2048;
+/// The largest number of messages that wait for the task of their node.
+const WAITING: usize = 512;
 
 /// See the module's description. Cheap to clone.
 #[derive(Clone)]
@@ -41,8 +41,8 @@ struct Inner {
 
 /// A message to the task of a node.
 enum Message {
-    /// A packet to send to the node.
-    Packet(Bytes),
+    /// Packets to send to the node.
+    Packets(Vec<Bytes>),
     /// A link that the other node has opened.
     Way(Way),
 }
@@ -102,6 +102,7 @@ impl Packets {
         let connected = endpoint.connect(&target).await;
         let connection = connected.map_err(|error| Fault::new(Kind::Unreachable, error.to_string()))?;
         if target.role == Role::Server && endpoint.identity().own().role == Role::Node {
+            connection.carry_many();
             // Without this request, the server would take the connection for this node's main connection.
             streams::ask(&connection, &Ask::Line).await?;
         }
@@ -128,8 +129,8 @@ impl Packets {
 }
 
 impl PacketLinks for Packets {
-    fn send(&self, node: &str, packet: Bytes) {
-        self.tell(node, Message::Packet(packet));
+    fn send(&self, node: &str, packets: Vec<Bytes>) {
+        self.tell(node, Message::Packets(packets));
     }
 
     fn mtu(&self) -> watch::Receiver<u16> {

@@ -122,13 +122,13 @@ impl Peer {
     fn take(&mut self, message: Message) {
         match message {
             Message::Way(way) => self.add(way),
-            Message::Packet(packet) => {
+            Message::Packets(packets) => {
                 let was_quiet = self.sent.elapsed() >= BUSY;
                 self.sent = Instant::now();
                 if was_quiet || self.ways.is_empty() {
                     self.make_ways();
                 }
-                self.send(packet);
+                self.send(packets);
             }
         }
     }
@@ -136,9 +136,8 @@ impl Peer {
     fn add(&mut self, way: Way) {
         tracing::debug!(node = self.node, direct = way.is_direct(), "packets have another way");
         self.ways.push(way);
-        for packet in std::mem::take(&mut self.held) {
-            self.send(packet);
-        }
+        let held = std::mem::take(&mut self.held);
+        self.send(held);
     }
 
     /// The best link: one that responds, a direct one if possible.
@@ -156,14 +155,13 @@ impl Peer {
         way.silence().min(asked) > SILENT
     }
 
-    fn send(&mut self, packet: Bytes) {
+    fn send(&mut self, packets: Vec<Bytes>) {
         let Some(way) = self.best() else {
-            if self.held.len() < HELD {
-                self.held.push(packet);
-            }
+            self.held.extend(packets);
+            self.held.truncate(HELD);
             return;
         };
-        if let Sent::Slowly(longest) = way.send(packet)
+        if let Sent::Slowly(longest) = way.send(packets)
             && way.age() > MEASURED
         {
             let longest = u16::try_from(longest).unwrap_or(u16::MAX);

@@ -131,25 +131,27 @@ impl Way {
         Duration::from_millis(self.news.now().saturating_sub(at.load(Relaxed)))
     }
 
-    pub(super) fn send(&self, packet: Bytes) -> Sent {
-        let length = packet.len();
+    pub(super) fn send(&self, packets: impl IntoIterator<Item = Bytes>) -> Sent {
         let longest = self.datagrams.as_ref().and_then(Connection::longest_datagram);
-        match (&self.datagrams, longest) {
-            (Some(connection), Some(longest)) if length <= longest => {
-                // If the datagram cannot be sent, the packet is lost, as on any network.
-                let _ = connection.send_datagram(packet);
-                Sent::Yes
-            }
-            (_, longest) => {
-                drop(self.stream.try_send(packet));
-                longest.map_or(Sent::Yes, Sent::Slowly)
+        let mut sent = Sent::Yes;
+        for packet in packets {
+            match (&self.datagrams, longest) {
+                (Some(connection), Some(longest)) if packet.len() <= longest => {
+                    // If the datagram cannot be sent, the packet is lost, as on any network.
+                    let _ = connection.send_datagram(packet);
+                }
+                _ => {
+                    drop(self.stream.try_send(packet));
+                    sent = longest.map_or(Sent::Yes, Sent::Slowly);
+                }
             }
         }
+        sent
     }
 
     /// Sends a probe, to which the other node responds.
     pub(super) fn ask(&self) {
-        self.send(QUESTION);
+        self.send([QUESTION]);
     }
 }
 

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use sampan_controllers::Addresses;
+use sampan_network::{Cidrs, ProxyMode};
 use sampan_store::Level;
 
 use super::values::{interval, milliseconds, octal};
@@ -23,9 +24,9 @@ pub(crate) struct NodeArgs {
     /// Name of this node [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_name: Option<String>,
-    /// Address of this node [default: that of the default route]
-    #[arg(long, value_name = "IP")]
-    pub(crate) node_ip: Option<IpAddr>,
+    /// Address of this node, or one of each family [default: those of the default routes]
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    pub(crate) node_ip: Vec<IpAddr>,
     /// File with the resolvers for names outside the cluster
     #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
     pub(crate) resolv_conf: PathBuf,
@@ -56,6 +57,12 @@ pub(crate) struct NodeArgs {
     /// Port of this node for ingresses (HTTPS); 0: none
     #[arg(long, value_name = "PORT", default_value_t = 443)]
     pub(crate) ingress_https_port: u16,
+    /// Load balancers that begin their connections to ingresses with a PROXY protocol header
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub(crate) ingress_proxy_protocol: Vec<IpNet>,
+    /// Who forwards connections to services: auto (the kernel where it can) or userspace (always this program)
+    #[arg(long, value_name = "MODE", default_value = "auto", value_parser = proxy_mode)]
+    pub(crate) proxy_mode: ProxyMode,
     /// Largest number of pods on this node
     #[arg(long, value_name = "COUNT", default_value_t = 250)]
     pub(crate) max_pods: u32,
@@ -74,12 +81,20 @@ pub(crate) struct NodeArgs {
     pub(crate) pods: PodArgs,
 }
 
+fn proxy_mode(text: &str) -> Result<ProxyMode, &'static str> {
+    match text {
+        "auto" => Ok(ProxyMode::Auto),
+        "userspace" => Ok(ProxyMode::Userspace),
+        _ => Err("must be auto or userspace"),
+    }
+}
+
 /// Options for a cluster on this machine.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct ClusterArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Address on which the API listens [default: 127.0.0.1 for dev, else 0.0.0.0]
+    /// Address on which the API listens [default: 127.0.0.1 for dev, else 0.0.0.0, or :: with IPv6]
     #[arg(long, value_name = "IP")]
     pub(crate) bind_address: Option<IpAddr>,
     /// Port on which the API listens; 0 takes a free one
@@ -98,13 +113,13 @@ pub(crate) struct ClusterArgs {
     /// Permissions of that file, octal
     #[arg(long, value_name = "MODE", default_value = "600", value_parser = octal)]
     pub(crate) write_kubeconfig_mode: u32,
-    /// Range of pod addresses
+    /// Range of pod addresses: IPv4, IPv6, or both, as in 10.42.0.0/16,fd00:42::/56
     #[arg(long, value_name = "CIDR", default_value = "10.42.0.0/16")]
-    pub(crate) cluster_cidr: Ipv4Net,
-    /// Range of service addresses
-    /// [default: 10.43.0.0/16, or 127.43.0.0/16 for dev without root]
+    pub(crate) cluster_cidr: Cidrs,
+    /// Range of service addresses, in the families of --cluster-cidr
+    /// [default: 10.43.0.0/16, or 127.43.0.0/16 for dev without root; fd00:43::/112]
     #[arg(long, value_name = "CIDR")]
-    pub(crate) service_cidr: Option<Ipv4Net>,
+    pub(crate) service_cidr: Option<Cidrs>,
     /// Addresses for services of type LoadBalancer, such as 192.0.2.240-192.0.2.250: each service gets one, which one
     /// node at a time announces on the local network [default: the nodes' own addresses]
     #[arg(long, value_name = "RANGE")]

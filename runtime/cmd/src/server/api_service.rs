@@ -1,6 +1,6 @@
 //! The endpoints of the service `kubernetes`: the servers that serve the API.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The API service: its address is the first one of the service range, its endpoints are the servers. The endpoints are
 /// updated as long as there are receivers. `own` is this server's endpoint.
-pub(super) fn of(store: &Arc<RaftStore>, first: Ipv4Addr, own: SocketAddr) -> ApiService {
+pub(super) fn of(store: &Arc<RaftStore>, first: IpAddr, own: SocketAddr) -> ApiService {
     let store = Arc::clone(store);
     let (addresses, servers) = watch::channel(answering(&store, own));
     tokio::spawn(async move {

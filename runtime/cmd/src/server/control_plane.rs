@@ -59,7 +59,7 @@ impl ControlPlane {
         config.audit_policy.clone_from(&settings.audit_policy);
         config.oidc.clone_from(&settings.oidc);
         config.leading = Some(leading.clone());
-        config.service_range = setup.facts.service_cidr;
+        config.service_ranges = setup.facts.service_cidr.iter().collect();
         let store = Arc::clone(&setup.store);
         config.figures = Some(Arc::new(move || super::figures::text(&store)));
         let (mut join, mut gateway) = (None, None);
@@ -95,7 +95,7 @@ impl ControlPlane {
             let clock = Arc::clone(&machines.clock);
             components.start("clock", STOP_TIMEOUT, |shutdown| super::clock::watch(clock, shutdown));
         }
-        let service = setup.facts.service_cidr.hosts().next().unwrap_or(std::net::Ipv4Addr::UNSPECIFIED);
+        let service = setup.facts.service_cidr.at(1).next().unwrap_or(IpAddr::from([0; 4]));
         let service = api_service::of(&setup.store, service, advertised);
         of_the_leader(components, settings, &api, setup, service, &leading);
         manifests(components, settings, &api);
@@ -281,7 +281,7 @@ fn of_the_leader(
     let for_controllers = client("system:kube-controller-manager");
     let for_scheduler = client("system:kube-scheduler");
     let (root_ca, leading) = (root_ca(&setup.pki), leading.clone());
-    let dns = sampan_network::dns::address(setup.facts.service_cidr).map(IpAddr::V4);
+    let dns = sampan_network::dns::address(setup.facts.service_cidr);
     let signer = signer(Arc::clone(&setup.pki));
     let (profiles, load_balancers) = (settings.scheduler.clone(), settings.load_balancers.clone());
     if !profiles.ignored.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use sampan_network::{Family, node_address};
 use sampan_pki::ServingNames;
 
 use crate::settings::Settings;
@@ -34,7 +35,11 @@ pub(crate) fn serving(settings: &Settings) -> ServingNames {
     let mut names = vec![settings.node.name.clone()];
     let mut addresses = vec![advertised(settings), reached(settings), settings.node.address()];
     // The first address of the service range belongs to the service `kubernetes`.
-    addresses.extend(settings.service_cidr.hosts().next().map(IpAddr::V4));
+    addresses.extend(settings.service_cidr.at(1));
+    addresses.extend(&settings.node.ips);
+    if settings.cluster_cidr.has_ipv6() {
+        addresses.extend(node_address::of_family(Family::V6));
+    }
     for given in &settings.tls_san {
         match given.parse() {
             Ok(address) => addresses.push(address),

@@ -21,7 +21,7 @@ fn address(pod: &Pod) -> String {
     pod.status.as_ref().unwrap().pod_ip.clone().unwrap()
 }
 
-fn pod(name: &str, image: &str, rest: Value) -> Value {
+pub(crate) fn pod(name: &str, image: &str, rest: Value) -> Value {
     let mut container = json!({ "name": "c", "image": image, "imagePullPolicy": "IfNotPresent" });
     container.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
     json!({ "metadata": { "name": name, "labels": { "app": name } },
@@ -35,7 +35,7 @@ async fn said(cluster: &Cluster, name: &str) -> String {
 }
 
 /// Runs a command in a pod; returns what it wrote and its exit code.
-async fn exec(cluster: &Cluster, name: &str, script: &str) -> (String, i32) {
+pub(crate) async fn exec(cluster: &Cluster, name: &str, script: &str) -> (String, i32) {
     let command = ["sh", "-c", script];
     let ran = by_websocket(cluster, (name, &command));
     let (text, status) = tokio::time::timeout(TEST_TIMEOUT, ran).await.expect("the command ends");

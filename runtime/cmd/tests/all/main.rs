@@ -17,6 +17,7 @@ mod cluster;
 mod command_line;
 mod containerd;
 mod dashboard;
+mod dual_stack;
 mod etcd;
 mod examples;
 mod exec;

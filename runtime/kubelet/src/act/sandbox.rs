@@ -27,21 +27,25 @@ async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<Sandbo
     let handler = runtime_class::handler(context, pod).await?.unwrap_or_default();
     let network = &context.config.network;
     let host_network = spec::host_network(pod);
-    let address = if host_network {
-        network.node_address()
+    let addresses = if host_network {
+        network.node_addresses()
     } else {
         let former = context.former_addresses.lock().remove(spec::uid(pod));
         match former {
             // These addresses were reserved for the pod when the agent started.
             Some(former) => former,
-            None => IpAddr::V4(network.allocate().map_err(|error| error.to_string())?),
+            None => network.allocate().map_err(|error| error.to_string())?,
         }
     };
+    let address = *addresses.first().ok_or("the pod has no address")?;
+    if let Some(policies) = context.config.policies.as_ref().filter(|_| !host_network) {
+        policies.pod_starts(pod, &addresses).await;
+    }
     let config = SandboxConfig {
         pod: spec::reference(pod),
         attempt,
         hostname: if host_network { context.config.node_name.clone() } else { spec::hostname(pod) },
-        addresses: vec![address],
+        addresses: addresses.clone(),
         host_network,
         log_directory: context.paths.pod_logs(pod),
         host_aliases: host_aliases(pod),
@@ -49,9 +53,9 @@ async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<Sandbo
         linux: LinuxSandbox { handler, ..super::linux::sandbox(pod) },
     };
     match context.config.runtime.run_sandbox(config).await {
-        Ok(id) => Ok(SandboxFacts { id, attempt, addresses: vec![address] }),
+        Ok(id) => Ok(SandboxFacts { id, attempt, addresses }),
         Err(error) => {
-            release(context, pod, &[address]);
+            release(context, pod, &addresses);
             Err(super::start::explain(&error))
         }
     }
@@ -84,11 +88,10 @@ fn release(context: &Context, pod: &Pod, addresses: &[IpAddr]) {
     if spec::host_network(pod) {
         return;
     }
-    for address in addresses {
-        if let IpAddr::V4(address) = address {
-            context.config.network.release(*address);
-        }
+    if let Some(policies) = &context.config.policies {
+        policies.pod_ended(spec::uid(pod));
     }
+    context.config.network.release(addresses);
 }
 
 /// Removes a sandbox of an earlier run.

@@ -228,7 +228,7 @@ mod tests {
             "metadata": { "name": "p", "namespace": "ns" }, "spec": { "containers": [] }
         }))
         .unwrap();
-        let facts = PodFacts { pod_ips: vec![], host_ip: "192.0.2.1".parse().unwrap() };
+        let facts = PodFacts { pod_ips: vec![], host_ips: vec!["192.0.2.1".parse().unwrap()] };
         let map = serde_json::from_value(json!({ "data": { "color": "red", "size": "5" } })).unwrap();
         let secret = serde_json::from_value(json!({ "data": { "password": "aHVudGVyMg==" } })).unwrap();
         let refs = Refs {

@@ -13,8 +13,8 @@ use crate::pod::spec;
 pub struct PodFacts {
     /// The pod's addresses.
     pub pod_ips: Vec<IpAddr>,
-    /// The node's address.
-    pub host_ip: IpAddr,
+    /// The node's addresses.
+    pub host_ips: Vec<IpAddr>,
 }
 
 /// The value of a field path.
@@ -39,7 +39,8 @@ pub fn value(pod: &Pod, facts: &PodFacts, path: &str) -> Result<String, String> 
         "spec.serviceAccountName" => {
             spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default()
         }
-        "status.hostIP" | "status.hostIPs" => facts.host_ip.to_string(),
+        "status.hostIP" => facts.host_ips.first().map(ToString::to_string).unwrap_or_default(),
+        "status.hostIPs" => join(&facts.host_ips),
         "status.podIP" => facts.pod_ips.first().map(ToString::to_string).unwrap_or_default(),
         "status.podIPs" => join(&facts.pod_ips),
         _ => return Err(unsupported(path)),
@@ -82,7 +83,7 @@ mod tests {
         .unwrap();
         let facts = PodFacts {
             pod_ips: vec!["10.42.0.5".parse().unwrap(), "fd00::5".parse().unwrap()],
-            host_ip: "192.0.2.1".parse().unwrap(),
+            host_ips: vec!["192.0.2.1".parse().unwrap()],
         };
         for (path, want) in [
             ("metadata.name", "p"),

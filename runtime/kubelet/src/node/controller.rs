@@ -72,7 +72,8 @@ impl NodeController {
         let name = &config.node_name;
         let labels = describe::labels(config);
         let annotations = describe::annotations(config);
-        let net = config.network.net().to_string();
+        let net = config.network.net().first().to_string();
+        let nets: Vec<String> = config.network.net().iter().map(|net| net.to_string()).collect();
         if let Some(known) = self.nodes.get_opt(name).await? {
             // Taints are set only at the first registration: afterwards they are the administrator's.
             let holds = |held: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>| {
@@ -102,7 +103,7 @@ impl NodeController {
             }
             let patch = match range {
                 Some(_) => json!({ "metadata": metadata }),
-                None => json!({ "metadata": metadata, "spec": { "podCIDR": net, "podCIDRs": [net] } }),
+                None => json!({ "metadata": metadata, "spec": { "podCIDR": net, "podCIDRs": nets } }),
             };
             let node = self.nodes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?;
             warn_about_refused_labels(&labels, &node);
@@ -117,8 +118,8 @@ impl NodeController {
                 ..Default::default()
             },
             spec: Some(NodeSpec {
-                pod_cidr: Some(net.clone()),
-                pod_cidrs: Some(vec![net]),
+                pod_cidr: Some(net),
+                pod_cidrs: Some(nets),
                 taints: Some(taints).filter(|taints| !taints.is_empty()),
                 ..Default::default()
             }),
@@ -140,6 +141,7 @@ impl NodeController {
         let mut link = self.context.config.link.clone();
         let mut retry = RETRY;
         loop {
+            self.context.config.network.detect_node_addresses();
             let status = self.status(&known, false).await;
             let wanted = to_json(&status);
             let due = written.is_none_or(|at| at.elapsed() >= periods.node_report);

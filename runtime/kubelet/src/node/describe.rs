@@ -56,10 +56,9 @@ pub fn allocatable(config: &Config, capacity: &BTreeMap<String, Quantity>) -> BT
 /// The node's addresses.
 pub fn addresses(config: &Config) -> Vec<NodeAddress> {
     let address = |type_: &str, address: String| NodeAddress { type_: type_.into(), address };
-    vec![
-        address("InternalIP", config.network.node_address().to_string()),
-        address("Hostname", config.node_name.clone()),
-    ]
+    let internal =
+        config.network.node_addresses().into_iter().map(|ip| address("InternalIP", ip.to_string()));
+    internal.chain([address("Hostname", config.node_name.clone())]).collect()
 }
 
 /// The port of the agent's own server, if it has a socket.

@@ -15,13 +15,13 @@ pub fn status(
     pod: &Pod,
     state: &PodState,
     before: Option<&PodStatus>,
-    node: IpAddr,
+    node: &[IpAddr],
     now: Timestamp,
 ) -> PodStatus {
     let reported = pod.status.clone().unwrap_or_default();
     let base = PodStatus {
-        host_ip: Some(node.to_string()),
-        host_ips: Some(vec![HostIP { ip: node.to_string() }]),
+        host_ip: node.first().map(ToString::to_string),
+        host_ips: Some(node.iter().map(|ip| HostIP { ip: ip.to_string() }).collect()),
         start_time: reported.start_time.clone().or(Some(Time(whole_seconds(state.started_at)))),
         qos_class: reported.qos_class.clone().or_else(|| Some(resources::qos_class(pod).into())),
         nominated_node_name: reported.nominated_node_name.clone(),

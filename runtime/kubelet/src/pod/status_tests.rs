@@ -60,7 +60,7 @@ fn exit(code: i32, finished: i64) -> Stage {
 }
 
 fn build(pod: &Pod, state: &PodState, now: i64) -> Value {
-    serde_json::to_value(status(pod, state, None, "192.0.2.9".parse().unwrap(), at(now))).unwrap()
+    serde_json::to_value(status(pod, state, None, &["192.0.2.9".parse().unwrap()], at(now))).unwrap()
 }
 
 fn condition<'a>(status: &'a Value, type_: &str) -> &'a Value {
@@ -221,7 +221,7 @@ fn a_rejected_pod_shows_no_containers() {
 fn times_of_conditions_change_only_with_them_and_foreign_conditions_are_left_alone() {
     let mut pod = simple();
     let mut state = up();
-    pod.status = Some(status(&pod, &state, None, "192.0.2.9".parse().unwrap(), at(0)));
+    pod.status = Some(status(&pod, &state, None, &["192.0.2.9".parse().unwrap()], at(0)));
     pod.status
         .as_mut()
         .unwrap()

@@ -181,7 +181,7 @@ mod tests {
               "resourceFieldRef": { "containerName": "c", "resource": "limits.memory", "divisor": "1Ki" } }
         ]))
         .unwrap();
-        let facts = PodFacts { pod_ips: vec![], host_ip: "192.0.2.1".parse().unwrap() };
+        let facts = PodFacts { pod_ips: vec![], host_ips: vec!["192.0.2.1".parse().unwrap()] };
         let payload = downward(&pod, &facts, &Amounts::new(), &files, 0o644).unwrap();
         assert_eq!(show(&payload), ["labels 644 a=\"b\"", "mem 600 1024"]);
     }

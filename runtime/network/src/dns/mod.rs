@@ -32,8 +32,8 @@ pub const CLUSTER_DOMAIN: &str = "cluster.local";
 pub const PORT: u16 = 53;
 
 /// The address of the cluster's DNS: the tenth of the range of services, as is usual.
-pub fn address(services: ipnet::Ipv4Net) -> Option<std::net::Ipv4Addr> {
-    services.hosts().nth(9)
+pub fn address(services: crate::Cidrs) -> Option<std::net::IpAddr> {
+    services.at(10).next()
 }
 
 #[cfg(test)]

@@ -100,7 +100,8 @@ impl Dialler {
                     Err((None, failure)) => return Err(failure),
                 }
             }
-            match self.connect(way, &endpoint, target).await {
+            // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
+            match Box::pin(self.connect(way, &endpoint, target)).await {
                 Ok(connection) => match connection.send(self, request).await {
                     Ok(answer) => return Ok(answer),
                     Err((_, failure)) => return Err(failure),

@@ -3,19 +3,31 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CONNECTION, CONTENT_TYPE, COOKIE, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_TYPE, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
+    UPGRADE,
 };
 use http::uri::{PathAndQuery, Scheme, Uri};
 use http::{HeaderMap, Version, request};
 
 /// Headers that are valid for one connection only.
-const HOP_BY_HOP: [HeaderName; 6] = [
+static HOP_BY_HOP: [HeaderName; 6] = [
     CONNECTION,
     TRANSFER_ENCODING,
     TE,
     UPGRADE,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
+];
+
+/// The headers that tell a backend about the client.
+static X_FORWARDED: [HeaderName; 7] = [
+    HeaderName::from_static("x-real-ip"),
+    HeaderName::from_static("x-forwarded-for"),
+    HeaderName::from_static("x-forwarded-host"),
+    HeaderName::from_static("x-forwarded-port"),
+    HeaderName::from_static("x-forwarded-proto"),
+    HeaderName::from_static("x-forwarded-scheme"),
+    HeaderName::from_static("x-scheme"),
 ];
 
 /// The client of a request.
@@ -57,13 +69,17 @@ pub(super) fn wants_upgrade(parts: &request::Parts) -> bool {
         && tokens.any(|token| token.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// Whether it is a gRPC call, which needs HTTP/2.
+/// Whether it is a gRPC call, which needs HTTP/2. gRPC-Web does not.
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+    let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    rest.is_some_and(|rest| !rest.starts_with(b"-web"))
 }
 
 /// Removes headers of the connection, including those that `Connection` names.
 pub(super) fn clean(headers: &mut HeaderMap) {
+    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
+        return;
+    }
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -122,14 +138,21 @@ pub(super) fn forward(
 /// Sets the `X-Forwarded-*` headers. Those that the client sent are replaced.
 fn set_forwarded(headers: &mut HeaderMap, client: Client, host: &str) -> Option<()> {
     let address = HeaderValue::from_str(&client.address.to_canonical().to_string()).ok()?;
-    headers.insert("x-real-ip", address.clone());
-    headers.insert("x-forwarded-for", address);
-    headers.insert("x-forwarded-host", HeaderValue::from_str(host).ok()?);
-    headers.insert("x-forwarded-port", client.port.into());
-    for name in ["x-forwarded-proto", "x-forwarded-scheme", "x-scheme"] {
-        headers.insert(name, HeaderValue::from_static(client.scheme()));
+    let scheme = || HeaderValue::from_static(client.scheme());
+    let values = [
+        address.clone(),
+        address,
+        HeaderValue::from_str(host).ok()?,
+        client.port.into(),
+        scheme(),
+        scheme(),
+        scheme(),
+    ];
+    headers.reserve(values.len());
+    for (name, value) in X_FORWARDED.iter().zip(values) {
+        headers.insert(name, value);
     }
-    headers.remove("forwarded");
+    headers.remove(FORWARDED);
     Some(())
 }
 
@@ -190,6 +213,9 @@ mod tests {
         let grpc = Request::post("https://a.b/pkg.Service/Call").version(Version::HTTP_2);
         let mut parts = parts(grpc.header("te", "trailers").header("content-type", "application/grpc+proto"));
         assert!(is_grpc(&parts.headers));
+        assert!(!is_grpc(
+            &self::parts(Request::post("/").header("content-type", "application/grpc-web")).headers
+        ));
         forward(&mut parts, CLIENT, "a.b", None, true).unwrap();
         assert_eq!(parts.uri, "http://a.b/pkg.Service/Call");
         assert_eq!(parts.headers["te"], "trailers");

@@ -15,6 +15,7 @@ mod gateway;
 mod headers;
 mod listen;
 mod pool;
+mod proxy_protocol;
 mod respond;
 mod routes;
 mod secrets;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
@@ -73,6 +75,8 @@ pub struct Ports {
 pub struct IngressConfig {
     /// Its ports.
     pub ports: Ports,
+    /// The load balancers whose connections begin with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
     /// The machine's own addresses.
     pub addresses: watch::Receiver<BTreeSet<IpAddr>>,
     /// The service proxy, which knows the endpoints of services and how to reach them.
@@ -89,6 +93,7 @@ pub struct IngressConfig {
 
 struct Inner {
     ports: Ports,
+    proxy_protocol: Vec<IpNet>,
     certificates: Arc<Certificates>,
     tls: TlsAcceptor,
     dialler: Dialler,
@@ -140,6 +145,7 @@ impl IngressProxy {
         let tls = certificates::server_config(Arc::clone(&certificates))?;
         let inner = Inner {
             ports: config.ports,
+            proxy_protocol: config.proxy_protocol,
             certificates: Arc::clone(&certificates),
             tls: TlsAcceptor::from(Arc::new(tls)),
             dialler: Dialler::new(config.proxy),

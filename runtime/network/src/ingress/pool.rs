@@ -88,7 +88,6 @@ impl Pool {
     pub(super) fn take(&self, target: &Target) -> Option<Single> {
         let mut held = self.0.lock();
         let waiting = held.singles.get_mut(target)?;
-        waiting.retain(|(connection, _)| !connection.is_closed());
         // The other side is least likely to be closing the connection that was used last.
         let at = waiting.iter().rposition(|(connection, _)| connection.is_ready())?;
         Some(waiting.swap_remove(at).0)
@@ -116,6 +115,9 @@ impl Pool {
     fn give(&self, target: Target, connection: Single) {
         let mut held = self.0.lock();
         let waiting = held.singles.entry(target).or_default();
+        if waiting.len() == MAX_IDLE {
+            waiting.retain(|(connection, _)| !connection.is_closed());
+        }
         if waiting.len() < MAX_IDLE {
             waiting.push((connection, Instant::now()));
         }

@@ -154,6 +154,7 @@ impl Inner {
         let progress = Progress::new();
         let request = Request::from_parts(parts, Upload::new(body, settings.largest_body, progress.clone()));
         let answered = tokio::select! {
+            biased;
             answered = self.dialler.send(&way, request) => answered,
             () = progress.stalled(settings.read) => Err(Failure::TimedOut),
         };
@@ -163,6 +164,8 @@ impl Inner {
             }
             Ok((response, lease)) => {
                 let (mut parts, body) = response.into_parts();
+                // A backend that speaks HTTP/1.0 must not end the client's connection.
+                parts.version = http::Version::default();
                 headers::clean(&mut parts.headers);
                 Response::from_parts(parts, Download::Backend(body, lease))
             }
@@ -179,7 +182,7 @@ impl Inner {
         let Backend::Service(service, port) = &route.backend else { return None };
         let proxy = &self.dialler.proxy;
         match proxy.answering(service, port).await {
-            None => proxy.alias(service, port, &self.names).await,
+            None => Box::pin(proxy.alias(service, port, &self.names)).await,
             found => found,
         }
     }

@@ -13,10 +13,10 @@ use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::Inner;
 use super::headers::Client;
+use super::{Inner, proxy_protocol};
 
-/// The time limit for a client's TLS handshake.
+/// The time limit for a client's TLS handshake, and for a PROXY header.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// The time limit for receiving the headers of a request.
 const HEAD: Duration = Duration::from_secs(75);
@@ -34,9 +34,19 @@ pub(super) enum Kind {
 
 impl Inner {
     /// Serves a connection to its end, or until the ingress stops: then requests in progress are completed.
-    pub(super) async fn serve(self: Arc<Self>, connection: TcpStream, client: SocketAddr, kind: Kind) {
+    pub(super) async fn serve(self: Arc<Self>, mut connection: TcpStream, client: SocketAddr, kind: Kind) {
         let port = if kind == Kind::Tls { self.ports.https } else { self.ports.http };
-        let client = Client { address: client.ip(), port, tls: kind == Kind::Tls };
+        let mut address = client.ip();
+        if self.proxy_protocol.iter().any(|range| range.contains(&address)) {
+            let read = tokio::time::timeout(HANDSHAKE, proxy_protocol::client(&mut connection)).await;
+            match read.unwrap_or_else(|late| Err(late.into())) {
+                Ok(named) => address = named.unwrap_or(address),
+                Err(error) => {
+                    return tracing::debug!(%client, %error, "a load balancer's connection was closed");
+                }
+            }
+        }
+        let client = Client { address, port, tls: kind == Kind::Tls };
         match kind {
             Kind::Plain => self.speak(connection, client).await,
             Kind::Tls => match tokio::time::timeout(HANDSHAKE, self.tls.accept(connection)).await {

@@ -3,16 +3,14 @@
 //! is dropped.
 
 use std::io;
-use std::net::Ipv4Addr;
 
 use bytes::{Bytes, BytesMut};
-use ipnet::Ipv4Net;
-use rtnetlink::packet_route::route::RouteScope;
-use rtnetlink::{LinkMessageBuilder, LinkUnspec, RouteMessageBuilder};
+use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 use tokio::sync::mpsc;
 use tun_rs::{AsyncDevice, DeviceBuilder, GROTable, IDEAL_BATCH_SIZE, VIRTIO_NET_HDR_LEN};
 
-use crate::route::{PROTOCOL, explain, with_handle};
+use crate::route::{self, explain, with_handle};
+use crate::{Cidrs, Family, sysctl};
 
 /// The name of the interface; the kernel replaces `%d` by a number.
 const NAME: &str = "sampan%d";
@@ -28,43 +26,42 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Creates the interface and the route for `cluster` through it. `own` is the source address of packets that the
-    /// machine itself, not a pod, sends to pods of other nodes.
-    pub(super) async fn open(cluster: Ipv4Net, own: Ipv4Addr, mtu: u16) -> Result<Self, String> {
+    /// Creates the interface and the route for `cluster` through it. The first address of `own` is the source of
+    /// packets that the machine itself, not a pod, sends to pods of other nodes.
+    pub(super) async fn open(cluster: Cidrs, own: Cidrs, mtu: u16) -> Result<Self, String> {
         let device = DeviceBuilder::new().name(NAME).mtu(mtu).offload(true).build_async();
         let device = device.map_err(|error| format!("no interface can be made: {error}"))?;
         let name = device.name().map_err(|error| error.to_string())?;
         let index = device.if_index().map_err(|error| error.to_string())?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(cluster.network(), cluster.prefix_len())
-            .output_interface(index)
-            .pref_source(own)
-            .scope(RouteScope::Link)
-            .protocol(PROTOCOL)
-            .build();
-        with_handle(async |handle| {
-            handle.route().add(route).replace().execute().await.map_err(|error| explain(&error))
-        })
-        .await?;
-        // The kernel must forward packets from this interface to those of Linux pods.
-        let path = format!("/proc/sys/net/ipv4/conf/{name}/forwarding");
-        if let Err(error) = std::fs::write(&path, "1") {
-            tracing::warn!(path, %error, "Linux pods are not reached from other nodes");
+        for (range, source) in cluster.iter().zip(own.at(1)) {
+            let route = route::through(range, index, Some(source));
+            with_handle(async |handle| {
+                handle.route().add(route).replace().execute().await.map_err(|error| explain(&error))
+            })
+            .await?;
+            // The kernel must forward packets from this interface to those of Linux pods.
+            if let Err(error) = sysctl::forward(&name, Family::of(source)) {
+                tracing::warn!(%range, %error, "Linux pods are not reached from other nodes");
+            }
         }
         Ok(Self { device, index })
     }
 
-    /// Calls `take` with each packet that the machine sends to pods of other nodes, until the interface is removed.
-    pub(super) async fn read(&self, mut take: impl FnMut(&[u8])) -> io::Error {
+    /// Calls `take` with the packets that the machine sends to pods of other nodes, until the interface is removed.
+    /// The packets of one call are the parts of one combined packet, so they have the same addresses.
+    pub(super) async fn read(&self, mut take: impl FnMut(Vec<Bytes>)) -> io::Error {
         let mut whole = vec![0; VIRTIO_NET_HDR_LEN + BATCH];
         let mut packets = vec![vec![0_u8; LONGEST]; IDEAL_BATCH_SIZE];
         let mut sizes = vec![0; IDEAL_BATCH_SIZE];
         loop {
             match self.device.recv_multiple(&mut whole, &mut packets, &mut sizes, 0).await {
                 Ok(count) => {
-                    for (packet, size) in packets.iter().zip(&sizes).take(count) {
-                        take(packet.get(..*size).unwrap_or_default());
-                    }
+                    let mut all = BytesMut::with_capacity(sizes.iter().take(count).sum());
+                    let parts = packets.iter().zip(&sizes).take(count).map(|(packet, size)| {
+                        all.extend_from_slice(packet.get(..*size).unwrap_or_default());
+                        all.split().freeze()
+                    });
+                    take(parts.collect());
                 }
                 // `EBADFD`: the interface was deleted.
                 Err(error) if error.raw_os_error() == Some(77) => return error,

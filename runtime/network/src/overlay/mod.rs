@@ -8,14 +8,12 @@
 
 mod device;
 mod nodes;
-mod packet;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ipnet::Ipv4Net;
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::RwLock;
@@ -23,7 +21,7 @@ use sampan_client::Informer;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::StandIn;
+use crate::{Cidrs, StandIn, packet};
 use device::Device;
 pub use nodes::{MACHINE, Machine, Node, NodeObject, Nodes};
 
@@ -32,6 +30,8 @@ pub use nodes::{MACHINE, Machine, Node, NodeObject, Nodes};
 pub const MTU: u16 = 1400;
 /// The lowest MTU in bytes: every connection between machines can carry packets of this length.
 const LEAST_MTU: u16 = 1100;
+/// The lowest MTU in bytes with which an interface keeps IPv6.
+const LEAST_IPV6_MTU: u16 = 1280;
 /// The largest number of packets from other nodes that wait to be written to the interface.
 const WAITING: usize = 4096;
 /// The pause before the next attempt to create the interface.
@@ -39,8 +39,8 @@ const AGAIN: Duration = Duration::from_secs(10);
 
 /// Transports packets to other nodes.
 pub trait PacketLinks: Send + Sync + 'static {
-    /// Sends a packet to a node. Like any IP packet, it may be lost.
-    fn send(&self, node: &str, packet: Bytes);
+    /// Sends packets to a node. Like any IP packet, they may be lost.
+    fn send(&self, node: &str, packets: Vec<Bytes>);
 
     /// The greatest length of packets in bytes. Longer packets are transported as well, but slowly.
     fn mtu(&self) -> watch::Receiver<u16>;
@@ -53,8 +53,8 @@ pub struct Overlay(Arc<Inner>);
 struct Inner {
     /// This node's name.
     node: String,
-    cluster: Ipv4Net,
-    own: Ipv4Net,
+    cluster: Cidrs,
+    own: Cidrs,
     stand_in: StandIn,
     nodes: RwLock<Arc<Nodes>>,
     arrived: mpsc::Sender<Bytes>,
@@ -63,7 +63,7 @@ struct Inner {
 
 impl Overlay {
     /// The overlay network for a node whose pods have the range `own`, a part of `cluster`.
-    pub fn new(node: &str, cluster: Ipv4Net, own: Ipv4Net) -> Self {
+    pub fn new(node: &str, cluster: Cidrs, own: Cidrs) -> Self {
         let (arrived, waiting) = mpsc::channel(WAITING);
         Self(Arc::new(Inner {
             node: node.to_owned(),
@@ -85,7 +85,8 @@ impl Overlay {
     /// for the pod's.
     pub fn node_of(&self, address: Ipv4Addr) -> Option<String> {
         let nodes = self.0.nodes.read();
-        let found = nodes.of(address).or_else(|| nodes.of(self.0.stand_in.counterpart(address)?))?;
+        let found =
+            nodes.of(address.into()).or_else(|| nodes.of(self.0.stand_in.counterpart(address)?.into()))?;
         Some(found.name.clone()).filter(|name| *name != self.0.node)
     }
 
@@ -143,10 +144,9 @@ impl Overlay {
         waiting: mpsc::Receiver<Bytes>,
         shutdown: CancellationToken,
     ) {
-        let Some(own) = self.0.own.hosts().next() else { return };
         let mut told = false;
         let device = loop {
-            match Device::open(self.0.cluster, own, MTU).await {
+            match Device::open(self.0.cluster, self.0.own, MTU).await {
                 Ok(device) => break device,
                 Err(why) if !told => {
                     tracing::warn!(why, "pods of other nodes are reached through Services only");
@@ -158,26 +158,27 @@ impl Overlay {
                 return;
             }
         };
-        let reading = device.read(|packet| {
-            let Some(ends) = packet::ends(packet) else { return };
+        let reading = device.read(|packets| {
+            let Some(ends) = packets.first().and_then(|first| packet::complete(first)) else { return };
             let nodes = self.nodes();
             // Only packets from this node's own pods are sent; this machine is no router for other senders.
-            if let Some(node) = nodes.of(ends.to).filter(|_| self.0.own.contains(&ends.from)) {
-                links.send(&node.name, Bytes::copy_from_slice(packet));
+            if let Some(node) = nodes.of(ends.to).filter(|_| self.0.own.contains(ends.from)) {
+                links.send(&node.name, packets);
             }
         });
+        let least = if self.0.own.has_ipv6() { LEAST_IPV6_MTU } else { LEAST_MTU };
         tokio::select! {
             error = reading => tracing::error!(%error, "the interface to other nodes' pods is gone"),
             () = device.write(waiting) => {}
-            () = follow_mtu(&device, links.mtu()) => {}
+            () = follow_mtu(&device, least, links.mtu()) => {}
             () = shutdown.cancelled() => {}
         }
     }
 }
 
-async fn follow_mtu(device: &Device, mut mtu: watch::Receiver<u16>) {
+async fn follow_mtu(device: &Device, least: u16, mut mtu: watch::Receiver<u16>) {
     while mtu.changed().await.is_ok() {
-        let now = (*mtu.borrow_and_update()).clamp(LEAST_MTU, MTU);
+        let now = (*mtu.borrow_and_update()).clamp(least, MTU);
         match device.set_mtu(now).await {
             Ok(()) => tracing::info!(mtu = now, "packets to other nodes' pods have another length"),
             Err(why) => tracing::warn!(why, "packets to other nodes' pods stay as long as they are"),
@@ -188,30 +189,33 @@ async fn follow_mtu(device: &Device, mut mtu: watch::Receiver<u16>) {
 
 impl Inner {
     fn has_others(&self) -> bool {
-        let in_cluster = |node: &&Arc<Node>| node.name != self.node && self.cluster.contains(&node.range);
+        let in_cluster = |node: &&Arc<Node>| node.name != self.node && self.cluster.overlaps(node.range);
         self.nodes.read().iter().any(|node| in_cluster(&node))
     }
 
     fn may_come(&self, from: &str, packet: &[u8]) -> bool {
-        let Some(ends) = packet::ends(packet) else { return false };
+        let Some(ends) = packet::complete(packet) else { return false };
         let nodes = self.nodes.read();
-        let its_own = nodes.get(from).is_some_and(|node| node.range.contains(&ends.from));
-        its_own && from != self.node && self.own.contains(&ends.to)
+        let its_own = nodes.get(from).is_some_and(|node| node.range.contains(ends.from));
+        its_own && from != self.node && self.own.contains(ends.to)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::nodes::tests::node;
-    use super::packet::tests::packet;
     use super::*;
+    use crate::packet::tests::packet;
 
     #[test]
     fn a_node_speaks_for_its_own_pods_only_and_to_this_nodes() {
-        let net = |text: &str| text.parse::<Ipv4Net>().unwrap();
-        let overlay = Overlay::new("own", net("10.42.0.0/16"), net("10.42.0.0/24"));
-        let all =
-            [node("own", "10.42.0.0/24", 1), node("a", "10.42.1.0/24", 2), node("b", "10.42.2.0/24", 3)];
+        let net = |text: &str| text.parse::<Cidrs>().unwrap();
+        let overlay = Overlay::new("own", net("10.42.0.0/16,fd42::/56"), net("10.42.0.0/24,fd42::/64"));
+        let all = [
+            node("own", "10.42.0.0/24", 1),
+            node("a", "10.42.1.0/24,fd42:0:0:1::/64", 2),
+            node("b", "10.42.2.0/24", 3),
+        ];
         *overlay.0.nodes.write() = Arc::new(Nodes::new(&all));
         for (by, from, to, may) in [
             ("a", "10.42.1.5", "10.42.0.9", true),
@@ -221,6 +225,9 @@ mod tests {
             ("a", "10.42.1.5", "10.42.2.9", false),
             ("a", "10.42.1.5", "192.0.2.1", false),
             ("b", "10.42.2.5", "10.42.0.9", true),
+            ("a", "fd42:0:0:1::5", "fd42::9", true),
+            ("b", "fd42:0:0:1::5", "fd42::9", false),
+            ("a", "::ffff:10.42.1.5", "fd42::9", false),
             ("own", "10.42.0.5", "10.42.0.9", false),
             ("unknown", "10.42.1.5", "10.42.0.9", false),
         ] {

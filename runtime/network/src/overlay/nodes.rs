@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use kube::core::{ClusterResourceScope, ObjectMeta};
 use serde::{Deserialize, Serialize};
+
+use crate::Cidrs;
 
 /// The annotation in which a node publishes how other machines connect to it: a [`Machine`].
 pub const MACHINE: &str = "sampan.dev/machine";
@@ -42,8 +44,8 @@ pub struct NodeObject {
 #[serde(rename_all = "camelCase")]
 pub struct Spec {
     /// The range of its pods' addresses.
-    #[serde(rename = "podCIDR")]
-    pub pod_cidr: Option<String>,
+    #[serde(default, rename = "podCIDRs")]
+    pub pod_cidrs: Vec<String>,
 }
 
 /// See [`NodeObject`].
@@ -99,7 +101,7 @@ pub struct Node {
     /// Its name.
     pub name: String,
     /// The range of its pods' addresses.
-    pub range: Ipv4Net,
+    pub range: Cidrs,
     /// The addresses of its machine, as the node reports them.
     pub addresses: Vec<IpAddr>,
     /// How other machines connect to it; `None` if it accepts no connections.
@@ -109,8 +111,8 @@ pub struct Node {
 /// See the module's description.
 #[derive(Debug, Default)]
 pub struct Nodes {
-    /// The nodes, by the first address of their pods' range.
-    by_range: BTreeMap<Ipv4Addr, Arc<Node>>,
+    /// The nodes, by the first address of each of their ranges.
+    by_range: BTreeMap<IpAddr, Arc<Node>>,
     by_name: HashMap<String, Arc<Node>>,
 }
 
@@ -125,26 +127,26 @@ impl Nodes {
         });
         let mut nodes = Self::default();
         for node in objects.into_iter().filter_map(read) {
-            if nodes.overlaps(node.range) {
+            if node.range.iter().any(|range| nodes.overlaps(range)) {
                 tracing::warn!(node = node.name, range = %node.range, "another node has these pod addresses already");
                 continue;
             }
             let node = Arc::new(node);
-            nodes.by_range.insert(node.range.network(), Arc::clone(&node));
+            nodes.by_range.extend(node.range.iter().map(|range| (range.network(), Arc::clone(&node))));
             nodes.by_name.insert(node.name.clone(), node);
         }
         nodes
     }
 
-    fn overlaps(&self, range: Ipv4Net) -> bool {
+    fn overlaps(&self, range: IpNet) -> bool {
         let before = self.by_range.range(..=range.broadcast()).next_back();
-        before.is_some_and(|(_, node)| node.range.broadcast() >= range.network())
+        before.is_some_and(|(first, node)| range.contains(first) || node.range.contains(range.network()))
     }
 
     /// The node whose pods' range contains an address.
-    pub fn of(&self, address: Ipv4Addr) -> Option<&Arc<Node>> {
+    pub fn of(&self, address: IpAddr) -> Option<&Arc<Node>> {
         let (_, node) = self.by_range.range(..=address).next_back()?;
-        Some(node).filter(|node| node.range.contains(&address))
+        Some(node).filter(|node| node.range.contains(address))
     }
 
     /// A node by its name.
@@ -154,7 +156,7 @@ impl Nodes {
 
     /// All nodes.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.by_range.values()
+        self.by_name.values()
     }
 }
 
@@ -164,7 +166,7 @@ fn read(object: &NodeObject) -> Option<Node> {
         |address: &Address| (address.kind == "InternalIP").then(|| address.address.parse().ok()).flatten();
     Some(Node {
         name: object.metadata.name.clone()?,
-        range: object.spec.pod_cidr.as_ref()?.parse::<Ipv4Net>().ok()?.trunc(),
+        range: object.spec.pod_cidrs.join(",").parse().ok()?,
         addresses: object.status.addresses.iter().filter_map(address).collect(),
         machine: machine.and_then(|text| serde_json::from_str(text).ok()),
     })
@@ -180,7 +182,7 @@ pub(crate) mod tests {
         let object = json!({
             "metadata": {"name": name, "creationTimestamp": format!("2026-01-{day:02}T00:00:00Z"),
                 "annotations": {MACHINE: r#"{"server":false,"port":7000,"key":"ab"}"#}},
-            "spec": {"podCIDR": range, "taints": []},
+            "spec": {"podCIDRs": range.split(',').collect::<Vec<_>>(), "taints": []},
             "status": {"addresses": [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": "192.0.2.7"}]},
         });
         Arc::new(serde_json::from_value(object).unwrap())

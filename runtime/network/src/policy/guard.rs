@@ -7,7 +7,7 @@
 //! during a restart of this program, no new connection can be made.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -18,19 +18,20 @@ use tokio::io::unix::AsyncFd;
 use tokio_util::sync::CancellationToken;
 
 use super::Policies;
-use crate::ServiceRange;
 use crate::netfilter::{
     self, ACK, Chain, HEADER, IPV4, Message, REQUEST, attribute, attributes, expression, number, value,
 };
 use crate::service::Protocol;
+use crate::{Family, ServiceRange, packet};
 
 const TABLE: &str = "sampan-policies";
 /// The prefix of the names of Linux pods' interfaces (see [`crate::cni`]).
 const INTERFACES: &[u8] = b"sp";
 const PREROUTING: u32 = 0;
 const POSTROUTING: u32 = 4;
-/// The priority of the chains that queue packets: after connection tracking, before address translation.
-const ASKED: i32 = -140;
+/// The priority of the chains that queue packets: after the destination was translated, so that a service's endpoint
+/// is checked, and before the source is.
+const ASKED: i32 = -90;
 const REMEMBERED: i32 = ASKED + 1;
 // Numbers of <linux/netfilter/nf_tables.h>.
 const IN_NAME: u32 = 6;
@@ -62,8 +63,10 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
         let mut changes = policies.changes();
         loop {
             if policies.table().is_none() {
-                if let Err(error) = netfilter::commit(&netfilter::removal(TABLE)) {
-                    tracing::debug!(%error, "there is no table to remove");
+                for family in policies.0.own_pods.families() {
+                    if let Err(error) = netfilter::commit(&netfilter::removal(family, TABLE)) {
+                        tracing::debug!(%error, "there is no table to remove");
+                    }
                 }
                 drop(changes.changed().await);
                 continue;
@@ -73,9 +76,11 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
                 loop {
                     changes.mark_unchanged();
                     mark = OURS | (mark.wrapping_add(1) & 0xff_ffff);
-                    // Some kernels support only the first way to queue packets, others only the second.
-                    netfilter::commit(&table(mark, &by_queue()))
-                        .or_else(|_| netfilter::commit(&table(mark, &by_target())))?;
+                    for family in policies.0.own_pods.families() {
+                        // Some kernels support only the first way to queue packets, others only the second.
+                        netfilter::commit(&table(family, mark, &by_queue()))
+                            .or_else(|_| netfilter::commit(&table(family, mark, &by_target())))?;
+                    }
                     if policies.table().is_none() {
                         return Ok(());
                     }
@@ -106,7 +111,7 @@ fn by_target() -> Vec<u8> {
 }
 
 /// The table whose rules queue packets with the expression `queue`, if their connection does not have this mark yet.
-fn table(mark: u32, queue: &[u8]) -> Vec<Message> {
+fn table(family: Family, mark: u32, queue: &[u8]) -> Vec<Message> {
     let mark = mark.to_ne_bytes();
     let is = |operator: u32, bytes: &[u8]| {
         expression("cmp", &[number(1, 1), number(2, operator), value(3, bytes)])
@@ -136,6 +141,7 @@ fn table(mark: u32, queue: &[u8]) -> Vec<Message> {
     ];
     let chain = |name, hook, priority| Chain { name, kind: "filter", hook, priority };
     netfilter::table(
+        family,
         TABLE,
         &[
             (chain("from", PREROUTING, ASKED), vec![ask(IN_NAME)]),
@@ -149,8 +155,8 @@ fn table(mark: u32, queue: &[u8]) -> Vec<Message> {
 /// The connection that a packet belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Asked {
-    from: Ipv4Addr,
-    to: Ipv4Addr,
+    from: IpAddr,
+    to: IpAddr,
     protocol: Protocol,
     /// The destination port; `None` if the protocol has no ports.
     port: Option<u16>,
@@ -158,16 +164,16 @@ struct Asked {
 
 impl Asked {
     fn read(packet: &[u8]) -> Option<Self> {
-        let [first, _, _, _, _, _, _, _, _, protocol, _, _, s0, s1, s2, s3, d0, d1, d2, d3] =
-            *packet.first_chunk::<20>()?;
-        let ports = packet.get(usize::from(first & 15) * 4..)?;
-        let port = ports.first_chunk::<4>().map(|[_, _, high, low]| u16::from_be_bytes([*high, *low]));
+        let packet::Header { from, to, protocol, payload, .. } = packet::header(packet)?;
+        let port = packet::field(payload, 2).map(u16::from_be_bytes);
         let (protocol, port) = match protocol {
             6 => (Protocol::Tcp, port),
             17 => (Protocol::Udp, port),
+            // An extension header would hide the port.
+            0 | 43 | 44 | 60 if from.is_ipv6() => return None,
             _ => (Protocol::Tcp, None),
         };
-        Some(Self { from: Ipv4Addr::new(s0, s1, s2, s3), to: Ipv4Addr::new(d0, d1, d2, d3), protocol, port })
+        Some(Self { from, to, protocol, port })
     }
 }
 
@@ -175,8 +181,7 @@ fn is_allowed(policies: &Policies, services: &ServiceRange, packet: &[u8]) -> bo
     let Some(asked) = Asked::read(packet) else { return false };
     // Connections to a service's address are accepted here: the service proxy chooses the endpoint and applies the
     // policies to it.
-    services.contains(asked.to.into())
-        || policies.may_travel(asked.from.into(), asked.to.into(), asked.protocol, asked.port)
+    services.contains(asked.to) || policies.may_travel(asked.from, asked.to, asked.protocol, asked.port)
 }
 
 /// The netlink socket from which this process reads the queued packets.
@@ -266,30 +271,29 @@ fn send(socket: &OwnedFd, message: &Message) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn packet(protocol: u8, port: u16) -> Vec<u8> {
-        let mut packet = vec![0; 28];
-        (packet[0], packet[9]) = (0x45, protocol);
-        packet[12..20].copy_from_slice(&[10, 42, 0, 2, 10, 42, 1, 3]);
-        packet[22..24].copy_from_slice(&port.to_be_bytes());
-        packet
-    }
+    use crate::packet::tests::packet;
 
     #[test]
     fn a_packet_says_what_its_connection_is() {
-        let (from, to) = ([10, 42, 0, 2].into(), [10, 42, 1, 3].into());
-        for (protocol, expected, port) in
-            [(6, Protocol::Tcp, Some(80)), (17, Protocol::Udp, Some(80)), (1, Protocol::Tcp, None)]
-        {
-            let asked = Asked::read(&packet(protocol, 80));
-            assert_eq!(asked, Some(Asked { from, to, protocol: expected, port }));
+        for (from, to) in [("10.42.0.2", "10.42.1.3"), ("fd42::2", "fd42::3")] {
+            for (number, protocol, port) in
+                [(6, Protocol::Tcp, Some(80)), (17, Protocol::Udp, Some(80)), (1, Protocol::Tcp, None)]
+            {
+                let expected = Asked { from: from.parse().unwrap(), to: to.parse().unwrap(), protocol, port };
+                assert_eq!(Asked::read(&packet(from, to, number)), Some(expected));
+            }
         }
-        assert_eq!(Asked::read(&packet(6, 80)[..19]), None);
+        assert_eq!(Asked::read(&packet("fd42::2", "fd42::3", 60)), None);
     }
 
     #[test]
     fn an_answer_names_its_question_and_marks_consent() {
-        let question =
-            [vec![0; 4], attribute(1, &[0, 0, 0, 9, 8, 0, 0]), attribute(10, &packet(6, 80))].concat();
+        let question = [
+            vec![0; 4],
+            attribute(1, &[0, 0, 0, 9, 8, 0, 0]),
+            attribute(10, &packet("10.42.0.2", "10.42.1.3", 6)),
+        ]
+        .concat();
         for (allowed, expected) in [
             (true, [attribute(2, &[0, 0, 0, 1, 0, 0, 0, 9]), number(3, 5)].concat()),
             (false, attribute(2, &[0, 0, 0, 0, 0, 0, 0, 9])),

@@ -10,6 +10,7 @@ pub mod guard;
 mod pods;
 mod rules;
 pub mod sockets;
+mod starting;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -19,19 +20,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::runtime::watcher;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use sampan_client::{Informer, ObjectKey, Reader, SharedInformers};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::StandIn;
 use crate::service::{Endpoint, Place, Protocol};
+use crate::{Cidrs, Family, StandIn};
 use pods::PodAddress;
+use starting::Starting;
 use table::{Party, PolicyTable};
 
 /// The time to wait for further changes before the table is rebuilt.
@@ -44,34 +45,35 @@ pub struct Policies(Arc<Inner>);
 struct Inner {
     node: String,
     /// The range of this node's pods.
-    own_pods: Ipv4Net,
+    own_pods: Cidrs,
     /// The machine's own addresses.
     addresses: watch::Receiver<BTreeSet<IpAddr>>,
     /// Maps the pods' addresses to the loopback addresses that stand for them on some machines, and back.
-    stand_in: Option<StandIn>,
+    stand_in: StandIn,
     /// `None` while there is no policy.
     table: RwLock<Option<Arc<PolicyTable>>>,
     /// Increases with each new table.
     version: watch::Sender<u64>,
     /// Whether the cluster's policies have been read.
     known: watch::Sender<bool>,
+    starting: Mutex<Starting>,
+    /// Notified when the table must be rebuilt.
+    outdated: Arc<Notify>,
 }
 
 impl Policies {
-    /// The policies of a node with these pods; all connections are allowed until [`Policies::follow`] has a table.
-    pub fn new(node: &str, own_pods: Ipv4Net, addresses: watch::Receiver<BTreeSet<IpAddr>>) -> Self {
-        Self::with_stand_in(node, own_pods, addresses, None)
-    }
-
-    /// The same for a cluster in which some machines use loopback addresses in place of the pods' addresses.
-    pub fn with_stand_in(
+    /// The policies of a node whose pods have the range `own_pods` of `cluster`. Nothing may be decided by them before
+    /// [`Policies::known`] has returned.
+    pub fn new(
         node: &str,
-        own_pods: Ipv4Net,
+        cluster: Cidrs,
+        own_pods: Cidrs,
         addresses: watch::Receiver<BTreeSet<IpAddr>>,
-        stand_in: Option<StandIn>,
     ) -> Self {
         Self(Arc::new(Inner {
-            stand_in,
+            stand_in: StandIn::new(cluster),
+            starting: Mutex::default(),
+            outdated: Arc::default(),
             node: node.to_owned(),
             own_pods,
             addresses,
@@ -79,6 +81,12 @@ impl Policies {
             version: watch::Sender::new(0),
             known: watch::Sender::new(false),
         }))
+    }
+
+    /// As if the cluster's policies had been read.
+    #[cfg(test)]
+    pub(crate) fn set_known(&self) {
+        self.0.known.send_replace(true);
     }
 
     fn table(&self) -> Option<Arc<PolicyTable>> {
@@ -93,24 +101,31 @@ impl Policies {
             Place::Node(node) => table.pod_at(node, address).map_or(Party::Outside(address), Party::Pod),
             Place::Here | Place::Unknown => self.0.party(&table, address),
         };
-        table.allows(from, party, protocol, Some(to.address.port()))
+        table.allows(from, party, Family::of(client), protocol, Some(to.address.port()))
     }
 
     /// Whether a pod of this node may connect to an address that is not a service's.
     pub fn may_connect(&self, pod: &ObjectKey, to: SocketAddr, protocol: Protocol) -> bool {
         let Some(table) = self.table() else { return true };
         let Some(from) = table.pod(pod) else { return true };
-        table.allows(Party::Pod(from), self.0.party(&table, to.ip()), protocol, Some(to.port()))
+        table.allows(
+            Party::Pod(from),
+            self.0.party(&table, to.ip()),
+            Family::of(to.ip()),
+            protocol,
+            Some(to.port()),
+        )
     }
 
     /// Whether a pod of this node accepts connections from an address, whatever the port.
     pub fn may_accept(&self, pod: &ObjectKey, from: IpAddr) -> bool {
         let Some(table) = self.table() else { return true };
         let Some(to) = table.pod(pod) else { return true };
-        table.allows(self.0.party(&table, from), Party::Pod(to), Protocol::Tcp, None)
+        table.allows(self.0.party(&table, from), Party::Pod(to), Family::of(from), Protocol::Tcp, None)
     }
 
-    /// Returns when the cluster's policies have been read. No pod may start before that.
+    /// Returns when the cluster's policies have been read. Before that, no pod may start and no connection may be
+    /// forwarded.
     pub async fn known(&self) {
         // It cannot fail: `self` holds the sender.
         drop(self.0.known.subscribe().wait_for(|known| *known).await);
@@ -119,12 +134,18 @@ impl Policies {
     /// Whether the policies allow a connection between two addresses, which may belong to pods of any node.
     pub fn may_travel(&self, from: IpAddr, to: IpAddr, protocol: Protocol, port: Option<u16>) -> bool {
         let Some(table) = self.table() else { return true };
-        table.allows(self.0.party(&table, from), self.0.party(&table, to), protocol, port)
+        table.allows(self.0.party(&table, from), self.0.party(&table, to), Family::of(to), protocol, port)
     }
 
     /// The pod of this node that has an address; `None` while there are no policies.
     pub fn own_pod(&self, address: IpAddr) -> Option<ObjectKey> {
         Some(self.table()?.pod_at(&self.0.node, address)?.key.clone())
+    }
+
+    /// Whether a policy restricts the connections to the pod of this node that has an address.
+    pub(crate) fn isolates(&self, address: IpAddr) -> bool {
+        self.table()
+            .is_some_and(|table| table.pod_at(&self.0.node, address).is_some_and(|pod| table.isolates(pod)))
     }
 
     /// Notified when policies have changed.
@@ -149,27 +170,35 @@ impl Policies {
         informers: &mut SharedInformers,
         shutdown: CancellationToken,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let changed = Arc::new(Notify::new());
+        let changed = Arc::clone(&self.0.outdated);
         let told = Arc::clone(&changed);
         informers.on_change::<NetworkPolicy>(move |_| told.notify_one());
         let policies = informers.reader::<NetworkPolicy>();
         async move {
             let mut known: Option<Known> = None;
             let work = async {
-                policies.synced().await;
+                if !policies.synced().await {
+                    return std::future::pending::<()>().await;
+                }
                 loop {
                     let policies = policies.list();
                     if policies.is_empty() {
                         known = None;
                         self.0.put(None);
+                        *self.0.starting.lock() = Starting::default();
                         self.0.known.send_replace(true);
                     } else {
-                        let known = known.get_or_insert_with(|| Known::watch(&client, &changed));
+                        let known = known.get_or_insert_with(|| {
+                            self.0.known.send_replace(false);
+                            Known::watch(&client, &changed)
+                        });
                         // Without all namespaces and pods, the table would forbid connections that are allowed.
                         if known.namespaces.synced().await && known.pods.synced().await {
-                            let table =
-                                PolicyTable::new(&policies, &known.namespaces.list(), &known.pods.list());
+                            let mut pods = known.pods.list();
+                            let waiting = self.0.starting.lock().complete(&mut pods);
+                            let table = PolicyTable::new(&policies, &known.namespaces.list(), &pods);
                             self.0.put(Some(Arc::new(table)));
+                            drop(waiting);
                             self.0.known.send_replace(true);
                             tokio::time::sleep(SETTLE).await;
                         }
@@ -200,13 +229,12 @@ impl Inner {
             return Party::Pod(pod);
         }
         // An address in this node's range that no pod has is the machine's own address for its pods.
-        let own = matches!(address, IpAddr::V4(ip) if self.own_pods.contains(&ip));
-        if own {
+        if self.own_pods.contains(address) {
             return Party::Machine;
         }
-        let other = match (address, self.stand_in) {
-            (IpAddr::V4(ip), Some(ranges)) => ranges.counterpart(ip).map(IpAddr::V4),
-            _ => None,
+        let other = match address {
+            IpAddr::V4(ip) => self.stand_in.counterpart(ip).map(IpAddr::V4),
+            IpAddr::V6(_) => None,
         };
         if let Some(pod) = [Some(address), other].into_iter().flatten().find_map(|ip| table.pod_with(ip)) {
             return Party::Pod(pod);

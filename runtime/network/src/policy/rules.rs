@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use sampan_api::selector::LabelSelector;
 
 use super::table::{Party, Pod, Target};
+use crate::Family;
 use crate::service::Protocol;
 
 /// For which of its two pods a connection is checked.
@@ -84,6 +85,11 @@ impl Policy {
         }
     }
 
+    /// Whether it restricts the connections to this pod of its namespace.
+    pub(super) fn isolates(&self, pod: &Pod) -> bool {
+        self.incoming.is_some() && self.pods.matches_by(|name| pod.label(name))
+    }
+
     /// Whether it allows a connection of this pod of its namespace; `None` if it does not apply to it.
     pub(super) fn judge(
         &self,
@@ -110,7 +116,7 @@ impl Rule {
     }
 
     fn lets_pass(&self, pod: &Pod, peer: &Party<'_>, at: &Target<'_>) -> bool {
-        let with = self.peers.is_empty() || self.peers.iter().any(|known| known.is(pod, peer));
+        let with = self.peers.is_empty() || self.peers.iter().any(|known| known.is(pod, peer, at.family));
         with && (self.ports.is_empty() || self.ports.iter().any(|port| port.is(at)))
     }
 }
@@ -130,7 +136,7 @@ impl Peer {
         Self::Pods { namespaces: peer.namespace_selector.as_ref().map(read), labels }
     }
 
-    fn is(&self, pod: &Pod, peer: &Party<'_>) -> bool {
+    fn is(&self, pod: &Pod, peer: &Party<'_>, family: Family) -> bool {
         match (self, peer) {
             (Self::Pods { namespaces, labels }, Party::Pod(peer)) => {
                 let near = match namespaces {
@@ -142,7 +148,9 @@ impl Peer {
             (Self::Pods { .. }, Party::Outside(_)) => false,
             (Self::Block { range, except }, peer) => {
                 let within = |address: &IpAddr| {
-                    range.contains(address) && !except.iter().any(|except| except.contains(address))
+                    Family::of(*address) == family
+                        && range.contains(address)
+                        && !except.iter().any(|except| except.contains(address))
                 };
                 match peer {
                     Party::Pod(peer) => peer.addresses.iter().any(within),

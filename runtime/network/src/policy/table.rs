@@ -10,6 +10,7 @@ use sampan_client::ObjectKey;
 
 use super::pods::PodAddress;
 use super::rules::{Direction, Policy};
+use crate::Family;
 use crate::service::Protocol;
 
 type Labels = BTreeMap<String, String>;
@@ -80,6 +81,7 @@ pub(super) enum Party<'a> {
 /// The destination of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target<'a> {
+    pub(super) family: Family,
     pub(super) protocol: Protocol,
     /// `None` if it is unknown: then it matches any port.
     pub(super) port: Option<u16>,
@@ -143,16 +145,22 @@ impl PolicyTable {
         self.anywhere.get(&address).and_then(|key| self.pods.get(key))
     }
 
+    /// Whether a policy restricts the connections to a pod.
+    pub(super) fn isolates(&self, pod: &Pod) -> bool {
+        self.policies.get(&pod.key.namespace).into_iter().flatten().any(|policy| policy.isolates(pod))
+    }
+
     /// Whether a connection is allowed: the client's policies must allow it, and the server's.
     pub(super) fn allows(
         &self,
         from: Party<'_>,
         to: Party<'_>,
+        family: Family,
         protocol: Protocol,
         port: Option<u16>,
     ) -> bool {
         let pod = if let Party::Pod(pod) = to { Some(pod) } else { None };
-        let at = Target { protocol, port, pod };
+        let at = Target { family, protocol, port, pod };
         self.lets_pass(from, Direction::Out, &to, &at) && self.lets_pass(to, Direction::In, &from, &at)
     }
 

@@ -44,7 +44,7 @@ fn who(table: &PolicyTable, protocol: Protocol, port: u16) -> String {
     let to = table.pod(&ObjectKey::new("x", "a")).unwrap();
     let all = NAMESPACES.iter().flat_map(|namespace| NAMES.map(|name| ObjectKey::new(*namespace, name)));
     let may = all.filter(|from| {
-        table.allows(Party::Pod(table.pod(from).unwrap()), Party::Pod(to), protocol, Some(port))
+        table.allows(Party::Pod(table.pod(from).unwrap()), Party::Pod(to), Family::V4, protocol, Some(port))
     });
     may.map(|key| key.to_string()).collect::<Vec<_>>().join(" ")
 }
@@ -145,10 +145,13 @@ fn egress_rules_select_servers() {
         let table = table(&[out(rules.clone())]);
         let pod =
             |namespace: &str, name: &str| Party::Pod(table.pod(&ObjectKey::new(namespace, name)).unwrap());
-        let may = |to: Party<'_>| table.allows(pod("x", "a"), to, Protocol::Tcp, Some(80));
+        let may = |to: Party<'_>| table.allows(pod("x", "a"), to, Family::V4, Protocol::Tcp, Some(80));
         assert_eq!(may(pod("y", "b")), to_y_b, "{rules}");
         assert_eq!(may(Party::Outside("192.0.2.1".parse().unwrap())), outside, "{rules}");
-        assert!(may(Party::Machine) && table.allows(pod("x", "b"), pod("y", "b"), Protocol::Tcp, Some(80)));
+        assert!(
+            may(Party::Machine)
+                && table.allows(pod("x", "b"), pod("y", "b"), Family::V4, Protocol::Tcp, Some(80))
+        );
     }
 }
 
@@ -162,7 +165,12 @@ fn both_ends_must_agree() {
 #[tokio::test]
 async fn an_open_connection_ends_when_it_is_forbidden() {
     let own = BTreeSet::from(["192.0.2.9".parse().unwrap()]);
-    let policies = Policies::new("node-a", "10.42.1.0/24".parse().unwrap(), watch::channel(own).1);
+    let policies = Policies::new(
+        "node-a",
+        "10.42.0.0/16".parse().unwrap(),
+        "10.42.1.0/24".parse().unwrap(),
+        watch::channel(own).1,
+    );
     let to = Endpoint { address: "10.42.1.1:80".parse().unwrap(), place: Place::Here };
     let client: IpAddr = "198.51.100.1".parse().unwrap();
     let watching = policies.clone();
@@ -179,4 +187,12 @@ async fn an_open_connection_ends_when_it_is_forbidden() {
     ended.await.unwrap();
     policies.0.put(None);
     assert!(policies.may_pass(client, &to, Protocol::Tcp));
+}
+
+#[test]
+fn a_block_admits_connections_of_its_own_family_only() {
+    let table = table(&[from(&json!([{"ipBlock": {"cidr": "0.0.0.0/0"}}]))]);
+    let pod = |name| Party::Pod(table.pod(&ObjectKey::new("x", name)).unwrap());
+    assert!(table.allows(pod("b"), pod("a"), Family::V4, Protocol::Tcp, Some(80)));
+    assert!(!table.allows(pod("b"), pod("a"), Family::V6, Protocol::Tcp, Some(80)));
 }

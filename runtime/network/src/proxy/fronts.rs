@@ -29,6 +29,17 @@ impl Fronts {
         std::mem::take(&mut self.0).into_values().flat_map(tokens).collect()
     }
 
+    /// The addresses at which a front is open.
+    pub(super) fn places(&self, front: &Front) -> impl Iterator<Item = SocketAddr> {
+        let sockets = self.0.get(front).into_iter().flatten();
+        sockets.filter(|(_, socket)| matches!(socket, SocketState::Open(_))).map(|(place, _)| *place)
+    }
+
+    /// The fronts for clients outside the cluster.
+    pub(super) fn external(&self) -> impl Iterator<Item = &Front> {
+        self.0.keys().filter(|front| !matches!(front.at, At::Cluster(_)))
+    }
+
     fn is_troubled(&self) -> bool {
         self.0.values().flat_map(HashMap::values).any(|socket| matches!(socket, SocketState::Refused))
     }
@@ -46,6 +57,7 @@ fn tokens(sockets: HashMap<SocketAddr, SocketState>) -> Vec<Token> {
 fn places(front: &Front, config: &ProxyConfig) -> Vec<SocketAddr> {
     let (services, own) = (&config.services, config.addresses.borrow());
     match front.at {
+        At::Cluster(address) if !services.can_serve(address.ip()) => Vec::new(),
         At::Cluster(address) => vec![services.here(address)],
         At::External(address)
             if own.contains(&address.ip()) || config.announced.borrow().contains(&address.ip()) =>
@@ -66,8 +78,10 @@ impl Inner {
         for place in places {
             sockets.insert(place, self.open(front, place, Told::Not));
         }
+        if sockets.values().any(|socket| matches!(socket, SocketState::Refused)) {
+            self.troubled.send_replace(true);
+        }
         fronts.0.insert(*front, sockets);
-        self.note_trouble(fronts);
     }
 
     pub(super) fn close_front(&self, fronts: &mut Fronts, front: &Front) {
@@ -93,6 +107,7 @@ impl Inner {
             }
         }
         self.note_trouble(&fronts);
+        self.offload(&fronts, fronts.external());
     }
 
     /// Retries the ports that could not be opened.
@@ -106,6 +121,7 @@ impl Inner {
             }
         }
         self.note_trouble(&fronts);
+        self.offload(&fronts, fronts.external());
     }
 
     fn note_trouble(&self, fronts: &Fronts) {

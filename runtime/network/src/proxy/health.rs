@@ -16,7 +16,10 @@ const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// Answers one request.
 pub(super) fn answer(connection: std::net::TcpStream, port: &ServicePort) {
-    let text = text(&port.name.namespace, &port.name.service, port.endpoints(Via::Outside).len());
+    let endpoints = port.endpoints(Via::Outside);
+    // With two families, each pod is two endpoints.
+    let ipv4 = endpoints.iter().filter(|endpoint| endpoint.address.is_ipv4()).count();
+    let text = text(&port.name.namespace, &port.name.service, ipv4.max(endpoints.len() - ipv4));
     tokio::spawn(async move {
         if let Ok(Err(error)) = tokio::time::timeout(TIME, exchange(connection, &text)).await {
             tracing::debug!(%error, "a health check ended early");

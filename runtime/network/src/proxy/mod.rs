@@ -6,11 +6,13 @@
 //! request, clients wait for the first pod instead ([`waiting`]). One task watches all sockets ([`sockets`]). Each
 //! open TCP connection has a task of its own ([`tcp`]); datagrams need none ([`udp`]). An HTTP handler in this
 //! process gets the client's connection itself ([`LocalPods`]). WebAssembly pods call [`Proxy::route`] and connect to the
-//! endpoint directly.
+//! endpoint directly. Where it can, the kernel forwards connections in the proxy's place ([`offload`]).
 
 mod copy;
+mod dnat;
 mod fronts;
 mod health;
+mod offload;
 mod relays;
 mod sockets;
 mod tcp;
@@ -24,7 +26,6 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::{Mutex, RwLock};
@@ -39,10 +40,12 @@ use crate::remote::{BoxedStream, RemotePods};
 use crate::service::{
     At, Changes, Endpoint, Front, Place, PortName, Protocol, ServicePort, ServiceTable, Via,
 };
-use crate::{Policies, ServiceRange};
+use crate::{Cidrs, Policies, ServiceRange};
 pub(crate) use copy::both_ways;
 use fronts::Fronts;
 pub(crate) use fronts::UNPRIVILEGED;
+use offload::Offload;
+pub use offload::ProxyMode;
 use relays::Relays;
 use sockets::Sockets;
 pub(crate) use sockets::{listen, reset_on_close};
@@ -70,10 +73,12 @@ pub type Report = dyn Fn(&PortName, &str, String) + Send + Sync;
 pub struct ProxyConfig {
     /// This node's name.
     pub node: String,
+    /// Whether the kernel may forward connections.
+    pub mode: ProxyMode,
     /// The range of the cluster's pods.
-    pub pods: Ipv4Net,
+    pub pods: Cidrs,
     /// This node's part of that range.
-    pub own_pods: Ipv4Net,
+    pub own_pods: Cidrs,
     /// The services' addresses on this machine.
     pub services: ServiceRange,
     /// The machine's own addresses.
@@ -102,6 +107,7 @@ struct Inner {
     sockets: Sockets<Socket>,
     /// Ports that this user may not open, with the ports that are open instead.
     moved: RwLock<HashMap<SocketAddr, SocketAddr>>,
+    offload: Mutex<Offload>,
     relays: Relays,
     flows: Flows,
     /// Wakes the task that retries ports when some could not be opened.
@@ -140,6 +146,7 @@ impl Proxy {
             fronts: Mutex::default(),
             sockets: Sockets::new()?,
             moved: RwLock::default(),
+            offload: Mutex::default(),
             relays: Relays::default(),
             flows: Flows::default(),
             troubled: watch::Sender::new(false),
@@ -184,7 +191,7 @@ impl Proxy {
         let port = table.find(&front)?;
         let allowed = |to: &Endpoint| self.0.config.policies.may_pass(client, to, Protocol::Tcp);
         let first = port.choose(Via::Cluster, client, Instant::now()).find(allowed)?;
-        if self.0.is_own_pod(&first) {
+        if self.0.is_own_pod(&first) && first.address.is_ipv4() == to.is_ipv4() {
             return Some(first.address);
         }
         port.give_turn_back();
@@ -245,7 +252,9 @@ impl Proxy {
         let mut policies = inner.config.policies.changes();
         let mut again = tokio::time::interval(TRY_AGAIN);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
+        // Until then, clients wait in the sockets' queues.
+        shutdown.run_until_cancelled(inner.config.policies.known()).await;
+        while !shutdown.is_cancelled() {
             let has_trouble = *troubled.borrow_and_update();
             tokio::select! {
                 () = shutdown.cancelled() => break,
@@ -259,7 +268,7 @@ impl Proxy {
                 Ok(()) = addresses.changed() => inner.address_changed(),
                 Ok(()) = announced.changed() => inner.address_changed(),
                 _ = troubled.changed() => {}
-                Ok(()) = policies.changed() => inner.end_flows(|flow| !inner.still_answers(flow)),
+                Ok(()) = policies.changed() => inner.policies_changed(),
                 _ = again.tick(), if has_trouble => inner.try_again(),
                 () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_over()),
             }
@@ -271,14 +280,13 @@ impl Proxy {
 impl Inner {
     /// Whether an endpoint is a pod of this node with an address of its own.
     fn is_own_pod(&self, endpoint: &Endpoint) -> bool {
-        let own = |ip| matches!(ip, IpAddr::V4(ip) if self.config.own_pods.contains(&ip));
-        endpoint.place == Place::Here && own(endpoint.address.ip())
+        endpoint.place == Place::Here && self.config.own_pods.contains(endpoint.address.ip())
     }
 
     /// By which way a client has reached a front.
     fn via(&self, front: &Front, client: IpAddr) -> Via {
         let here = || {
-            let pod = matches!(client, IpAddr::V4(ip) if self.config.pods.contains(&ip));
+            let pod = self.config.pods.contains(client);
             client.is_loopback() || pod || self.config.addresses.borrow().contains(&client)
         };
         match front.at {
@@ -321,6 +329,7 @@ impl Inner {
         for front in &changes.opened {
             self.open_front(&mut fronts, front);
         }
+        self.offload(&fronts, changes.closed.iter().chain(&changes.opened).chain(&changes.altered));
         drop(fronts);
         for (name, front) in &changes.refused {
             let text = format!("another service uses {front} already");
@@ -335,11 +344,18 @@ impl Inner {
         }
     }
 
+    fn policies_changed(&self) {
+        self.end_flows(|flow| !self.still_answers(flow));
+        let fronts = self.fronts.lock();
+        self.offload(&fronts, fronts.external());
+    }
+
     fn close(&self) {
         let mut fronts = self.fronts.lock();
         for token in fronts.clear() {
             self.sockets.remove(token);
         }
+        *self.offload.lock() = Offload::Off;
         self.relays.end_all();
         self.end_flows(|_| true);
     }

@@ -91,17 +91,29 @@ impl Drop for Harness {
 }
 
 async fn start() -> Harness {
+    let harness = start_before_policies().await;
+    harness.proxy.0.config.policies.set_known();
+    harness
+}
+
+async fn start_before_policies() -> Harness {
     let local_pods = Arc::new(OneLocalPod::default());
     let told: Arc<Mutex<Vec<String>>> = Arc::default();
     let reported = told.clone();
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap(), "127.0.0.2".parse().unwrap()]);
     let config = ProxyConfig {
         node: "here".into(),
+        mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),
         services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &crate::SetUp::Routed).await,
         announced: watch::channel(BTreeSet::new()).1,
-        policies: Policies::new("here", "127.42.0.0/24".parse().unwrap(), watch::channel(own.clone()).1),
+        policies: Policies::new(
+            "here",
+            "10.42.0.0/16".parse().unwrap(),
+            "127.42.0.0/24".parse().unwrap(),
+            watch::channel(own.clone()).1,
+        ),
         addresses: watch::channel(own).1,
         local_pods: local_pods.clone(),
         remote: Some(Arc::new(Elsewhere)),
@@ -340,4 +352,16 @@ async fn datagrams_reach_an_endpoint_and_responses_have_the_services_address() {
             assert_eq!(&buffer[..length], b"answer");
         }
     }
+}
+
+#[tokio::test]
+async fn clients_wait_until_the_policies_have_been_read() {
+    let harness = start_before_policies().await;
+    let pod = pod("127.42.0.2:0").await;
+    harness.service(at("127.43.1.77", 4077));
+    harness.endpoints("TCP", &[&pod.to_string()]);
+    let mut asked = std::pin::pin!(ask("127.43.1.77:4077", "x"));
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(200), &mut asked).await.is_err());
+    harness.proxy.0.config.policies.set_known();
+    assert_eq!(asked.await.unwrap(), format!("{pod} x"));
 }

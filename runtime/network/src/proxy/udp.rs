@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use super::copy::with_buffer;
 use super::sockets::{self, Token};
 use super::{Inner, Socket};
+use crate::Family;
 use crate::remote::RemotePods;
 use crate::service::{Endpoint, Front, Place, Protocol};
 
@@ -217,10 +218,7 @@ impl Inner {
                 Carrier { remote: remote.clone(), node: node.clone(), to: endpoint.address, datagrams };
             return Ok((Way::Far(queue), Some(carrier)));
         }
-        let any: IpAddr = match endpoint.address {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
+        let any = Family::of(endpoint.address.ip()).unspecified();
         let socket = sockets::datagrams(SocketAddr::new(any, 0))?;
         socket.connect(endpoint.address)?;
         Ok((Way::Near(socket), None))

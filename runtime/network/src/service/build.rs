@@ -122,11 +122,12 @@ impl Known<'_> {
         let name = wanted.name.clone().unwrap_or_default();
         let all: Arc<[Endpoint]> = self.endpoints(&name, protocol, |_| true).into();
         // Unlike a policy, a preference is ignored if no endpoint is as near.
-        let near = preferences(spec).iter().map(|nearness| {
-            let mut near = self.near(&name, protocol, *nearness);
-            near.retain(|endpoint| all.contains(endpoint));
-            near
-        });
+        let near =
+            [Proximity::NodeHint, Proximity::ZoneHint].iter().chain(preferences(spec)).map(|nearness| {
+                let mut near = self.near(&name, protocol, *nearness);
+                near.retain(|endpoint| all.contains(endpoint));
+                near
+            });
         let usual = near.filter(|near| !near.is_empty()).map(Arc::from).next().unwrap_or_else(|| all.clone());
         let by = |policy: Option<&String>| match policy.map(String::as_str) {
             Some("Local") => self.near(&name, protocol, Proximity::Node).into(),
@@ -142,6 +143,7 @@ impl Known<'_> {
             inside: by(spec.internal_traffic_policy.as_ref()),
             outside: by(spec.external_traffic_policy.as_ref()),
             all,
+            is_local: spec.external_traffic_policy.as_deref() == Some("Local"),
             clients: clients(spec),
             affinity: affinity(spec),
             turns: turns.clone(),
@@ -154,7 +156,26 @@ impl Known<'_> {
     }
 
     fn near(&self, port: &str, protocol: Protocol, nearness: Proximity) -> Vec<Endpoint> {
+        let is_hint = matches!(nearness, Proximity::NodeHint | Proximity::ZoneHint);
+        let lacks_hints =
+            |one: &SliceEndpoint| one.hints.is_none() && matches!(endpoint_state(one), EndpointState::Ready);
+        // While only some endpoints have hints, following them would overload these.
+        if is_hint && self.slices.iter().flat_map(|slice| &slice.endpoints).any(lacks_hints) {
+            return Vec::new();
+        }
         self.endpoints(port, protocol, |endpoint| match nearness {
+            Proximity::NodeHint => endpoint
+                .hints
+                .iter()
+                .flat_map(|hints| &hints.for_nodes)
+                .flatten()
+                .any(|node| node.name == self.node),
+            Proximity::ZoneHint => endpoint
+                .hints
+                .iter()
+                .flat_map(|hints| &hints.for_zones)
+                .flatten()
+                .any(|zone| Some(zone.name.as_str()) == self.zone),
             Proximity::Node => endpoint.node_name.as_deref() == Some(self.node),
             Proximity::Zone => self.zone.is_some() && endpoint.zone.as_deref() == self.zone,
         })
@@ -242,6 +263,10 @@ fn affinity(spec: &ServiceSpec) -> Option<Duration> {
 enum Proximity {
     Node,
     Zone,
+    /// Its hints name this node.
+    NodeHint,
+    /// Its hints name this node's zone.
+    ZoneHint,
 }
 
 /// The endpoints that clients should prefer, according to `trafficDistribution`.

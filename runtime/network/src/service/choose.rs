@@ -1,7 +1,8 @@
 //! Chooses an endpoint: in turn, or with session affinity the client's previous one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -37,6 +38,8 @@ pub struct ServicePort {
     /// Whether the service is scaled up from zero pods by the first connection; clients' connections are held until
     /// then.
     pub(super) from_zero: bool,
+    /// Whether `externalTrafficPolicy` is `Local`.
+    pub(super) is_local: bool,
     /// All endpoints that accept connections.
     pub(super) all: Arc<[Endpoint]>,
     /// The endpoints for clients of the cluster address.
@@ -83,13 +86,15 @@ impl Turns {
 impl ServicePort {
     /// A port whose endpoints are not pods.
     pub(crate) fn outside(name: PortName, addresses: impl Iterator<Item = SocketAddr>) -> Self {
-        let endpoints = addresses.map(|address| Endpoint { address, place: Place::Unknown });
+        let sorted: BTreeSet<SocketAddr> = addresses.collect();
+        let endpoints = sorted.into_iter().map(|address| Endpoint { address, place: Place::Unknown });
         let all: Arc<[Endpoint]> = endpoints.collect();
         Self {
             name,
             protocol: Protocol::Tcp,
             speaks_http2: false,
             from_zero: false,
+            is_local: false,
             inside: Arc::clone(&all),
             outside: Arc::clone(&all),
             all,
@@ -99,23 +104,33 @@ impl ServicePort {
         }
     }
 
-    /// The endpoints to try for a connection, best first; empty if there are none.
+    /// The endpoints to try for a connection, best first; empty if there are none. Those of the client's address
+    /// family come first; the others serve where a program listens in one family only.
     pub fn choose(&self, via: Via, client: IpAddr, now: Instant) -> Candidates {
         let endpoints = self.endpoints(via);
-        let count = endpoints.len().max(1);
-        let mut candidates =
-            Candidates { endpoints: endpoints.clone(), at: 0, left: endpoints.len(), sticky: None };
+        // The endpoints are sorted, so IPv4 comes first.
+        let ipv4 = endpoints.partition_point(|endpoint| endpoint.address.is_ipv4());
+        let own = if client.is_ipv4() { 0..ipv4 } else { ipv4..endpoints.len() };
+        let own = if own.is_empty() { 0..endpoints.len() } else { own };
+        let mut candidates = Candidates {
+            endpoints: endpoints.clone(),
+            preferred: own.clone(),
+            at: 0,
+            tried: 0,
+            sticky: None,
+        };
         if let Some(lasts) = self.affinity {
             candidates.sticky = Some(Sticky { turns: self.turns.clone(), client, lasts, now });
             let known = self.turns.known(client, lasts, now);
-            let position = known
-                .and_then(|known| candidates.endpoints.iter().position(|endpoint| endpoint.address == known));
+            let position = known.and_then(|known| {
+                endpoints.get(own.clone())?.iter().position(|endpoint| endpoint.address == known)
+            });
             if let Some(position) = position {
                 candidates.at = position;
                 return candidates;
             }
         }
-        candidates.at = self.turns.next.fetch_add(1, Relaxed) % count;
+        candidates.at = self.turns.next.fetch_add(1, Relaxed) % own.len().max(1);
         candidates
     }
 
@@ -149,6 +164,19 @@ impl ServicePort {
         }
     }
 
+    /// The endpoints of a front, if any of them will do for any client; for fronts outside the cluster only if the
+    /// endpoints must see their clients' addresses.
+    pub(crate) fn for_any_client(&self, at: At) -> Option<&[Endpoint]> {
+        let endpoints = match at {
+            At::Cluster(_) => &self.inside,
+            At::Node(_) if self.is_local => &self.outside,
+            At::Balancer(_) | At::External(_) if self.is_local && self.clients.is_none() => &self.outside,
+            _ => return None,
+        };
+        let is_only_one = matches!(**endpoints, [_]);
+        (self.affinity.is_none() || is_only_one).then_some(endpoints)
+    }
+
     /// The endpoint with this address, if it accepts connections now.
     pub fn at(&self, address: SocketAddr) -> Option<&Endpoint> {
         self.all.iter().find(|endpoint| endpoint.address == address)
@@ -159,8 +187,10 @@ impl ServicePort {
 #[derive(Debug)]
 pub struct Candidates {
     endpoints: Arc<[Endpoint]>,
+    /// The endpoints that are tried first, in turn from the offset `at` on.
+    preferred: Range<usize>,
     at: usize,
-    left: usize,
+    tried: usize,
     sticky: Option<Sticky>,
 }
 
@@ -177,9 +207,13 @@ impl Iterator for Candidates {
     type Item = Endpoint;
 
     fn next(&mut self) -> Option<Endpoint> {
-        self.left = self.left.checked_sub(1)?;
-        let endpoint = self.endpoints.get(self.at)?.clone();
-        self.at = (self.at + 1) % self.endpoints.len();
+        if self.tried >= self.endpoints.len() {
+            return None;
+        }
+        let preferred = self.preferred.len();
+        let offset = if self.tried < preferred { (self.at + self.tried) % preferred } else { self.tried };
+        let endpoint = self.endpoints.get((self.preferred.start + offset) % self.endpoints.len())?.clone();
+        self.tried += 1;
         if let Some(sticky) = &self.sticky {
             sticky.turns.remember(sticky.client, endpoint.address, sticky.lasts, sticky.now);
         }

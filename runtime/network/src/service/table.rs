@@ -153,6 +153,7 @@ impl ServiceTable {
         let entry = self.services.entry(service.clone()).or_default();
         let old = entry.slices.iter().position(|held| ObjectKey::of(held.as_ref()) == name);
         let old = old.map(|at| entry.slices.swap_remove(at));
+        entry.slices.reserve_exact(1);
         entry.slices.push(slice);
         if let Some(old) = old {
             changes.gone.extend(self.count(&old, false));
@@ -206,6 +207,7 @@ impl ServiceTable {
             None => (Vec::new(), Vec::new()),
         };
         entry.ports = ports;
+        entry.ports.shrink_to_fit();
         let old = std::mem::replace(&mut entry.fronts, fronts.clone());
         if entry.service.is_none() && entry.slices.is_empty() {
             self.services.remove(key);
@@ -237,6 +239,8 @@ impl ServiceTable {
                         || before.inside != port.inside
                         || before.outside != port.outside
                         || before.clients != port.clients
+                        || before.is_local != port.is_local
+                        || before.affinity != port.affinity
                     {
                         changes.altered.push(front);
                     }

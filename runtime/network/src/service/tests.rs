@@ -338,3 +338,42 @@ fn a_service_whose_port_is_taken_is_reported_once() {
     let shared = Front { protocol: Protocol::Tcp, at: At::Balancer(80) };
     assert_eq!(takes(&table, shared, Via::Outside), [2]);
 }
+
+#[test]
+fn hints_are_followed_once_all_endpoints_have_them() {
+    let zone = |name: &str| json!({"forZones": [{"name": name}]});
+    for (hints, expected) in [
+        ([zone("b"), zone("a")], vec![2]),
+        ([zone("b"), zone("c")], vec![1, 2]),
+        ([Value::Null, zone("a")], vec![1, 2]),
+        ([json!({"forNodes": [{"name": "here"}]}), zone("a")], vec![1]),
+    ] {
+        let mut table = ServiceTable::new("here");
+        table.set_zone(Some("a"));
+        service(&mut table, "web", json!({}));
+        let endpoints =
+            [0, 1].map(|i| json!({"addresses": [format!("10.42.0.{}", i + 1)], "hints": hints[i]}));
+        ports_slice(&mut table, "web", json!(endpoints), json!([{"port": 8080}]));
+        assert_eq!(takes(&table, front(CLUSTER), Via::Cluster), expected, "{hints:?}");
+    }
+}
+
+#[test]
+fn endpoints_of_the_clients_family_come_first_and_in_turn() {
+    let mut table = ServiceTable::new("");
+    service(&mut table, "web", json!({}));
+    slice(&mut table, "web", &["fd42::1", "10.42.0.1", "fd42::2", "10.42.0.2"].map(|ip| (ip, "a", "r")));
+    for (client, expected) in [
+        ("10.42.0.9", "10.42.0.1 10.42.0.2 fd42::1 fd42::2"),
+        ("10.42.0.9", "10.42.0.2 10.42.0.1 fd42::1 fd42::2"),
+        ("fd42::9", "fd42::1 fd42::2 10.42.0.1 10.42.0.2"),
+        ("fd42::9", "fd42::2 fd42::1 10.42.0.1 10.42.0.2"),
+    ] {
+        let chosen = table.find(&front(CLUSTER)).unwrap().choose(
+            Via::Cluster,
+            client.parse().unwrap(),
+            Instant::now(),
+        );
+        assert_eq!(chosen.map(|one| one.address.ip().to_string()).collect::<Vec<_>>().join(" "), expected);
+    }
+}

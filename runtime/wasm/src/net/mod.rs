@@ -116,6 +116,12 @@ impl PodNet {
         self.addresses.first().copied()
     }
 
+    /// The pod's addresses: one, or one of each family.
+    #[must_use]
+    pub(crate) fn addresses(&self) -> &[IpAddr] {
+        &self.addresses
+    }
+
     /// Whether the pod shares the node's network.
     #[must_use]
     pub(crate) fn is_host_network(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The names in a pod's `/etc/hosts`, which need no resolver.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The addresses of `name` (in lower case) from the pod's own names; empty if it has none.
 pub(super) fn own_names(
@@ -10,7 +10,10 @@ pub(super) fn own_names(
     aliases: &[(IpAddr, Vec<String>)],
 ) -> Vec<IpAddr> {
     if name == "localhost" {
-        return vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
+        let ipv6 = addresses.iter().any(IpAddr::is_ipv6).then_some(IpAddr::V6(Ipv6Addr::LOCALHOST));
+        let ipv4 = (ipv6.is_none() || addresses.iter().any(IpAddr::is_ipv4))
+            .then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        return ipv4.into_iter().chain(ipv6).collect();
     }
     if name.eq_ignore_ascii_case(hostname) {
         return addresses.to_vec();

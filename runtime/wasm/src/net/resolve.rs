@@ -4,6 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use async_trait::async_trait;
+use ipnet::{IpNet, Ipv4Net};
 use sampan_cri::{DnsConfig, PodRef};
 
 use super::{PodConnectivity, Transport};
@@ -25,24 +26,15 @@ pub enum ResolveError {
 /// The node's own resolver and routes.
 #[derive(Clone, Debug)]
 pub struct HostNetwork {
-    /// The ranges of pods and services: address and prefix length.
-    pub ranges: Vec<(Ipv4Addr, u8)>,
+    /// The ranges of pods and services.
+    pub ranges: Vec<IpNet>,
 }
 
 impl Default for HostNetwork {
     /// Pods in x.42.0.0/16, services in x.43.0.0/16, where x is 10 or 127.
     fn default() -> Self {
-        let range = |first, second| (Ipv4Addr::new(first, second, 0, 0), 16);
+        let range = |first, second| Ipv4Net::new_assert(Ipv4Addr::new(first, second, 0, 0), 16).into();
         Self { ranges: vec![range(10, 42), range(10, 43), range(127, 42), range(127, 43)] }
-    }
-}
-
-impl HostNetwork {
-    fn in_ranges(&self, address: Ipv4Addr) -> bool {
-        self.ranges.iter().any(|(network, length)| {
-            let mask = u32::MAX.checked_shl(32 - u32::from((*length).min(32))).unwrap_or(0);
-            u32::from(*network) & mask == u32::from(address) & mask
-        })
     }
 }
 
@@ -64,14 +56,11 @@ impl PodConnectivity for HostNetwork {
     }
 
     fn is_cluster(&self, address: IpAddr) -> bool {
-        matches!(address.to_canonical(), IpAddr::V4(address) if self.in_ranges(address))
+        self.ranges.iter().any(|range| range.contains(&address.to_canonical()))
     }
 
     fn may_connect(&self, _: &PodRef, remote: SocketAddr, _: Transport) -> bool {
-        match remote.ip().to_canonical() {
-            IpAddr::V4(address) => !address.is_loopback() || self.in_ranges(address),
-            IpAddr::V6(address) => !address.is_loopback(),
-        }
+        !remote.ip().to_canonical().is_loopback() || self.is_cluster(remote.ip())
     }
 
     fn may_accept(&self, _: &PodRef, _: SocketAddr) -> bool {
@@ -85,10 +74,12 @@ mod tests {
 
     #[test]
     fn ranges_are_matched_by_prefix() {
-        let network = HostNetwork { ranges: vec![(Ipv4Addr::new(127, 42, 3, 0), 24)] };
-        assert!(network.in_ranges(Ipv4Addr::new(127, 42, 3, 255)));
-        assert!(!network.in_ranges(Ipv4Addr::new(127, 42, 4, 0)));
-        let everything = HostNetwork { ranges: vec![(Ipv4Addr::UNSPECIFIED, 0)] };
-        assert!(everything.in_ranges(Ipv4Addr::LOCALHOST));
+        let network =
+            HostNetwork { ranges: vec!["127.42.3.0/24".parse().unwrap(), "fd42::/56".parse().unwrap()] };
+        for (address, within) in
+            [("127.42.3.255", true), ("127.42.4.0", false), ("fd42::7", true), ("fd43::7", false)]
+        {
+            assert_eq!(network.is_cluster(address.parse().unwrap()), within, "{address}");
+        }
     }
 }

@@ -1,19 +1,15 @@
-//! A service's addresses and their families: how they agree, and what of them may change.
-
-use std::collections::BTreeSet;
+//! A service's addresses: how they agree, and what of them may change.
 
 use sampan_api::field::{FieldError, FieldPath};
 use serde_json::Value;
 
 use super::spec::{NONE, has_cluster_ip, is_headless};
-use crate::validation::checks::{Errors, ip, is_dual_stack, one_of, parse_ip};
-use crate::validation::view::{list, map, member, opt_text, text, texts};
+use crate::validation::checks::{Errors, ip, is_dual_stack, parse_ip};
+use crate::validation::view::{list, member, text, texts};
 
-const FAMILIES: &[&str] = &["IPv4", "IPv6"];
-const POLICIES: &[&str] = &["PreferDualStack", "RequireDualStack", "SingleStack"];
 const ONCE: &str = "may not change once set";
 
-/// What is wrong with addresses and families.
+/// What is wrong with the addresses.
 pub(super) fn check(spec: &Value, path: &FieldPath, out: &mut Errors) {
     if !has_cluster_ip(spec) {
         return;
@@ -35,7 +31,6 @@ pub(super) fn check(spec: &Value, path: &FieldPath, out: &mut Errors) {
         }
         _ => {}
     }
-    families(spec, path, out);
     let before = out.len();
     let given: Vec<&str> = texts(spec, "clusterIPs").collect();
     for (i, address) in given.iter().enumerate() {
@@ -56,34 +51,6 @@ pub(super) fn check(spec: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// Families are known and, but for services that name endpoints outside the cluster, those of the
-/// cluster's services: IPv4.
-fn families(spec: &Value, path: &FieldPath, out: &mut Errors) {
-    let (at, policy) = (path.child("ipFamilies"), path.child("ipFamilyPolicy"));
-    let anybodys = is_headless(spec) && map(spec, "selector").is_empty();
-    let mut seen = BTreeSet::new();
-    for (i, family) in texts(spec, "ipFamilies").enumerate() {
-        one_of(family, FAMILIES, &at.index(i), out);
-        if !seen.insert(family) {
-            out.push(FieldError::duplicate(&at.index(i), family));
-        } else if family == "IPv6" && !anybodys {
-            out.push(FieldError::invalid(&at.index(i), family, "not configured on this cluster"));
-        }
-    }
-    if let Some(given) = opt_text(spec, "ipFamilyPolicy") {
-        one_of(given, POLICIES, &policy, out);
-        if given == "RequireDualStack" && !anybodys {
-            let text = "this cluster is not configured for dual-stack services";
-            out.push(FieldError::invalid(&policy, given, text));
-        }
-        if given == "SingleStack" && list(spec, "ipFamilies").len() == 2 {
-            let text =
-                "must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified";
-            out.push(FieldError::invalid(&policy, given, text));
-        }
-    }
-}
-
 /// An address stays as long as the service has one.
 pub(super) fn change(spec: &Value, old: &Value, path: &FieldPath, out: &mut Errors) {
     if !has_cluster_ip(spec) || !has_cluster_ip(old) || (is_headless(spec) && is_headless(old)) {
@@ -93,6 +60,13 @@ pub(super) fn change(spec: &Value, old: &Value, path: &FieldPath, out: &mut Erro
     if before.is_some() && now != before {
         let at = path.child("clusterIPs").index(0);
         out.push(FieldError::invalid(&at, member(spec, "clusterIPs").clone(), ONCE));
+    }
+    match (texts(spec, "clusterIPs").nth(1), texts(old, "clusterIPs").nth(1)) {
+        (Some(now), Some(before)) if now != before => {
+            let at = path.child("clusterIPs").index(1);
+            out.push(FieldError::invalid(&at, member(spec, "clusterIPs").clone(), ONCE));
+        }
+        _ => {}
     }
     let first = |spec| list(spec, "ipFamilies").first().cloned();
     if is_headless(spec) == is_headless(old) && first(old).is_some() && first(spec) != first(old) {
@@ -110,7 +84,7 @@ mod tests {
     use crate::validation::testing::texts as words;
 
     #[test]
-    fn addresses_agree_with_each_other_and_with_the_cluster() {
+    fn addresses_agree_with_each_other() {
         for (given, expected) in [
             (json!({"clusterIP": "None"}), vec![]),
             (json!({"clusterIP": "10.43.0.9"}), vec![]),
@@ -123,16 +97,6 @@ mod tests {
             (
                 json!({"clusterIP": "10.43.0.9", "clusterIPs": ["10.43.0.8"]}),
                 vec![r#"spec.clusterIPs: Invalid value: ["10.43.0.8"]: first value must match `clusterIP`"#],
-            ),
-            (
-                json!({"ipFamilyPolicy": "RequireDualStack"}),
-                vec![
-                    r#"spec.ipFamilyPolicy: Invalid value: "RequireDualStack": this cluster is not configured for dual-stack services"#,
-                ],
-            ),
-            (
-                json!({"ipFamilies": ["IPv6"]}),
-                vec![r#"spec.ipFamilies[0]: Invalid value: "IPv6": not configured on this cluster"#],
             ),
         ] {
             let mut out = Errors::new();

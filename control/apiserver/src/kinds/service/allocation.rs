@@ -1,15 +1,15 @@
 //! Addresses and ports of services: drawn where a client leaves them open, claimed so that no other
 //! service gets them, refused where they are outside of their range.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpAdd as _, IpNet};
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::meta::ObjectMeta;
 use serde_json::{Value, json};
 
 use super::spec::{NONE, has_cluster_ip, needs_health_port, needs_node_ports, node_port};
-use crate::kinds::service_range::holds;
+use crate::kinds::service_range::{family, holds};
 use crate::strategy::claims::{Claim, Draw};
 use crate::validation::checks::Errors;
 use crate::validation::view::{int, list, member, set, text, texts};
@@ -27,20 +27,24 @@ const FULL: &str = "range is full";
 /// A range of addresses.
 #[derive(Clone, Copy, Debug)]
 struct Range {
-    addresses: Ipv4Net,
+    addresses: IpNet,
 }
 
 impl Range {
     /// How many addresses there are, that of the network and the last one aside.
     fn size(self) -> u32 {
-        (1_u32 << (32 - u32::from(self.addresses.prefix_len())).min(31)).saturating_sub(2)
+        let bits = self.addresses.max_prefix_len() - self.addresses.prefix_len();
+        (1_u32 << bits.min(31)).saturating_sub(2)
     }
 
-    fn address(self, number: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.addresses.network()).saturating_add(number).saturating_add(1))
+    fn address(self, number: u32) -> IpAddr {
+        match self.addresses.network() {
+            IpAddr::V4(network) => network.saturating_add(number + 1).into(),
+            IpAddr::V6(network) => network.saturating_add(u128::from(number) + 1).into(),
+        }
     }
 
-    fn draw(self, draw: &mut Draw) -> Option<Ipv4Addr> {
+    fn draw(self, draw: &mut Draw) -> Option<IpAddr> {
         let size = self.size();
         let low = (size / 16).clamp(*FOR_PEOPLE.start(), *FOR_PEOPLE.end()).min(size);
         let high = draw.pick(size - low, |number| address_key(self.address(low + number)));
@@ -52,7 +56,7 @@ impl Range {
     }
 }
 
-fn address_key(address: Ipv4Addr) -> String {
+fn address_key(address: IpAddr) -> String {
     format!("networking.k8s.io/ipaddresses/{address}")
 }
 
@@ -67,17 +71,12 @@ fn draw_port(draw: &mut Draw) -> Result<i64, String> {
 }
 
 /// Draws what the client left open.
-pub(super) fn choose(spec: &mut Value, ranges: &[Ipv4Net], draw: &mut Draw) -> Result<(), String> {
+pub(super) fn choose(spec: &mut Value, ranges: &[IpNet], draw: &mut Draw) -> Result<(), String> {
     for port in list(spec, "ports").iter().map(node_port).filter(|port| *port != 0) {
         draw.reserve(port_key(port));
     }
-    if has_cluster_ip(spec) && text(spec, "clusterIP").is_empty() && list(spec, "clusterIPs").is_empty() {
-        let mut ranges = ranges.iter().map(|addresses| Range { addresses: *addresses });
-        let address = ranges
-            .find_map(|range| range.draw(draw))
-            .ok_or_else(|| format!("failed to allocate a serviceIP: {FULL}"))?;
-        set(spec, &["clusterIP"], address.to_string().into());
-        set(spec, &["clusterIPs"], json!([address.to_string()]));
+    if has_cluster_ip(spec) && text(spec, "clusterIP") != NONE {
+        choose_addresses(spec, ranges, draw)?;
     }
     if needs_node_ports(spec) {
         choose_ports(spec, draw)?;
@@ -85,6 +84,27 @@ pub(super) fn choose(spec: &mut Value, ranges: &[Ipv4Net], draw: &mut Draw) -> R
     if needs_health_port(spec) && int(spec, "healthCheckNodePort").unwrap_or_default() == 0 {
         set(spec, &["healthCheckNodePort"], draw_port(draw)?.into());
     }
+    Ok(())
+}
+
+/// One address for each of the service's families that has none yet.
+fn choose_addresses(spec: &mut Value, ranges: &[IpNet], draw: &mut Draw) -> Result<(), String> {
+    let mut addresses = list(spec, "clusterIPs").to_vec();
+    let given = addresses.len();
+    for wanted in texts(spec, "ipFamilies").take(2).skip(given) {
+        let mut ranges = ranges.iter().filter(|range| family(range.addr()) == wanted).peekable();
+        if ranges.peek().is_none() {
+            // Validation refuses a family that the cluster does not have.
+            return Ok(());
+        }
+        let address = ranges.find_map(|range| Range { addresses: *range }.draw(draw));
+        let address = address.ok_or_else(|| format!("failed to allocate a serviceIP: {FULL}"))?;
+        addresses.push(address.to_string().into());
+    }
+    if let Some(first) = addresses.first().filter(|_| given == 0) {
+        set(spec, &["clusterIP"], first.clone());
+    }
+    set(spec, &["clusterIPs"], addresses.into());
     Ok(())
 }
 
@@ -126,15 +146,18 @@ pub(super) fn claims(object: &Value) -> Vec<Claim> {
     };
     let mut out = Vec::new();
     for address in texts(spec, "clusterIPs").filter(|address| *address != NONE) {
-        let Ok(parsed) = address.parse::<Ipv4Addr>() else { continue };
+        let Ok(parsed) = address.parse::<IpAddr>() else { continue };
+        let bits: u128 = match parsed {
+            IpAddr::V4(ip) => ip.to_bits().into(),
+            IpAddr::V6(ip) => ip.to_bits(),
+        };
         // The UID of the `IPAddress` is made of the service's UID and the address, so that it is unique and always
         // the same.
-        let uid =
-            uuid::Uuid::parse_str(meta.uid()).unwrap_or_default().as_u128() ^ u128::from(u32::from(parsed));
+        let uid = uuid::Uuid::parse_str(meta.uid()).unwrap_or_default().as_u128() ^ bits;
         let text = format!("failed to allocate IP {address}: provided IP is already allocated");
         let record = json!({"apiVersion": "networking.k8s.io/v1", "kind": "IPAddress", "metadata": {
-            "name": address, "uid": uuid::Uuid::from_u128(uid).to_string(), "generation": 1, "creationTimestamp": meta.creation_timestamp(),
-            "labels": {"ipaddress.kubernetes.io/ip-family": "IPv4", "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"},
+            "name": parsed, "uid": uuid::Uuid::from_u128(uid).to_string(), "generation": 1, "creationTimestamp": meta.creation_timestamp(),
+            "labels": {"ipaddress.kubernetes.io/ip-family": family(parsed), "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"},
         }});
         out.push(Claim {
             key: address_key(parsed),
@@ -158,7 +181,7 @@ pub(super) fn claims(object: &Value) -> Vec<Claim> {
 }
 
 /// Addresses and ports that are not ours to give. What the service had before stays valid.
-pub(super) fn outside(object: &Value, old: Option<&Value>, ranges: &[Ipv4Net]) -> Errors {
+pub(super) fn outside(object: &Value, old: Option<&Value>, ranges: &[IpNet]) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
     let before = old.map(|old| member(old, "spec")).unwrap_or(&Value::Null);
@@ -199,7 +222,7 @@ mod tests {
     use super::*;
     use crate::validation::testing::texts as words;
 
-    fn ranges(text: &str) -> Vec<Ipv4Net> {
+    fn ranges(text: &str) -> Vec<IpNet> {
         vec![text.parse().unwrap()]
     }
 
@@ -207,11 +230,11 @@ mod tests {
     fn addresses_are_drawn_until_none_is_left() {
         let mut draw = Draw::default();
         let range = Range { addresses: "10.0.0.0/27".parse().unwrap() };
-        let mut drawn: Vec<Ipv4Addr> = std::iter::from_fn(|| range.draw(&mut draw)).collect();
+        let mut drawn: Vec<IpAddr> = std::iter::from_fn(|| range.draw(&mut draw)).collect();
         // People's own come last.
-        assert!(drawn[..14].iter().all(|address| address.octets()[3] > 16), "{drawn:?}");
+        assert!(drawn[..14].iter().all(|address| *address > IpAddr::from([10, 0, 0, 16])), "{drawn:?}");
         drawn.sort_unstable();
-        let all: Vec<Ipv4Addr> = (1..31).map(|last| Ipv4Addr::new(10, 0, 0, last)).collect();
+        let all: Vec<IpAddr> = (1..31).map(|last| IpAddr::from([10, 0, 0, last])).collect();
         assert_eq!(drawn, all);
     }
 

@@ -4,6 +4,7 @@ mod addresses;
 mod allocation;
 mod columns;
 pub(super) mod defaults;
+mod families;
 mod prepare;
 mod spec;
 mod validation;
@@ -35,11 +36,13 @@ impl Strategy for Services {
         set(object, &["status"], json!({"loadBalancer": {}}));
         if let Some(spec) = object.get_mut("spec") {
             prepare::create(spec);
+            families::complete(spec, &Value::Null, &self.ranges.families());
         }
     }
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {
         let mut out = validation::spec(object);
+        out.extend(families::check(member(object, "spec"), &self.ranges.families()));
         if out.is_empty() {
             out.extend(allocation::outside(object, None, &self.ranges.all()));
         }
@@ -49,7 +52,7 @@ impl Strategy for Services {
     fn warnings(&self, _cx: &Context, object: &Value) -> Vec<String> {
         let spec = member(object, "spec");
         let asked = text(spec, "type") == "LoadBalancer" && !text(spec, "loadBalancerIP").is_empty();
-        let text = "spec.loadBalancerIP: has no effect: the service is reached at the nodes' addresses";
+        let text = "spec.loadBalancerIP: has an effect only if it is in the servers' --load-balancer-range";
         asked.then(|| text.to_owned()).into_iter().collect()
     }
 
@@ -60,6 +63,7 @@ impl Strategy for Services {
         }
         if let Some(spec) = object.get_mut("spec") {
             prepare::update(spec, member(old, "spec"));
+            families::complete(spec, member(old, "spec"), &self.ranges.families());
         }
         // A service that is not balanced any more has no balancer's status.
         if text(member(object, "spec"), "type") != "LoadBalancer" {
@@ -73,6 +77,7 @@ impl Strategy for Services {
         }
         let mut out = validation::change(object, old);
         out.extend(validation::spec(object));
+        out.extend(families::check(member(object, "spec"), &self.ranges.families()));
         if out.is_empty() {
             out.extend(allocation::outside(object, Some(old), &self.ranges.all()));
         }
@@ -107,4 +112,5 @@ impl Strategy for Services {
 #[cfg(test)]
 pub(super) fn prepared(object: &mut Value) {
     prepare::create(&mut object["spec"]);
+    families::complete(&mut object["spec"], &Value::Null, &["IPv4"]);
 }

@@ -3,10 +3,8 @@
 
 use serde_json::{Value, json};
 
-use super::spec::{
-    NONE, externally_accessible, has_cluster_ip, is_headless, needs_health_port, needs_node_ports, node_port,
-};
-use crate::validation::view::{int, list, map, member, part, remove, restore, set, text};
+use super::spec::{externally_accessible, has_cluster_ip, needs_health_port, needs_node_ports, node_port};
+use crate::validation::view::{int, list, member, remove, restore, set, text};
 
 /// Before a service is made.
 pub(super) fn create(spec: &mut Value) {
@@ -14,7 +12,6 @@ pub(super) fn create(spec: &mut Value) {
         let address = json!([text(spec, "clusterIP")]);
         set(spec, &["clusterIPs"], address);
     }
-    families(spec);
 }
 
 /// Before a service is changed.
@@ -25,7 +22,6 @@ pub(super) fn update(spec: &mut Value, old: &Value) {
     if needs_health_port(old) && needs_health_port(spec) && int(spec, "healthCheckNodePort").is_none() {
         restore(spec, old, "healthCheckNodePort");
     }
-    families(spec);
 }
 
 /// Removes what only the old type had, unless the client changed it: then it is kept.
@@ -102,58 +98,9 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
     }
 }
 
-/// The families of a service's addresses, where they are left open. Services have IPv4 addresses here; one
-/// without a selector, whose endpoints are written by hand, may have any.
-fn families(spec: &mut Value) {
-    if !has_cluster_ip(spec) {
-        return;
-    }
-    let anybodys = (is_headless(spec) || text(spec, "clusterIP") == NONE) && map(spec, "selector").is_empty();
-    if part(spec, "ipFamilyPolicy").is_none() {
-        let policy = if anybodys { "RequireDualStack" } else { "SingleStack" };
-        set(spec, &["ipFamilyPolicy"], policy.into());
-    }
-    let single = text(spec, "ipFamilyPolicy") == "SingleStack";
-    let given: Vec<&str> = list(spec, "ipFamilies").iter().filter_map(Value::as_str).collect();
-    let families = match given.as_slice() {
-        [] if anybodys && !single => json!(["IPv4", "IPv6"]),
-        [] => json!(["IPv4"]),
-        ["IPv4"] if anybodys && !single => json!(["IPv4", "IPv6"]),
-        ["IPv6"] if anybodys && !single => json!(["IPv6", "IPv4"]),
-        _ => return,
-    };
-    set(spec, &["ipFamilies"], families);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn families_follow_from_what_the_service_is() {
-        for (mut spec, policy, families) in [
-            (json!({"type": "ClusterIP"}), json!("SingleStack"), json!(["IPv4"])),
-            (
-                json!({"type": "ClusterIP", "clusterIP": "None", "selector": {"a": "b"}}),
-                json!("SingleStack"),
-                json!(["IPv4"]),
-            ),
-            (
-                json!({"type": "ClusterIP", "clusterIP": "None"}),
-                json!("RequireDualStack"),
-                json!(["IPv4", "IPv6"]),
-            ),
-            (
-                json!({"type": "NodePort", "ipFamilyPolicy": "PreferDualStack"}),
-                json!("PreferDualStack"),
-                json!(["IPv4"]),
-            ),
-            (json!({"type": "ExternalName"}), Value::Null, Value::Null),
-        ] {
-            create(&mut spec);
-            assert_eq!((&spec["ipFamilyPolicy"], &spec["ipFamilies"]), (&policy, &families), "{spec}");
-        }
-    }
 
     #[test]
     fn what_was_allocated_need_not_be_repeated() {

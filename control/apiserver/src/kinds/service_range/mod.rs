@@ -4,10 +4,10 @@
 //! When a service gets an address, an `IPAddress` object is written together with the service, and reserves the
 //! address.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use parking_lot::RwLock;
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::meta::ObjectMeta;
@@ -30,35 +30,40 @@ pub(crate) const PLACE: &str = "networking.k8s.io/servicecidrs";
 /// objects. Clones share the same ranges.
 #[derive(Clone, Debug)]
 pub(crate) struct ServiceRanges {
-    first: Ipv4Net,
-    further: Arc<RwLock<Vec<Ipv4Net>>>,
+    own: Vec<IpNet>,
+    further: Arc<RwLock<Vec<IpNet>>>,
 }
 
 impl ServiceRanges {
-    /// Starts with the cluster's own range only.
-    pub(crate) fn new(first: Ipv4Net) -> Self {
-        Self { first, further: Arc::default() }
+    /// Starts with the cluster's own ranges only.
+    pub(crate) fn new(own: Vec<IpNet>) -> Self {
+        Self { own, further: Arc::default() }
     }
 
-    /// The cluster's own range.
-    pub(crate) fn first(&self) -> Ipv4Net {
-        self.first
+    /// The cluster's address families; the first is the default of services.
+    pub(crate) fn families(&self) -> Vec<&'static str> {
+        self.own.iter().map(|range| family(range.addr())).collect()
     }
 
-    /// All ranges; the cluster's own one comes first.
-    pub(crate) fn all(&self) -> Vec<Ipv4Net> {
-        std::iter::once(self.first).chain(self.further.read().iter().copied()).collect()
+    /// All ranges; the cluster's own ones come first.
+    pub(crate) fn all(&self) -> Vec<IpNet> {
+        self.own.iter().chain(self.further.read().iter()).copied().collect()
     }
 
     /// Replaces the further ranges by those of these `ServiceCIDR` objects.
     pub(crate) fn update(&self, objects: &[Value]) {
-        let further = objects.iter().flat_map(ranges).filter(|range| *range != self.first).collect();
+        let further = objects.iter().flat_map(ranges).filter(|range| !self.own.contains(range)).collect();
         *self.further.write() = further;
     }
 }
 
-/// The IPv4 ranges of a `ServiceCIDR` that is not being deleted.
-pub(crate) fn ranges(object: &Value) -> Vec<Ipv4Net> {
+/// The API's name for the family of an address.
+pub(crate) fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+/// The ranges of a `ServiceCIDR` that is not being deleted.
+pub(crate) fn ranges(object: &Value) -> Vec<IpNet> {
     if part(member(object, "metadata"), "deletionTimestamp").is_some() {
         return Vec::new();
     }
@@ -66,8 +71,10 @@ pub(crate) fn ranges(object: &Value) -> Vec<Ipv4Net> {
 }
 
 /// Whether a service can get this address from the range: not the network's and not the broadcast address.
-pub(crate) fn holds(range: Ipv4Net, address: Ipv4Addr) -> bool {
-    range.contains(&address) && address != range.network() && address != range.broadcast()
+pub(crate) fn holds(range: IpNet, address: IpAddr) -> bool {
+    range.contains(&address)
+        && address != range.network()
+        && (address.is_ipv6() || address != range.broadcast())
 }
 
 /// `ServiceCIDR`.
@@ -89,10 +96,7 @@ pub(super) const RANGES: Plain = Plain {
     },
     has_generation: true,
     warnings: |_, object| {
-        let is_other = |range: &str| range.parse::<Ipv4Net>().is_err();
-        let ranges = texts(member(object, "spec"), "cidrs").enumerate().filter(|(_, range)| is_other(range));
-        let mut out: Vec<String> =
-            ranges.map(|(i, _)| format!("spec.cidrs[{i}]: services get IPv4 addresses alone")).collect();
+        let mut out = Vec::new();
         if ObjectMeta::of(object).name() != DEFAULT {
             let why = "only WebAssembly pods reach services of further ranges; nodes route that of the cluster alone";
             out.push(format!("spec.cidrs: {why}"));
@@ -213,11 +217,11 @@ mod tests {
 
     #[test]
     fn further_ranges_are_added_and_taken_back() {
-        let ranges = ServiceRanges::new("10.43.0.0/16".parse().unwrap());
+        let ranges = ServiceRanges::new(vec!["10.43.0.0/16".parse().unwrap()]);
         let objects = ["10.43.0.0/16", "10.50.0.0/24"].map(|range| json!({"spec": {"cidrs": [range]}}));
         ranges.update(&objects);
         assert_eq!(ranges.all().len(), 2);
         ranges.update(&[]);
-        assert_eq!(ranges.all(), [ranges.first()]);
+        assert_eq!(ranges.all(), ranges.own);
     }
 }

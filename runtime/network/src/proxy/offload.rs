@@ -1,0 +1,93 @@
+//! Decides which TCP connections the kernel forwards in the proxy's place, by translating their destination
+//! ([`super::dnat`]). That is faster than copying, and the pod sees its client's address.
+//!
+//! All endpoints must be pods of this node. It is done for cluster addresses that lead to Linux pods, and for fronts
+//! with `externalTrafficPolicy: Local`. The proxy's sockets stay open, and serve whatever the kernel does not forward.
+
+use std::io;
+use std::net::SocketAddr;
+
+use super::Inner;
+use super::dnat::{self, Dnat, Targets};
+use super::fronts::Fronts;
+use crate::service::{At, Endpoint, Front, Protocol};
+use crate::{Family, node_address, sysctl};
+
+/// Who forwards connections to services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProxyMode {
+    /// The kernel where it can, otherwise this process.
+    Auto,
+    /// This process.
+    Userspace,
+}
+
+/// The state of the kernel's part.
+#[derive(Default)]
+pub(super) enum Offload {
+    /// No front has needed it yet.
+    #[default]
+    Unused,
+    On(Dnat),
+    /// It has failed, or the proxy has stopped.
+    Off,
+}
+
+impl Inner {
+    /// Brings the kernel up to date about these fronts.
+    pub(super) fn offload<'a>(&self, fronts: &Fronts, changed: impl Iterator<Item = &'a Front>) {
+        let mut state = self.offload.lock();
+        let is_loopback = self.config.own_pods.first().addr().is_loopback();
+        if self.config.mode == ProxyMode::Userspace || is_loopback || matches!(*state, Offload::Off) {
+            return;
+        }
+        let mut changed = changed.filter(|front| front.protocol == Protocol::Tcp);
+        if let Err(error) =
+            changed.try_for_each(|front| self.update(&mut state, front, self.targets(fronts, front)))
+        {
+            tracing::warn!(%error, "the kernel does not forward connections to services: pods see the node as their client");
+            *state = Offload::Off;
+        }
+    }
+
+    fn update(&self, state: &mut Offload, front: &Front, targets: Targets) -> io::Result<()> {
+        if matches!(state, Offload::Unused) && !targets.is_empty() {
+            *state = Offload::On(Dnat::open(self.config.own_pods)?);
+        }
+        let Offload::On(dnat) = state else { return Ok(()) };
+        if dnat.has(front, &targets) {
+            return Ok(());
+        }
+        for (place, endpoints) in targets.iter().filter(|_| !matches!(front.at, At::Cluster(_))) {
+            if endpoints.iter().any(|endpoint| dnat::is_forwarded(endpoint.ip()))
+                && let Some(interface) = node_address::interface_of(place.ip())
+                // An IPv4 address with a label is listed under that, not under its interface.
+                && interface != crate::route::LABEL
+            {
+                sysctl::forward(interface.split(':').next().unwrap_or_default(), Family::of(place.ip()))?;
+            }
+        }
+        dnat.set(front, targets)
+    }
+
+    /// What the kernel is to forward for a front.
+    fn targets(&self, fronts: &Fronts, front: &Front) -> Targets {
+        let table = self.table.read();
+        let endpoints = table.find(front).and_then(|port| port.for_any_client(front.at)).unwrap_or_default();
+        let suits = |endpoint: &Endpoint| {
+            let address = endpoint.address.ip();
+            // The kernel asks the policies for Linux pods; for WebAssembly pods only the proxy checks the port.
+            let any_pod = || !matches!(front.at, At::Cluster(_)) && !self.config.policies.isolates(address);
+            self.is_own_pod(endpoint) && (any_pod() || dnat::is_forwarded(address))
+        };
+        if endpoints.len() > dnat::MOST_ENDPOINTS || !endpoints.iter().all(suits) {
+            return Targets::new();
+        }
+        let of_place = |place: SocketAddr| {
+            let all = endpoints.iter().map(|endpoint| endpoint.address);
+            let same_family: Vec<_> = all.filter(|address| address.is_ipv4() == place.is_ipv4()).collect();
+            (!same_family.is_empty() && !place.ip().is_loopback()).then_some((place, same_family))
+        };
+        fronts.places(front).filter_map(of_place).collect()
+    }
+}
