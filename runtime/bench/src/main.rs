@@ -11,6 +11,7 @@ mod http_load;
 mod idle;
 mod inside;
 mod log_flood;
+mod network;
 mod node;
 mod pod_start;
 mod process;
@@ -44,6 +45,9 @@ struct Args {
     /// Idle HTTP pods whose memory is measured
     #[arg(long, value_delimiter = ',', default_values_t = [1000, 10000])]
     density: Vec<usize>,
+    /// Services whose memory is measured
+    #[arg(long, default_value_t = 5000)]
+    services: usize,
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
@@ -96,6 +100,10 @@ enum Section {
     Application,
     /// An application's service as three machines see it (network namespaces; needs root)
     Machines,
+    /// Ingress, services and the overlay beside nginx, nftables and vxlan; needs root, nginx, wrk, iperf3 and ping
+    Network,
+    /// Thousands of services (network namespaces; needs root)
+    Services,
     /// The scheduler before 5,000 nodes that are only objects
     Scheduling,
     /// The store beside etcd; needs root and etcd
@@ -146,6 +154,8 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Logs => log_flood::run(&args.sampan).await,
         Section::Application => application::run(&args.sampan, args.idle_seconds).await,
         Section::Machines => application::nodes::run(&args.sampan).await,
+        Section::Network => network::run(&args.sampan, args.rounds, args.load_seconds).await,
+        Section::Services => network::services::run(&args.sampan, args.services).await,
         Section::Density => density::run(&args.sampan, &args.density).await,
         Section::Faults => {
             let (sampan, rounds, agent) = (args.sampan.clone(), args.faults, !args.no_agent);

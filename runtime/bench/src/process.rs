@@ -10,10 +10,15 @@ use crate::node::BenchError;
 
 /// Resident memory in bytes.
 pub(crate) fn resident(pid: u32) -> Result<u64, BenchError> {
+    memory(pid, "VmRSS:")
+}
+
+/// A line of a process's status, in bytes.
+pub(crate) fn memory(pid: u32, name: &str) -> Result<u64, BenchError> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
     let kib: Option<u64> = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    kib.map(|kib| kib * 1024).ok_or_else(|| BenchError::Failed("no VmRSS".to_owned()))
+    kib.map(|kib| kib * 1024).ok_or_else(|| BenchError::Failed(format!("no {name}")))
 }
 
 /// CPU time used so far, in user and in kernel mode, including threads that have ended.

@@ -22,20 +22,30 @@ use crate::report::{millis, percentile, row};
 const AGENTS: usize = 2;
 
 /// A process on one of the machines.
-struct Member(Option<Child>);
+pub(crate) struct Member(Option<Child>);
 
 impl Member {
-    fn start(sampan: &Path, machine: &Machine, arguments: &[&str], log: &Path) -> Result<Self, BenchError> {
+    pub(crate) fn start(
+        program: &Path,
+        namespace: &str,
+        arguments: &[&str],
+        log: &Path,
+    ) -> Result<Self, BenchError> {
         let log = File::create(log)?;
         let child = Command::new("ip")
-            .args(["netns", "exec", &machine.namespace])
-            .arg(sampan)
+            .args(["netns", "exec", namespace])
+            .arg(program)
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()?;
         Ok(Self(Some(child)))
+    }
+
+    /// Resident memory in bytes, without the program's code.
+    pub(crate) fn allocated(&self) -> Result<u64, BenchError> {
+        crate::process::memory(self.0.as_ref().map_or(0, Child::id), "RssAnon:")
     }
 }
 
@@ -58,7 +68,7 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let logs = directory.path();
     let mut members = Vec::new();
     for machine in &machines {
-        members.push(Member::start(&sampan, machine, &server, &logs.join("m0.log"))?);
+        members.push(Member::start(&sampan, &machine.namespace, &server, &logs.join("m0.log"))?);
     }
     let address = machines.first().map(|machine| machine.address.clone()).unwrap_or_default();
     let url = format!("https://{address}:6443");
@@ -71,7 +81,7 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
         let (name, own) = (format!("m{number}"), directory.path().join(format!("agent-{number}")));
         let own = own.display().to_string();
         let agent = ["agent", "--server", &url, "--token", &token, "--data-dir", &own, "--node-name", &name];
-        members.push(Member::start(&sampan, &machine, &agent, &logs.join(format!("{name}.log")))?);
+        members.push(Member::start(&sampan, &machine.namespace, &agent, &logs.join(format!("{name}.log")))?);
         machines.push(machine);
     }
     wait_nodes(&client, AGENTS + 1).await?;
@@ -107,7 +117,7 @@ async fn measure(client: &Client, machines: &[Machine]) -> Result<(), BenchError
 }
 
 /// A client of the server at `url`: the server's kubeconfig has an address that is valid on its machine only.
-async fn client(kubeconfig: &Path, url: &str) -> Result<Client, BenchError> {
+pub(crate) async fn client(kubeconfig: &Path, url: &str) -> Result<Client, BenchError> {
     let begin = Instant::now();
     while !kubeconfig.exists() {
         if begin.elapsed() > Duration::from_secs(60) {
@@ -121,7 +131,7 @@ async fn client(kubeconfig: &Path, url: &str) -> Result<Client, BenchError> {
     Ok(Client::try_from(config)?)
 }
 
-async fn wait_nodes(client: &Client, wanted: usize) -> Result<(), BenchError> {
+pub(crate) async fn wait_nodes(client: &Client, wanted: usize) -> Result<(), BenchError> {
     let nodes: Api<Node> = Api::all(client.clone());
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(60) {
@@ -139,7 +149,7 @@ async fn wait_nodes(client: &Client, wanted: usize) -> Result<(), BenchError> {
 }
 
 /// Sends requests from a machine until one succeeds. Runs on a thread that enters the machine's namespace.
-fn first_answer_on(namespace: &str, address: SocketAddr) -> Result<Instant, BenchError> {
+pub(crate) fn first_answer_on(namespace: &str, address: SocketAddr) -> Result<Instant, BenchError> {
     use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
     let namespace = File::open(format!("/run/netns/{namespace}"))?;
     let ask = move || {
