@@ -164,7 +164,9 @@ impl Mirror {
             return;
         }
         sampan_api::meta::remove(&mut object, "managedFields");
-        let Some(new) = stored::encode(resource, object) else { return };
+        let Some(mut new) = stored::encode(resource, object) else { return };
+        // The encoder's buffer is up to twice as large as the text.
+        new.value = Bytes::copy_from_slice(&new.value);
         let mut held = self.held.lock();
         let old = held.rows.get(&new.key);
         // Responses may come out of order. A new object with the same name is not older, whatever its version.

@@ -414,3 +414,49 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
     .await
     .unwrap();
 }
+
+/// A body whose frames the test sends one by one.
+struct Frames(tokio::sync::mpsc::Receiver<http_body::Frame<Bytes>>);
+
+impl http_body::Body for Frames {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: std::pin::Pin<&mut Self>,
+        cx: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Option<Result<http_body::Frame<Bytes>, Infallible>>> {
+        self.0.poll_recv(cx).map(|frame| frame.map(Ok))
+    }
+}
+
+#[tokio::test]
+async fn a_grpc_call_streams_both_ways_and_ends_with_trailers() {
+    let (listener, echo) = listener().await;
+    tokio::spawn(async move {
+        let stream = TokioIo::new(listener.accept().await.unwrap().0);
+        let echo = service_fn(|request: Request<Incoming>| async {
+            Ok::<_, Infallible>(Response::new(request.into_body()))
+        });
+        drop(
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(stream, echo)
+                .await,
+        );
+    });
+    let harness = start(&[to_web("a.b", &json!({}))], &[echo]).await;
+    let stream = TokioIo::new(TcpStream::connect(harness.http).await.unwrap());
+    let (mut client, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let (send, frames) = tokio::sync::mpsc::channel(1);
+    let call = Request::post("http://a.b/Echo").header("content-type", "application/grpc");
+    let mut body = client.send_request(call.body(Frames(frames)).unwrap()).await.unwrap().into_body();
+    let mut echoed = async |frame| {
+        send.send(frame).await.unwrap();
+        std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await.unwrap().unwrap()
+    };
+    assert_eq!(echoed(http_body::Frame::data(Bytes::from("one"))).await.into_data().unwrap(), "one");
+    let mut status = http::HeaderMap::new();
+    status.insert("grpc-status", 5_u16.into());
+    assert_eq!(echoed(http_body::Frame::trailers(status.clone())).await.into_trailers().unwrap(), status);
+}

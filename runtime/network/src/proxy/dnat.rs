@@ -37,6 +37,7 @@ const NEW_ELEMENTS: u16 = (NFTABLES << 8) | 12;
 const DELETE_ELEMENTS: u16 = (NFTABLES << 8) | 14;
 const OWNED: u32 = 2;
 const MAP: u32 = 8;
+const INPUT: u32 = 1;
 const FORWARD: u32 = 2;
 const META_PROTOCOL: u32 = 16;
 /// The first of the registers of four bytes; a key or a value fills several in a row.
@@ -62,13 +63,9 @@ pub(super) struct Dnat {
 }
 
 impl Dnat {
-    /// Creates a table for each family of the node's pods. Fails on a machine with a firewall, whose rules allow the
-    /// services' addresses and ports, not those of pods.
+    /// Creates a table for each family of the node's pods.
     pub(super) fn open(pods: Cidrs) -> io::Result<Self> {
         let socket = netfilter::open()?;
-        if has_firewall(&socket)? {
-            return Err(io::Error::other("the machine has a firewall for forwarded packets"));
-        }
         let table = format!("sampan-services-{}", pods.first().network()).replace(':', "-");
         let messages: Vec<Message> = pods.families().flat_map(|family| creation(family, &table)).collect();
         netfilter::exchange(&socket, &netfilter::batch(&messages))?;
@@ -80,8 +77,13 @@ impl Dnat {
         self.fronts.get(front).map_or(targets.is_empty(), |held| held == targets)
     }
 
-    /// Replaces a front's targets in one transaction. After an error, this must be dropped.
+    /// Replaces a front's targets in one transaction. Fails on a machine with a firewall, whose rules allow the
+    /// services' addresses and ports, not those of pods. After an error, this must be dropped.
     pub(super) fn set(&mut self, front: &Front, targets: Targets) -> io::Result<()> {
+        // A firewall may start after this program.
+        if has_firewall(&self.socket)? {
+            return Err(io::Error::other("the machine has a firewall"));
+        }
         let mut messages = Vec::new();
         for (place, endpoints) in self.fronts.remove(front).unwrap_or_default() {
             messages.extend(self.elements(DELETE_ELEMENTS, place, &endpoints));
@@ -186,7 +188,7 @@ fn load(register: u32, header: u32, offset: u32, length: u32) -> Vec<u8> {
     expression("payload", &[number(1, register), number(2, header), number(3, offset), number(4, length)])
 }
 
-/// Whether rules of nftables or iptables look at forwarded packets.
+/// Whether rules of nftables or iptables look at incoming or forwarded packets.
 fn has_firewall(socket: &OwnedFd) -> io::Result<bool> {
     let request = Message { kind: GET_CHAIN, flags: REQUEST | DUMP, family: 0, about: 0, body: Vec::new() };
     let chains = netfilter::exchange(socket, &request.encode(0))?;
@@ -194,7 +196,8 @@ fn has_firewall(socket: &OwnedFd) -> io::Result<bool> {
         netfilter::messages(&chains).flat_map(|(_, chain)| attributes(chain.get(4..).unwrap_or_default()));
     let mut hooks = fields.filter(|(kind, _)| *kind == 4).flat_map(|(_, hook)| attributes(hook));
     let legacy = std::fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
-    Ok(hooks.any(|(kind, hook)| kind == 1 && hook == FORWARD.to_be_bytes()) || legacy.contains("filter"))
+    Ok(hooks.any(|(kind, hook)| kind == 1 && (hook == INPUT.to_be_bytes() || hook == FORWARD.to_be_bytes()))
+        || legacy.contains("filter"))
 }
 
 /// Whether packets to a pod of this node leave the machine's network namespace: it is a Linux pod.
