@@ -1,8 +1,8 @@
 //! Lets Linux pods connect to addresses outside the cluster: no machine there has a route to the pods, so their
 //! packets get the machine's address as their source.
 //!
-//! This is one rule for each family, in an nftables table of its own, set over netlink in one transaction. (`nft list ruleset`
-//! shows it, but that program is not needed.)
+//! This is one rule for each family, in an nftables table of its own, set over netlink in one transaction.
+//! (`nft list ruleset` shows it, but that program is not needed.)
 
 use std::io;
 

@@ -16,8 +16,8 @@ use crate::route::LABEL;
 /// The time to wait for further changes, because several addresses often change together.
 const SETTLE: Duration = Duration::from_millis(20);
 
-/// Sends the machine's addresses of these families to `addresses`, now and whenever they change, until `shutdown`. If the
-/// kernel returns an error, the last ones stay.
+/// Sends the machine's addresses of these families to `addresses`, now and whenever they change, until `shutdown`.
+/// If the kernel returns an error, the last ones stay.
 pub async fn follow(
     families: Vec<Family>,
     addresses: watch::Sender<BTreeSet<IpAddr>>,

@@ -49,7 +49,8 @@ impl Addresses {
 impl FromStr for Addresses {
     type Err = String;
 
-    /// Parses `192.0.2.240-192.0.2.250`, `192.0.2.240/28`, or one address, in either family; commas separate several of these.
+    /// Parses `192.0.2.240-192.0.2.250`, `192.0.2.240/28`, or one address, in either family; commas separate
+    /// several of these.
     fn from_str(text: &str) -> Result<Self, String> {
         let part = |part: &str| {
             let part = part.trim();
