@@ -12,6 +12,7 @@ mod idle;
 mod inside;
 mod linux;
 mod log_flood;
+mod network;
 mod node;
 mod pod_start;
 mod process;
@@ -48,6 +49,9 @@ struct Args {
     /// Linux pods on a full node; the first number of --density is that of its WebAssembly pods
     #[arg(long, default_value_t = 110)]
     linux_pods: usize,
+    /// Services whose memory is measured
+    #[arg(long, default_value_t = 5000)]
+    services: usize,
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
@@ -102,6 +106,10 @@ enum Section {
     Application,
     /// An application's service as three machines see it (network namespaces; needs root)
     Machines,
+    /// Ingress, services and the overlay beside nginx, nftables and vxlan; needs root, nginx, wrk, iperf3 and ping
+    Network,
+    /// Thousands of services (network namespaces; needs root)
+    Services,
     /// The scheduler before 5,000 nodes that are only objects
     Scheduling,
     /// The store beside etcd; needs root and etcd
@@ -156,6 +164,8 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Logs => log_flood::run(&args.sampan).await,
         Section::Application => application::run(&args.sampan, args.idle_seconds).await,
         Section::Machines => application::nodes::run(&args.sampan).await,
+        Section::Network => network::run(&args.sampan, args.rounds, args.load_seconds).await,
+        Section::Services => network::services::run(&args.sampan, args.services).await,
         Section::Density => density::run(&args.sampan, &args.density).await,
         Section::Faults => {
             let (sampan, rounds, agent) = (args.sampan.clone(), args.faults, !args.no_agent);

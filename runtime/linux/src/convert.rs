@@ -19,7 +19,7 @@ use crate::{security, users};
 
 /// The owner of a sandbox or container: the data directory of the node that created it. The node ignores all others.
 pub(crate) const OWNER: &str = "sampan.dev/owner";
-/// The pod's address, for the CNI plugin.
+/// The pod's addresses with commas between them, for the CNI plugin.
 const ADDRESS: &str = "sampan.dev/address";
 /// The configuration of a sandbox.
 const CONFIG: &str = "sampan.dev/sandbox";
@@ -63,8 +63,9 @@ pub(crate) fn sandbox(owner: &str, driver: Driver, config: &SandboxConfig) -> cr
     if let Ok(text) = serde_json::to_string(config) {
         annotations.insert(CONFIG.to_owned(), text);
     }
-    if let Some(address) = config.addresses.first() {
-        annotations.insert(ADDRESS.to_owned(), address.to_string());
+    if !config.addresses.is_empty() {
+        let addresses: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
+        annotations.insert(ADDRESS.to_owned(), addresses.join(","));
     }
     let dns = &config.dns;
     // Without servers the runtime copies the machine's `resolv.conf`.

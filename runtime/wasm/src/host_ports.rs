@@ -42,7 +42,7 @@ pub(crate) fn of_handler(ports: &[ContainerPort], net: &PodNet, node: &[IpAddr])
     if net.is_host_network() {
         return addresses(node, own);
     }
-    let mut all = addresses(net.address().as_slice(), own);
+    let mut all = addresses(net.addresses(), own);
     all.extend(tcp.iter().flat_map(|port| on_node(port, node)));
     all
 }

@@ -128,11 +128,17 @@ async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap()]);
     let config = ProxyConfig {
         node: "here".into(),
+        mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),
         services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &crate::SetUp::Routed).await,
         announced: watch::channel(BTreeSet::new()).1,
-        policies: Policies::new("here", "127.42.0.0/24".parse().unwrap(), watch::channel(own.clone()).1),
+        policies: Policies::new(
+            "here",
+            "10.42.0.0/16".parse().unwrap(),
+            "127.42.0.0/24".parse().unwrap(),
+            watch::channel(own.clone()).1,
+        ),
         addresses: watch::channel(own).1,
         local_pods: Arc::new(NoLocalPods),
         remote: None,
@@ -159,6 +165,7 @@ async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
         dialler: Dialler::new(proxy.clone()),
         names: knowing("127.43.9.9 outside.example\n 127.0.0.1 near.example"),
         counts: Counts::default(),
+        proxy_protocol: Vec::new(),
         report: Arc::new(|_, _, _| {}),
         tls_port: AtomicU16::new(https.1.port()),
         stopping: CancellationToken::new(),
@@ -383,6 +390,7 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
         dialler: Dialler::new(by.proxy.clone()),
         names: knowing(""),
         counts: Counts::default(),
+        proxy_protocol: Vec::new(),
         report: Arc::new(move |_, reason, _| heard.lock().push(reason.to_owned())),
         tls_port: AtomicU16::new(0),
         stopping: CancellationToken::new(),
@@ -405,4 +413,50 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
     })
     .await
     .unwrap();
+}
+
+/// A body whose frames the test sends one by one.
+struct Frames(tokio::sync::mpsc::Receiver<http_body::Frame<Bytes>>);
+
+impl http_body::Body for Frames {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: std::pin::Pin<&mut Self>,
+        cx: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Option<Result<http_body::Frame<Bytes>, Infallible>>> {
+        self.0.poll_recv(cx).map(|frame| frame.map(Ok))
+    }
+}
+
+#[tokio::test]
+async fn a_grpc_call_streams_both_ways_and_ends_with_trailers() {
+    let (listener, echo) = listener().await;
+    tokio::spawn(async move {
+        let stream = TokioIo::new(listener.accept().await.unwrap().0);
+        let echo = service_fn(|request: Request<Incoming>| async {
+            Ok::<_, Infallible>(Response::new(request.into_body()))
+        });
+        drop(
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(stream, echo)
+                .await,
+        );
+    });
+    let harness = start(&[to_web("a.b", &json!({}))], &[echo]).await;
+    let stream = TokioIo::new(TcpStream::connect(harness.http).await.unwrap());
+    let (mut client, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let (send, frames) = tokio::sync::mpsc::channel(1);
+    let call = Request::post("http://a.b/Echo").header("content-type", "application/grpc");
+    let mut body = client.send_request(call.body(Frames(frames)).unwrap()).await.unwrap().into_body();
+    let mut echoed = async |frame| {
+        send.send(frame).await.unwrap();
+        std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await.unwrap().unwrap()
+    };
+    assert_eq!(echoed(http_body::Frame::data(Bytes::from("one"))).await.into_data().unwrap(), "one");
+    let mut status = http::HeaderMap::new();
+    status.insert("grpc-status", 5_u16.into());
+    assert_eq!(echoed(http_body::Frame::trailers(status.clone())).await.into_trailers().unwrap(), status);
 }
