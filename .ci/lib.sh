@@ -12,6 +12,12 @@ install() {
   [ -n "${updated:-}" ] || { apt-get update -q; updated=1; }
   apt-get install -qy "$@"
 }
+# A container runtime, a registry, and the programs that the tests' Linux images are made of.
+install_linux() {
+  install containerd containerd runc; install docker-registry docker-registry; install ip iproute2
+  install /bin/busybox busybox-static; install /usr/sbin/nginx nginx-light; install /usr/bin/redis-server redis-server
+  install /usr/bin/python3 python3; install openssl openssl
+}
 # faults BINARY COUNT: servers in network namespaces of their own, under faults. Also needs loop devices.
 faults() {
   install ip iproute2; install nft nftables; install mkfs.ext4 e2fsprogs
@@ -36,6 +42,15 @@ application() {
     cargo test --workspace --test all -- --ignored application::
   else
     echo "NOT CHECKED: an application on several machines (this machine allows no network namespaces)"
+  fi
+}
+# network_scenario KUBECTL PART...: parts of .ci/network-scenario.
+network_scenario() {
+  install ip iproute2; install nft nftables; install ping iputils-ping; install python3 python3
+  if [ -e /proc/net/if_inet6 ] && unshare --mount --net true 2>/dev/null; then
+    for part in "${@:2}"; do .ci/network-scenario target/debug/sampan "$1" "$part"; done
+  else
+    echo "NOT CHECKED: the network (this machine allows no network namespaces, or has no IPv6)"
   fi
 }
 need cargo "install Rust with rustup"

@@ -11,6 +11,7 @@ use sampan_cri::ContainerId;
 use tokio::sync::Notify;
 
 use crate::config::Config;
+use crate::devices::Devices;
 use crate::env::field::PodFacts;
 use crate::objects::Objects;
 use crate::paths::Paths;
@@ -36,6 +37,8 @@ pub struct Context {
     pub objects: Arc<Objects>,
     /// Sets up volumes.
     pub volumes: Volumes,
+    /// Assigns devices.
+    pub devices: Devices,
     /// The node's allocatable resources.
     pub allocatable: Amounts,
     /// The node's state for admission.
@@ -49,7 +52,7 @@ pub struct Context {
     /// Containers that ended only because the node was shut down.
     pub interrupted: HashSet<ContainerId>,
     /// The addresses that pods had before the agent started, by UID.
-    pub former_addresses: Mutex<HashMap<String, IpAddr>>,
+    pub former_addresses: Mutex<HashMap<String, Vec<IpAddr>>>,
 }
 
 impl Context {
@@ -81,6 +84,6 @@ impl Context {
 
     /// The facts of a pod with these addresses.
     pub fn facts(&self, addresses: &[IpAddr]) -> PodFacts {
-        PodFacts { pod_ips: addresses.to_vec(), host_ip: self.config.network.node_address() }
+        PodFacts { pod_ips: addresses.to_vec(), host_ips: self.config.network.node_addresses() }
     }
 }

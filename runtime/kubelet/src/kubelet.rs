@@ -17,10 +17,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::devices::{Devices, registration};
 use crate::eviction::manager::EvictionManager;
 use crate::eviction::storage;
 use crate::manager::{Inventory, Manager, Slot};
-use crate::node::{NodeController, describe, lease};
+use crate::node::{NodeController, describe, extended, lease};
 use crate::objects::Objects;
 use crate::orphans::Leftovers;
 use crate::paths::Paths;
@@ -95,6 +96,7 @@ impl Kubelet {
             statuses: StatusManager::new(config.client.clone()),
             volumes: Volumes::new(paths.clone(), objects.clone(), asked, allocatable.clone()),
             objects,
+            devices: Devices::open(paths.devices(), &config.devices),
             node: RwLock::new(NodeView {
                 name: config.node_name.clone(),
                 labels: describe::labels(&config),
@@ -133,7 +135,7 @@ impl Kubelet {
                     && ledger::host_ports(&pod).iter().any(|port| port.port == i32::from(address.port()))
             };
             network.is_in_use(address.ip())
-                || address.ip() == network.node_address() && manager.all().iter().any(has_port)
+                || network.node_addresses().contains(&address.ip()) && manager.all().iter().any(has_port)
         })
     }
 
@@ -180,6 +182,9 @@ impl Kubelet {
         tokio::spawn(claim_usage::run(manager.clone(), now_and_then, background.clone()));
         let images = image_collection::run(manager.context().clone());
         tokio::spawn(background.clone().run_until_cancelled_owned(images));
+        if let Some(folder) = config.device_plugin_dir.clone() {
+            tokio::spawn(registration::serve(manager.context().clone(), folder, background.clone()));
+        }
         let mut eviction = EvictionManager::new(manager.clone());
         // The admission of the first pods and the node's first status need these measurements.
         eviction.measure();
@@ -268,6 +273,7 @@ impl Kubelet {
 
 /// Updates the node's data for admission from its object.
 fn note_node(context: &Context, node: &Node) {
+    extended::note(context, node);
     let mut view = context.node.write();
     view.uid = node.metadata.uid.clone().unwrap_or_default();
     view.labels = node.metadata.labels.clone().unwrap_or_default();
@@ -279,14 +285,11 @@ fn note_node(context: &Context, node: &Node) {
 }
 
 /// Reserves the addresses of earlier sandboxes for their pods.
-fn claim_addresses(config: &Config, sandboxes: &[SandboxStatus]) -> HashMap<String, IpAddr> {
+fn claim_addresses(config: &Config, sandboxes: &[SandboxStatus]) -> HashMap<String, Vec<IpAddr>> {
     let mut kept = HashMap::new();
     for sandbox in sandboxes {
-        for address in &sandbox.addresses {
-            let IpAddr::V4(v4) = address else { continue };
-            if config.network.claim(*v4) && !sandbox.ready {
-                kept.insert(sandbox.pod.uid.clone(), *address);
-            }
+        if let Some(addresses) = config.network.claim(&sandbox.addresses).filter(|_| !sandbox.ready) {
+            kept.insert(sandbox.pod.uid.clone(), addresses);
         }
     }
     kept
@@ -313,6 +316,7 @@ async fn follow_runtime(manager: Arc<Manager>, mut events: EventStream, shutdown
                     }
                 });
             }
+            Some(ContainerEvent::Readiness { pod }) => manager.readiness_changed(&pod.uid),
             Some(ContainerEvent::Lagged) => match runtime.list_containers(None).await {
                 Ok(all) => {
                     for status in all {

@@ -153,8 +153,8 @@ impl Manager {
     /// Releases the address that was reserved for a pod.
     fn release_former_address(&self, uid: &str) {
         let former = self.context.former_addresses.lock().remove(uid);
-        if let Some(std::net::IpAddr::V4(address)) = former {
-            self.context.config.network.release(address);
+        if let Some(addresses) = former {
+            self.context.config.network.release(&addresses);
         }
     }
 
@@ -188,6 +188,7 @@ impl Manager {
     pub fn remove_orphans(self: &Arc<Self>, leftovers: Leftovers) {
         let orphans = self.found.lock().rest();
         let known: HashSet<String> = self.slots.uids();
+        let manager = self.clone();
         let context = self.context.clone();
         let kept: Vec<String> = context.former_addresses.lock().keys().cloned().collect();
         for uid in kept.iter().filter(|uid| !known.contains(*uid)) {
@@ -198,6 +199,7 @@ impl Manager {
                 tracing::info!(sandbox = sandbox.0, "removing a sandbox whose pod is gone");
                 crate::act::sandbox::remove(&context, &sandbox).await;
             }
+            context.devices.release(|uid| manager.slots.get(uid).is_none());
             leftovers.remove(&known).await;
         });
     }
@@ -218,6 +220,13 @@ impl Manager {
         let name = status.name.clone();
         let record = record::record(&self.context, &pod, status).await;
         self.handle_event(&slot, Event::Container { name, record: Box::new(record) });
+    }
+
+    /// The program of one of a pod's containers declared itself ready, or not ready.
+    pub fn readiness_changed(self: &Arc<Self>, uid: &str) {
+        if let Some(slot) = self.slots.get(uid) {
+            self.handle_event(&slot, Event::Tick);
+        }
     }
 
     /// Fails a pod, which then may take `grace` to end.
@@ -249,6 +258,11 @@ impl Manager {
             let mut inner = slot.inner.lock();
             let halting = matches!(event, Event::Halt { .. });
             inner.state.apply(event, now);
+            // Read under the pod's lock, so that an older declaration never replaces a newer one.
+            for history in inner.state.containers.values_mut() {
+                let unready = |record: &Record| self.context.config.runtime.declares_unready(&record.id);
+                history.declares_unready = history.newest().is_some_and(unready);
+            }
             let pod = inner.pod.clone();
             if halting {
                 inner.interrupted = running(&inner.state);
@@ -277,8 +291,8 @@ impl Manager {
         if state.settled || state.gone || (state.halting.is_some() && !spec::is_deleted(pod)) {
             return;
         }
-        let node = self.context.config.network.node_address();
-        let status = status::status(pod, state, reported.as_ref(), node, now);
+        let node = self.context.config.network.node_addresses();
+        let status = status::status(pod, state, reported.as_ref(), &node, now);
         if reported.as_ref() != Some(&status) {
             self.context.statuses.set(&slot.uid, &status);
             *reported = Some(status);
@@ -295,6 +309,10 @@ impl Manager {
             let wanted = forget.then(|| Wanted::of_pod(&inner.pod));
             (ended, forget, spec::namespace(&inner.pod).to_owned(), wanted)
         };
+        // A pod that ends because the node stops gets the same devices in the node's next run.
+        if ended && self.halting.lock().is_none() {
+            self.context.devices.release(|uid| uid == slot.uid);
+        }
         if ended {
             self.context.ledger.lock().remove(&slot.uid);
         }

@@ -8,8 +8,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use sampan_client::CachedPod;
 
-use super::members;
 use super::pack::{Action, Template, pack};
+use super::{hints, members};
 
 /// At most so many endpoints are in a slice.
 pub const MAX_ENDPOINTS: usize = 100;
@@ -30,6 +30,8 @@ pub struct Observed<'a> {
     pub pods: &'a [Arc<CachedPod>],
     /// Finds a node.
     pub node: &'a dyn Fn(&str) -> Option<Arc<Node>>,
+    /// Lists all nodes.
+    pub nodes: &'a dyn Fn() -> Vec<Arc<Node>>,
     /// Its slices that this controller made.
     pub slices: &'a [Arc<EndpointSlice>],
 }
@@ -37,10 +39,11 @@ pub struct Observed<'a> {
 /// What to do so that a service's slices match its endpoints.
 pub fn plan(observed: &Observed<'_>) -> Vec<Action> {
     let service = observed.service;
-    let groups = match members::selector(service) {
+    let mut groups = match members::selector(service) {
         Some(_) => members::groups(service, observed.pods, observed.node),
         None => Vec::new(),
     };
+    hints::add(service, &mut groups, observed.nodes);
     pack(&template(service), &groups, observed.slices, MAX_ENDPOINTS)
 }
 

@@ -49,7 +49,7 @@ fn step(
     pods: &[Arc<CachedPod>],
     slices: &[Arc<EndpointSlice>],
 ) -> (Vec<Arc<EndpointSlice>>, Vec<Action>) {
-    let actions = plan(&Observed { service, pods, node: &node, slices });
+    let actions = plan(&Observed { service, pods, node: &node, nodes: &Vec::new, slices });
     (apply(slices, &actions), actions)
 }
 

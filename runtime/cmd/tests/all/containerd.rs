@@ -21,7 +21,7 @@ fn address(pod: &Pod) -> String {
     pod.status.as_ref().unwrap().pod_ip.clone().unwrap()
 }
 
-fn pod(name: &str, image: &str, rest: Value) -> Value {
+pub(crate) fn pod(name: &str, image: &str, rest: Value) -> Value {
     let mut container = json!({ "name": "c", "image": image, "imagePullPolicy": "IfNotPresent" });
     container.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
     json!({ "metadata": { "name": name, "labels": { "app": name } },
@@ -35,7 +35,7 @@ async fn said(cluster: &Cluster, name: &str) -> String {
 }
 
 /// Runs a command in a pod; returns what it wrote and its exit code.
-async fn exec(cluster: &Cluster, name: &str, script: &str) -> (String, i32) {
+pub(crate) async fn exec(cluster: &Cluster, name: &str, script: &str) -> (String, i32) {
     let command = ["sh", "-c", script];
     let ran = by_websocket(cluster, (name, &command));
     let (text, status) = tokio::time::timeout(TEST_TIMEOUT, ran).await.expect("the command ends");
@@ -65,7 +65,10 @@ async fn get(port: u16) -> String {
 async fn linux_pods_and_webassembly_pods_are_one_cluster() {
     let containerd = Containerd::start();
     let socket = containerd.socket();
-    let mut cluster = Cluster::start_with(&["--container-runtime-endpoint", socket.to_str().unwrap()]).await;
+    let plugins = socket.with_file_name("plugins");
+    let [socket, plugins] = [&socket, &plugins].map(|path| path.to_str().unwrap());
+    let mut cluster =
+        Cluster::start_with(&["--container-runtime-endpoint", socket, "--device-plugin-dir", plugins]).await;
     // A web server of either kind, and a Service for the one in WebAssembly.
     cluster
         .create_pod(pod("wasm", "sampan/hello-http", json!({ "ports": [{ "containerPort": 8080 }] })))

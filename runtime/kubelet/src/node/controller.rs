@@ -15,8 +15,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::conditions::{self, Measured};
-use super::describe;
+use super::{describe, extended};
 use crate::context::Context;
+use crate::pod::resources;
 use crate::pod::status::whole_seconds;
 
 /// The pause between tries to register.
@@ -72,7 +73,8 @@ impl NodeController {
         let name = &config.node_name;
         let labels = describe::labels(config);
         let annotations = describe::annotations(config);
-        let net = config.network.net().to_string();
+        let net = config.network.net().first().to_string();
+        let nets: Vec<String> = config.network.net().iter().map(|net| net.to_string()).collect();
         if let Some(known) = self.nodes.get_opt(name).await? {
             // Taints are set only at the first registration: afterwards they are the administrator's.
             let holds = |held: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>| {
@@ -102,7 +104,7 @@ impl NodeController {
             }
             let patch = match range {
                 Some(_) => json!({ "metadata": metadata }),
-                None => json!({ "metadata": metadata, "spec": { "podCIDR": net, "podCIDRs": [net] } }),
+                None => json!({ "metadata": metadata, "spec": { "podCIDR": net, "podCIDRs": nets } }),
             };
             let node = self.nodes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?;
             warn_about_refused_labels(&labels, &node);
@@ -117,8 +119,8 @@ impl NodeController {
                 ..Default::default()
             },
             spec: Some(NodeSpec {
-                pod_cidr: Some(net.clone()),
-                pod_cidrs: Some(vec![net]),
+                pod_cidr: Some(net),
+                pod_cidrs: Some(nets),
                 taints: Some(taints).filter(|taints| !taints.is_empty()),
                 ..Default::default()
             }),
@@ -140,8 +142,10 @@ impl NodeController {
         let mut link = self.context.config.link.clone();
         let mut retry = RETRY;
         loop {
+            self.context.config.network.detect_node_addresses();
             let status = self.status(&known, false).await;
-            let wanted = to_json(&status);
+            let mut wanted = to_json(&status);
+            extended::report(&self.context, &mut wanted);
             let due = written.is_none_or(|at| at.elapsed() >= periods.node_report);
             if due || without_heartbeats(&held) != without_heartbeats(&wanted) {
                 match self.write(&wanted).await {
@@ -217,15 +221,24 @@ impl NodeController {
             stopping,
             clock_skew: config.clock_skew.as_ref().map(|skew| skew()),
         };
-        let findings = conditions::find(&measured);
-        let images = config.images.list().await.unwrap_or_default();
+        let mut findings = conditions::find(&measured);
+        let (images, checked) = tokio::join!(config.images.list(), config.runtime.check());
+        if config.images.has_linux() {
+            findings.insert(
+                0,
+                conditions::linux_runtime(checked.map_err(|error| sampan_util::error::chain(&error))),
+            );
+        }
+        let allocatable = describe::allocatable(config, &capacity);
+        // An administrator may reserve huge pages while the node runs.
+        self.context.node.write().allocatable.extend(resources::amounts(Some(&allocatable)));
         NodeStatus {
-            allocatable: Some(describe::allocatable(config, &capacity)),
+            allocatable: Some(allocatable),
             capacity: Some(capacity),
             addresses: Some(describe::addresses(config)),
             conditions: Some(conditions::dated(&findings, known, whole_seconds(Timestamp::now()))),
             daemon_endpoints: describe::endpoints(config),
-            images: Some(describe::images(images)),
+            images: Some(describe::images(images.unwrap_or_default())),
             node_info: Some(describe::system_info(config)),
             runtime_handlers: Some(describe::runtime_handlers(config)),
             ..Default::default()

@@ -7,15 +7,17 @@ use std::time::SystemTime;
 
 use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, RuntimeError, SandboxId};
 
-use super::{Inner, Known, not_found, random_id};
+use super::{Inner, Known, io_error, not_found, random_id};
 use crate::command;
 use crate::container::{Container, Making};
 use crate::exit::Ended;
 use crate::fs::{Kind, Plan, plan};
 use crate::handler::{Handler, listen};
+use crate::host::HostState;
 use crate::host_ports;
 use crate::launch::Launch;
 use crate::logs::Log;
+use crate::net::PodNet;
 use crate::program::{Program, Run};
 use crate::record::ContainerRecord;
 
@@ -57,6 +59,13 @@ impl Inner {
             }
             (found.record.clone(), found.net.clone())
         };
+        let net = match &config.linux.network_namespace {
+            Some(path) => {
+                PodNet::in_namespace(&sandbox.config, self.config.network.clone(), path).map(Arc::new)
+            }
+            None => Ok(net),
+        };
+        let net = net.map_err(io_error("opening the pod's network namespace"))?;
         host_ports::check(&config).map_err(|why| RuntimeError::Invalid { why })?;
         let program = self.program(&config).await?;
         let mounts = config.mounts.clone();
@@ -72,6 +81,7 @@ impl Inner {
         let (records, saved) = (self.records.clone(), record.clone());
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
         let making = Making {
+            host: HostState::of(&program, &self.events),
             record,
             net,
             log,
@@ -136,7 +146,7 @@ impl Inner {
             let log = container.log.clone();
             let _ = tokio::task::spawn_blocking(move || log.touch()).await;
             let ended = match &program.run {
-                Run::Command(pre) => command::run(&container, pre, program.notices_stop, launch).await,
+                Run::Command(pre) => command::run(&container, pre, program.imports.shutdown, launch).await,
                 Run::Handler(_) => Ended::CannotRun("the image is no command".to_owned()),
             };
             drop(program);
@@ -175,7 +185,7 @@ impl Inner {
         // A socket belongs to the tokio runtime in which it is created.
         let listeners = {
             let _entered = self.threads.http().enter();
-            listen(&addresses)
+            listen(&addresses, &container.net)
         };
         let listeners = match listeners {
             Ok(listeners) => listeners,

@@ -57,7 +57,7 @@ fn credentials(node: &Node) -> Mount {
     Mount { container_path, host_path: directory, read_only: true }
 }
 
-async fn get(address: &str, request: &str) -> String {
+pub(crate) async fn get(address: &str, request: &str) -> String {
     let ask = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -68,7 +68,7 @@ async fn get(address: &str, request: &str) -> String {
     tokio::time::timeout(TEST_TIMEOUT, ask).await.expect("an answer")
 }
 
-fn request(path: &str) -> String {
+pub(crate) fn request(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n")
 }
 
@@ -118,8 +118,13 @@ async fn hello_http_answers_with_its_configuration() {
     let mut config = container(&node.guest("hello-http.wasm"));
     config.env = vec![("POD_NAME".into(), "web-0".into())];
     config.mounts = vec![configuration(&node)];
-    config.ports =
-        vec![ContainerPort { name: None, container_port: 18_080, host_port: None, protocol: "TCP".into() }];
+    config.ports = vec![ContainerPort {
+        name: None,
+        container_port: 18_080,
+        host_port: None,
+        host_ip: None,
+        protocol: "TCP".into(),
+    }];
     pod.start(config).await;
     let address = "127.42.30.3:18080";
     let answer = get(address, &request("/some/path?a=b")).await;
