@@ -18,9 +18,11 @@ mod server;
 mod token;
 mod wire;
 
+#[cfg(feature = "testing")]
+pub use client::update_addresses;
 pub use client::{
     AdminClient, Enrollment, Joined, RenewFrom, Renewal, Renewer, Snapshot, enroll, join_members, joined,
-    measure_skew, prepare_server, removal, renew, update_addresses,
+    measure_skew, prepare_server, removal, renew,
 };
 pub use error::JoinError;
 pub use key::{KEY_FILE, KeyId, KeyIdError, MachineKey};

@@ -8,7 +8,9 @@ mod renewer;
 mod trust;
 
 pub use admin::{AdminClient, Snapshot};
-pub use enroll::{Enrollment, enroll, join_members, measure_skew, removal, renew, update_addresses};
+#[cfg(feature = "testing")]
+pub use enroll::update_addresses;
+pub use enroll::{Enrollment, enroll, join_members, measure_skew, removal, renew};
 pub use layout::{Joined, joined, prepare_server};
 pub use renewer::{RenewFrom, Renewal, Renewer};
 

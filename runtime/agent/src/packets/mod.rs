@@ -59,10 +59,10 @@ impl Packets {
 
     /// Uses a stream for packets that another node opened and this node accepted.
     pub(crate) fn take(&self, from: &str, stream: Stream) {
-        self.tell(from, Message::Way(Way::new(stream, from, &self.0.overlay)));
+        self.enqueue(from, Message::Way(Way::new(stream, from, &self.0.overlay)));
     }
 
-    fn tell(&self, node: &str, message: Message) {
+    fn enqueue(&self, node: &str, message: Message) {
         let mut peers = self.0.peers.lock();
         let message = match peers.get(node) {
             None => message,
@@ -130,7 +130,7 @@ impl Packets {
 
 impl PacketLinks for Packets {
     fn send(&self, node: &str, packets: Vec<Bytes>) {
-        self.tell(node, Message::Packets(packets));
+        self.enqueue(node, Message::Packets(packets));
     }
 
     fn mtu(&self) -> watch::Receiver<u16> {

@@ -98,7 +98,7 @@ fn start_readers(client: &Client, shutdown: &CancellationToken) -> Reader<Cached
     let client = Client::new(reads, "default");
     let config = ControllersConfig {
         root_ca: watch::channel(String::new()).1,
-        api: ApiService { address: Ipv4Addr::LOCALHOST, servers: watch::channel(Vec::new()).1 },
+        api: ApiService { address: Ipv4Addr::LOCALHOST.into(), servers: watch::channel(Vec::new()).1 },
         dns: None,
         signer: None,
         load_balancers: Default::default(),

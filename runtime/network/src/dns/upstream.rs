@@ -21,9 +21,9 @@ const ROUNDS: usize = 2;
 /// For how long a resolver that did not respond is queried last.
 const AVOIDED: Duration = Duration::from_secs(10);
 /// The time limit for all resolvers together if the cache has an expired response to fall back on.
-const PATIENCE: Duration = Duration::from_millis(1800);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(1800);
 /// The same limit if none of the resolvers responded lately.
-const SILENT_PATIENCE: Duration = Duration::from_millis(200);
+const SILENT_REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 /// How many queries may wait for a response; each has a socket.
 const WAITING: usize = 256;
 /// The longest response over UDP in bytes: up to this size packets are never fragmented.
@@ -50,8 +50,8 @@ impl Upstream {
         }
         let stale = self.cache.lock().stale(&question, Instant::now());
         let Some(stale) = stale else { return self.ask_servers(question).await };
-        let patience = if self.are_silent(&question.servers) { SILENT_PATIENCE } else { PATIENCE };
-        match tokio::time::timeout(patience, self.ask_servers(question)).await {
+        let limit = if self.are_silent(&question.servers) { SILENT_REFRESH_TIMEOUT } else { REFRESH_TIMEOUT };
+        match tokio::time::timeout(limit, self.ask_servers(question)).await {
             Ok(reply) if is_answer(&reply) => reply,
             _ => stale,
         }
