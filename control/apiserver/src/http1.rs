@@ -10,12 +10,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use http::header::HOST;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf};
 use tower::ServiceExt;
 
 use crate::body::Body;
@@ -54,12 +56,27 @@ where
     T: tower::Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
     T::Future: Send,
 {
-    let service = service.map_request(|request: Request<Incoming>| request.map(Body::new));
+    let service = tower::service_fn(move |request: Request<Incoming>| {
+        let upgrade = request.extensions().get::<OnUpgrade>().cloned();
+        service.clone().oneshot(request.map(Body::new)).inspect_ok(|response| {
+            if let Some(upgrade) = upgrade.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
+                tokio::spawn(end_refused(upgrade));
+            }
+        })
+    });
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADERS).keep_alive(false);
     let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
     if let Err(error) = connection.with_upgrades().await {
         tracing::trace!(%error, "a request's stream broke");
+    }
+}
+
+/// Ends the stream of a refused upgrade. hyper hands it over as after an accepted one; if it were dropped, it would
+/// be reset, and the client could lose the answer.
+async fn end_refused(upgrade: OnUpgrade) {
+    if let Ok(stream) = upgrade.await {
+        drop(TokioIo::new(stream).shutdown().await);
     }
 }
 
@@ -184,5 +201,17 @@ mod tests {
         let mut text = [0; 3];
         stream.read_exact(&mut text).await.unwrap();
         assert_eq!(&text, b"ABC");
+    }
+
+    #[tokio::test]
+    async fn a_refused_upgrade_ends_with_its_answer_and_no_reset() {
+        let (mut near, far) = pipe();
+        let refuse =
+            |_| async { Ok(Response::builder().status(400).body(Body::from("not running")).unwrap()) };
+        tokio::spawn(serve(far, tower::service_fn(refuse)));
+        near.write_all(b"GET / HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n").await.unwrap();
+        let mut answer = String::new();
+        tokio::io::AsyncReadExt::read_to_string(&mut near, &mut answer).await.unwrap();
+        assert!(answer.ends_with("not running"), "{answer}");
     }
 }
