@@ -80,7 +80,8 @@ pub(super) fn proportionally(newest: &mut Option<Set>, old: &mut [Set], limits: 
             }
         }
         several if limits.rolling => spread(several, limits),
-        _ => {}
+        // `Recreate` is about to stop the old ones: they only note the new size, so that the rollout goes on.
+        several => several.iter_mut().for_each(|set| set.resize(set.replicas, limits.replicas, limits.surge)),
     }
 }
 

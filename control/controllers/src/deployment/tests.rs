@@ -157,12 +157,26 @@ fn a_rolling_update_keeps_to_its_limits() {
         world.set_image("v2");
         world.settle("", |world| {
             assert!(world.sizes().iter().sum::<i32>() <= most, "{surge} {unavailable}: {:?}", world.sizes());
+            let pods = world.sets.iter().filter_map(|set| Some(set.status.as_ref()?.replicas));
+            assert!(pods.sum::<i32>() <= most, "{surge} {unavailable}");
             assert!(world.available() >= least, "{surge} {unavailable}: {:?}", world.sizes());
         });
         assert_eq!(world.sizes(), [0, replicas]);
         assert_eq!(world.condition("Available"), of("True", "MinimumReplicasAvailable"));
         assert_eq!(world.condition("Progressing"), of("True", "NewReplicaSetAvailable"));
     }
+}
+
+#[test]
+fn a_rollout_that_is_scaled_and_switched_to_recreate_at_once_goes_on() {
+    let mut world = World::new(json!({"replicas": 10}));
+    world.settle("", |_| {});
+    world.set_image("slow");
+    world.settle("slow", |_| {});
+    world.spec().replicas = Some(4);
+    world.spec().strategy = serde_json::from_value(json!({"type": "Recreate"})).unwrap();
+    world.settle("", |_| {});
+    assert_eq!(world.sizes(), [0, 4]);
 }
 
 #[test]
