@@ -36,7 +36,7 @@ const LIFE: Duration = Duration::from_secs(20);
 const RENEW: Duration = Duration::from_secs(6);
 /// The pauses before the announcements that follow a new address: there are several because a neighbour may miss the
 /// first.
-const TELL: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2)];
+const ANNOUNCEMENT_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2)];
 /// The `RuntimeClass` that is requested to test the connection; it need not exist.
 const ANY: &str = "wasm";
 
@@ -109,7 +109,7 @@ impl Announcer {
                     now.insert(address);
                     if is_new {
                         tracing::info!(%address, interface, "this node answers for the address from now on");
-                        tokio::spawn(tell(interface, address));
+                        tokio::spawn(send_announcements(interface, address));
                     }
                 }
                 Err(why) => tracing::warn!(%address, why, "this node cannot answer for the address"),
@@ -163,8 +163,8 @@ fn interface(known: &[AddressMessage], address: IpAddr) -> Option<u32> {
 }
 
 /// Tells the neighbours that this machine has an address.
-async fn tell(interface: String, address: IpAddr) {
-    for pause in TELL {
+async fn send_announcements(interface: String, address: IpAddr) {
+    for pause in ANNOUNCEMENT_PAUSES {
         tokio::time::sleep(pause).await;
         if let Err(error) = neighbours::announce(&interface, address) {
             return tracing::warn!(%address, %error, "neighbours may look for the address elsewhere for a while");

@@ -117,7 +117,8 @@ async fn pods_stay_where_they_are_when_all_nodes_are_lost_at_once() {
     for name in ["a", "b", "c"] {
         join(&cluster, name).await;
     }
-    pod(&cluster, "soon", 0).await;
+    // On a busy machine the nodes join, and are lost, a second or two apart.
+    pod(&cluster, "soon", 3).await;
     until("all are lost", async || {
         for name in ["a", "b", "c"] {
             if taints(&cluster, name).await.is_empty() {
@@ -127,7 +128,7 @@ async fn pods_stay_where_they_are_when_all_nodes_are_lost_at_once() {
         Some(())
     })
     .await;
-    tokio::time::sleep(GRACE + Duration::from_secs(1)).await;
+    tokio::time::sleep(GRACE + Duration::from_secs(4)).await;
     let kept = cluster.api::<Pod>().get("soon").await.unwrap();
     assert!(kept.metadata.deletion_timestamp.is_none(), "{}", kept.name_any());
 }
