@@ -5,6 +5,8 @@
 //! half of the process's memory. The pages stay in the page cache, so code that does run again costs a
 //! minor fault and no read.
 
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -53,11 +55,11 @@ async fn release_when_idle(shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        let now = cpu_time();
-        if release.is_due(now.saturating_sub(last)) {
+        if release.is_due(cpu_time().saturating_sub(last)) {
             release_code();
         }
-        last = now;
+        // The release itself is no work that calls for another one.
+        last = cpu_time();
     }
 }
 
@@ -68,12 +70,12 @@ fn cpu_time() -> Duration {
 /// Unmaps the pages of the program's file that the process has not written to.
 #[allow(unsafe_code, reason = "the kernel offers this for raw addresses only")]
 fn release_code() {
-    let (Ok(program), Ok(mappings)) =
-        (std::fs::read_link("/proc/self/exe"), std::fs::read_to_string("/proc/self/smaps"))
+    let (Ok(program), Ok(mappings)) = (std::fs::read_link("/proc/self/exe"), File::open("/proc/self/smaps"))
     else {
         return;
     };
-    for range in clean_mappings(&mappings, &program.to_string_lossy()) {
+    let lines = BufReader::new(mappings).lines().map_while(Result::ok);
+    for range in clean_mappings(lines, &program.to_string_lossy()) {
         let start = std::ptr::with_exposed_provenance_mut(range.start);
         // SAFETY: the range is a mapping of this program's file without a page that differs from the
         // file, and not writable, so that the kernel reads the same bytes at the next access. A running
@@ -86,14 +88,17 @@ fn release_code() {
 }
 
 /// The mappings of `program` in a text like `/proc/self/smaps` that are read-only and hold no page of the
-/// process's own.
-fn clean_mappings(smaps: &str, program: &str) -> Vec<Range<usize>> {
+/// process's own. Reading ends behind the program's mappings: those of guests follow, and take megabytes of text.
+fn clean_mappings(smaps: impl Iterator<Item = String>, program: &str) -> Vec<Range<usize>> {
     let mut clean = Vec::new();
     let mut current = None;
-    for line in smaps.lines() {
-        if let Some(mapping) = mapping(line) {
-            current = Some(mapping).filter(|(_, access, path)| !access.contains('w') && *path == program);
-        } else if let (Some((range, ..)), Some(size)) = (&current, line.strip_prefix("Anonymous:"))
+    for line in smaps {
+        if let Some((range, access, path)) = mapping(&line) {
+            if path != program && !clean.is_empty() {
+                break;
+            }
+            current = Some(range).filter(|_| !access.contains('w') && path == program);
+        } else if let (Some(range), Some(size)) = (&current, line.strip_prefix("Anonymous:"))
             && size.trim() == "0 kB"
         {
             clean.push(range.clone());
@@ -135,8 +140,10 @@ Anonymous:             0 kB
 
     #[test]
     fn only_unchanged_pages_of_the_program_are_released() {
-        assert_eq!(clean_mappings(SMAPS, "/opt/a program"), [0x1000..0x3000, 0x3000..0x9000]);
-        assert!(clean_mappings(SMAPS, "/opt/other").is_empty());
+        let mut lines = SMAPS.lines().map(str::to_owned);
+        assert_eq!(clean_mappings(&mut lines, "/opt/a program"), [0x1000..0x3000, 0x3000..0x9000]);
+        assert_eq!(lines.count(), 3, "what follows the program is not read");
+        assert!(clean_mappings(SMAPS.lines().map(str::to_owned), "/opt/other").is_empty());
     }
 
     #[test]
