@@ -17,7 +17,7 @@ use crate::pod::spec;
 pub(super) const MAX_CONCURRENT_PROBES: usize = 128;
 
 /// Periodic probes run together, at multiples of this time: waking idle threads costs more than a probe does.
-const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(500);
 /// The time of the first tick.
 static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -107,7 +107,7 @@ mod tests {
     fn distant_probes_wait_for_the_next_tick() {
         let first = Instant::now();
         let at = |millis| first + Duration::from_millis(millis);
-        let runs = [120, 590, 1001, 1240, 1250].map(|due| at_tick(at(due), at(100), first));
-        assert_eq!(runs, [120, 590, 1250, 1250, 1250].map(at));
+        let runs = [120, 1090, 1101, 1490, 1500].map(|due| at_tick(at(due), at(100), first));
+        assert_eq!(runs, [120, 1090, 1500, 1500, 1500].map(at));
     }
 }
