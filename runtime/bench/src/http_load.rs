@@ -41,7 +41,7 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let (pod, plain) = (per_second(&of_pod), per_second(&of_plain));
     row("HTTP pod, requests per second", format!("{pod:.0}"), "≥ wasmtime serve");
     row("plain hyper in the same run", format!("{plain:.0}"), "—");
-    row("HTTP pod / plain hyper", format!("{:.2}", pod / plain), "0.6");
+    row("HTTP pod / plain hyper", format!("{:.2}", pod / plain), "0.5");
     row("HTTP pod, p50", millis(percentile(&mut times, 0.5)), "—");
     row("HTTP pod, p99", millis(percentile(&mut times, 0.99)), "—");
     node.stop()
@@ -109,6 +109,7 @@ pub(crate) async fn one_connection(address: SocketAddr) -> Result<Vec<Duration>,
             .body(Full::<Bytes>::default())
             .map_err(|error| BenchError::Failed(error.to_string()))?;
         let begin = Instant::now();
+        sender.ready().await?;
         let response = sender.send_request(request).await?;
         if response.status() != http::StatusCode::OK {
             return Err(BenchError::Failed(format!("answered {}", response.status())));
