@@ -36,7 +36,8 @@ const LIFE: Duration = Duration::from_secs(20);
 const RENEW: Duration = Duration::from_secs(6);
 /// The pauses before the announcements that follow a new address: there are several because a neighbour may miss the
 /// first.
-const ANNOUNCEMENT_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2)];
+const ANNOUNCEMENT_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2)];
 /// The `RuntimeClass` that is requested to test the connection; it need not exist.
 const ANY: &str = "wasm";
 

@@ -77,13 +77,15 @@ impl Dnat {
         self.fronts.get(front).map_or(targets.is_empty(), |held| held == targets)
     }
 
-    /// Replaces a front's targets in one transaction. Fails on a machine with a firewall, whose rules allow the
-    /// services' addresses and ports, not those of pods. After an error, this must be dropped.
+    /// Fails on a machine with a firewall, whose rules allow the services' addresses and ports, not those of pods.
+    /// After an error, this must be dropped.
+    pub(super) fn check_firewall(&self) -> io::Result<()> {
+        if has_firewall(&self.socket)? { Err(io::Error::other("the machine has a firewall")) } else { Ok(()) }
+    }
+
+    /// Replaces a front's targets in one transaction. After an error, this must be dropped.
     pub(super) fn set(&mut self, front: &Front, targets: Targets) -> io::Result<()> {
-        // A firewall may start after this program.
-        if has_firewall(&self.socket)? {
-            return Err(io::Error::other("the machine has a firewall"));
-        }
+        self.check_firewall()?;
         let mut messages = Vec::new();
         for (place, endpoints) in self.fronts.remove(front).unwrap_or_default() {
             messages.extend(self.elements(DELETE_ELEMENTS, place, &endpoints));

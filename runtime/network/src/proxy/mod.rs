@@ -56,6 +56,8 @@ use waiting::Asked;
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// The pause before a port that could not be opened is tried again.
 const TRY_AGAIN: Duration = Duration::from_secs(2);
+/// How often to check for a firewall that would drop what the kernel forwards.
+const FIREWALL_CHECK: Duration = Duration::from_secs(10);
 
 /// The containers of this process that can serve connections which the proxy has accepted.
 pub trait LocalPods: Send + Sync + 'static {
@@ -252,6 +254,7 @@ impl Proxy {
         let mut policies = inner.config.policies.changes();
         let mut again = tokio::time::interval(TRY_AGAIN);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut firewall = tokio::time::interval(FIREWALL_CHECK);
         // Until then, clients wait in the sockets' queues.
         shutdown.run_until_cancelled(inner.config.policies.known()).await;
         while !shutdown.is_cancelled() {
@@ -270,6 +273,7 @@ impl Proxy {
                 _ = troubled.changed() => {}
                 Ok(()) = policies.changed() => inner.policies_changed(),
                 _ = again.tick(), if has_trouble => inner.try_again(),
+                _ = firewall.tick() => inner.offload.lock().check_firewall(),
                 () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_over()),
             }
         }

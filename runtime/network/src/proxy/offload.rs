@@ -33,6 +33,22 @@ pub(super) enum Offload {
     Off,
 }
 
+impl Offload {
+    /// Leaves all connections to the proxy if a firewall was started meanwhile.
+    pub(super) fn check_firewall(&mut self) {
+        if let Self::On(dnat) = self
+            && let Err(error) = dnat.check_firewall()
+        {
+            self.give_up(&error);
+        }
+    }
+
+    fn give_up(&mut self, error: &io::Error) {
+        tracing::warn!(%error, "the kernel does not forward connections to services: pods see the node as their client");
+        *self = Self::Off;
+    }
+}
+
 impl Inner {
     /// Brings the kernel up to date about these fronts.
     pub(super) fn offload<'a>(&self, fronts: &Fronts, changed: impl Iterator<Item = &'a Front>) {
@@ -45,8 +61,7 @@ impl Inner {
         if let Err(error) =
             changed.try_for_each(|front| self.update(&mut state, front, self.targets(fronts, front)))
         {
-            tracing::warn!(%error, "the kernel does not forward connections to services: pods see the node as their client");
-            *state = Offload::Off;
+            state.give_up(&error);
         }
     }
 
