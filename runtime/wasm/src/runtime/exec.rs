@@ -154,7 +154,11 @@ impl Inner {
             let streams = Stdio { stdin, stdout: output(&outputs.stdout), stderr: output(stderr) };
             let ended = match &program.run {
                 Run::Command(pre) => tokio::select! {
-                    ended = command::call(&container, pre, &launch, streams) => ended,
+                    ended = command::call(&container, pre, &launch, streams) => match ended {
+                        // The container is ending, and has removed the files that the command needs.
+                        Ended::Trap(..) if container.program().is_none() => Ended::Killed,
+                        ended => ended,
+                    },
                     () = container.ended.cancelled() => Ended::Killed,
                     () = interrupt.cancelled() => Ended::Code(INTERRUPTED),
                 },
