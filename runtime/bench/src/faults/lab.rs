@@ -36,7 +36,8 @@ impl Lab {
         }
         let pid = std::process::id();
         let lab = Self {
-            tag: format!("sp{:x}", pid & 0xf_ffff),
+            // Not "sp": a node on this machine takes such interfaces for those of pods, and applies policies to them.
+            tag: format!("lb{:x}", pid & 0xf_ffff),
             net: u8::try_from(pid % 250).unwrap_or(0),
             machines: Vec::new(),
             router: None,
