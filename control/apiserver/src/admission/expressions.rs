@@ -33,9 +33,6 @@ pub(super) struct Facts<'a> {
     pub(super) params: Option<&'a Value>,
 }
 
-/// The variables that the match conditions of webhooks may use.
-pub(crate) const OF_WEBHOOKS: &[&str] = &["object", "oldObject", "request", "authorizer"];
-
 impl<'a> Facts<'a> {
     /// The variables for a request, without any objects.
     pub(super) fn of(request: &'a Value) -> Self {

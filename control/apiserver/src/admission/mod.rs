@@ -45,8 +45,6 @@ use crate::webhook::WebhookClient;
 use policies::{ParamRights, Policies};
 use webhooks::Webhooks;
 
-pub(crate) use expressions::OF_WEBHOOKS;
-pub(crate) use priority::critical_priority;
 pub(crate) use write::{Author, Manager, Write};
 
 /// The operation on the object.

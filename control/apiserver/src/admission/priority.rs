@@ -44,11 +44,6 @@ fn default_of(classes: Vec<Value>) -> Option<Value> {
     defaults.min_by_key(|class| int(class, "value").unwrap_or_default())
 }
 
-/// The priority of one of the classes that every cluster has.
-pub(crate) fn critical_priority(class: &str) -> Option<i64> {
-    SYSTEM.iter().find(|(name, ..)| *name == class).map(|(_, value, _)| *value)
-}
-
 #[async_trait]
 impl Plugin for Priority {
     async fn admit(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {

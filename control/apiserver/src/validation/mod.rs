@@ -8,6 +8,7 @@ pub(crate) mod admission;
 pub(crate) mod checks;
 pub(crate) mod conditions;
 pub mod pod_log;
+pub(crate) mod refs;
 pub(crate) mod resources;
 pub(crate) mod selectors;
 #[cfg(test)]
@@ -15,4 +16,3 @@ pub(crate) mod testing;
 pub mod token;
 pub(crate) mod view;
 pub(crate) mod volumes;
-pub mod warnings;

@@ -4,10 +4,10 @@ use sampan_api::{refs, schema, scheme, strict};
 use serde_json::{Value, json};
 
 use super::validation;
-use crate::admission::critical_priority;
+use super::warnings;
 use crate::kinds;
+use crate::kinds::priority_class::critical_priority;
 use crate::validation::view::{member, part, text};
-use crate::validation::warnings;
 
 /// A pod from a file, as the API would keep it.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,6 +5,7 @@ mod columns;
 pub(crate) mod local;
 mod qos;
 pub(crate) mod validation;
+pub(crate) mod warnings;
 
 use jiff::Timestamp;
 use sampan_api::field::FieldError;
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use super::parts::keep_all_but_status;
 use crate::strategy::{Column, Context, Part, Strategy, value_at};
 use crate::validation::view::{int, is_set, list, member, part, restore, set, text, texts, walk};
-use crate::validation::warnings;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";

@@ -24,6 +24,11 @@ pub(crate) const SYSTEM: [(&str, i64, &str); 2] = [
     ),
 ];
 
+/// The priority of one of the classes that every cluster has.
+pub(crate) fn critical_priority(class: &str) -> Option<i64> {
+    SYSTEM.iter().find(|(name, ..)| *name == class).map(|(_, value, _)| *value)
+}
+
 /// The greatest value of any other class.
 const MOST: i64 = 1_000_000_000;
 

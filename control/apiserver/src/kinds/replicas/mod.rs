@@ -10,10 +10,10 @@ use sampan_api::field::FieldPath;
 use sampan_api::names;
 use serde_json::Value;
 
+use super::pod::warnings;
 use crate::kinds::pod::validation::hints;
 use crate::strategy::Part;
 use crate::validation::view::{member, restore, text, walk};
-use crate::validation::warnings;
 
 /// Warnings about a new object whose pods are made from a template.
 pub(super) fn warnings_of(object: &Value) -> Vec<String> {

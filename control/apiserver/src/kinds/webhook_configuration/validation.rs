@@ -7,11 +7,13 @@ use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::selector::labels;
 use serde_json::Value;
 
-use crate::admission::OF_WEBHOOKS;
 use crate::kinds::old::Version;
 use crate::validation::admission;
 use crate::validation::checks::{Errors, each, in_range, one_of, required_one_of};
 use crate::validation::view::{int, list, opt_text, part, text, texts};
+
+/// The variables that the match conditions of webhooks may use.
+const VARIABLES: &[&str] = &["object", "oldObject", "request", "authorizer"];
 
 /// Versions of reviews that are sent.
 const REVIEWS: &[&str] = &["v1", "v1beta1"];
@@ -40,7 +42,7 @@ fn check(webhook: &Value, path: &FieldPath, out: &mut Errors) {
     for (i, rule) in list(webhook, "rules").iter().enumerate() {
         admission::rule(rule, &path.child("rules").index(i), out);
     }
-    admission::conditions(webhook, OF_WEBHOOKS, path, out);
+    admission::conditions(webhook, VARIABLES, path, out);
     for (field, known) in [
         ("failurePolicy", &["Fail", "Ignore"]),
         ("matchPolicy", &["Equivalent", "Exact"]),

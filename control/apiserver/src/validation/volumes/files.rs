@@ -6,10 +6,10 @@ use sampan_api::quantity::Quantity;
 use serde_json::Value;
 
 use super::Volume;
-use crate::kinds::pod::validation::refs::{self, Use};
 use crate::validation::checks::{
     Errors, descending_path, file_mode, no_backsteps, non_reserved_path, one_of, required, required_one_of,
 };
+use crate::validation::refs::{self, Use};
 use crate::validation::resources::quantity_of;
 use crate::validation::view::{list, opt_text, part, text};
 

@@ -4,8 +4,8 @@ use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
 use serde_json::Value;
 
-use super::refs::{self, Use};
 use crate::validation::checks::{Errors, each};
+use crate::validation::refs::{self, Use};
 use crate::validation::view::{list, part, text};
 
 const TOO_MANY: &str = "may not have more than one field specified at a time";

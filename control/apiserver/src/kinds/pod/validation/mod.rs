@@ -12,7 +12,6 @@ mod ephemeral;
 mod handlers;
 pub(crate) mod hints;
 mod mounts;
-pub(crate) mod refs;
 pub(crate) mod resize;
 pub(crate) mod scheduling;
 mod security;

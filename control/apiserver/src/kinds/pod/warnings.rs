@@ -6,10 +6,10 @@
 use sampan_api::field::FieldPath;
 use serde_json::Value;
 
-use super::resources::is_huge_pages;
-use super::view::{is_set, list, map, member, non_zero, opt_text, part, text, walk};
-use super::volumes::source_names;
-use crate::kinds::pod::validation::each_container;
+use super::validation::each_container;
+use crate::validation::resources::is_huge_pages;
+use crate::validation::view::{is_set, list, map, member, non_zero, opt_text, part, text, walk};
+use crate::validation::volumes::source_names;
 
 const NO_EFFECT: &str = "has no effect for WebAssembly containers";
 const NOT_YET: &str = "is not acted upon yet";
@@ -132,7 +132,7 @@ pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
 }
 
 /// Warnings about the fields without effect in the spec of a pod or a template.
-pub fn of_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
+pub(crate) fn of_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut out = Vec::new();
     rows(POD, spec, path, &mut out);
     for (i, volume) in list(spec, "volumes").iter().enumerate() {
