@@ -240,6 +240,7 @@ impl Pki {
     }
 
     /// A new client certificate.
+    #[cfg(feature = "testing")]
     pub fn issue_client(&self, user: &str, groups: &[&str]) -> Result<Identity, PkiError> {
         self.client_authority().issue(&Subject::Client { user, groups }, self.now(), self.life.0)
     }

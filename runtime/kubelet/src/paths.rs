@@ -131,7 +131,7 @@ pub fn remove_tree(directory: &Path) -> std::io::Result<()> {
 fn memory_name(data: &Path) -> String {
     let absolute = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let digest = Sha256::digest(absolute.as_os_str().as_encoded_bytes());
-    let hex: String = digest.iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let hex = sampan_util::hex::encode(digest.split_at(6).0);
     format!("sampan-{hex}")
 }
 

@@ -208,6 +208,6 @@ fn add<W: std::io::Write>(archive: &mut tar::Builder<W>, path: &str, content: &[
 }
 
 fn digest(bytes: &[u8]) -> String {
-    let hash: String = Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = sampan_util::hex::encode(&Sha256::digest(bytes));
     format!("sha256:{hash}")
 }

@@ -477,7 +477,7 @@ fn not_found(kind: &str, id: &str) -> RuntimeError {
 fn random_id() -> Result<String, RuntimeError> {
     let mut bytes = [0_u8; 32];
     getrandom::fill(&mut bytes).map_err(|error| RuntimeError::Exhausted { why: error.to_string() })?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(sampan_util::hex::encode(&bytes))
 }
 
 /// The machine's memory in bytes: the limit of containers that have none of their own.

@@ -61,7 +61,7 @@ fn summary(body: &[u8]) -> String {
         None => "<empty>".to_owned(),
         Some(b'{') => format!("{}{rest}", String::from_utf8_lossy(shown)),
         Some(_) => {
-            let digits: String = shown.iter().map(|byte| format!("{byte:02x}")).collect();
+            let digits = sampan_util::hex::encode(shown);
             format!("{digits}{rest}")
         }
     }

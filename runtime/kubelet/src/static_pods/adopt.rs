@@ -45,7 +45,7 @@ fn identity(found: &StaticPod, node: &str) -> String {
     let mut digest = Sha256::new();
     digest.update(serde_json::to_vec(&found.written).unwrap_or_default());
     digest.update(format!("host:{node}file:{}", found.file.display()));
-    digest.finalize().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    sampan_util::hex::encode(digest.finalize().split_at(16).0)
 }
 
 /// The mirror pod of a static pod.

@@ -53,7 +53,7 @@ fn make(root: &Path, part: &Path) -> io::Result<()> {
             let parent = rustix::fs::open(&here, flags, Mode::empty())?;
             match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o777)) {
                 Ok(()) => {
-                    // Whoever may write to the volume may write to its part, whatever the node's umask.
+                    // A user who may write to the volume may write to its part, whatever the node's umask.
                     let mode = Mode::from_raw_mode(rustix::fs::stat(root)?.st_mode);
                     rustix::fs::fchmod(rustix::fs::openat(&parent, name, flags, Mode::empty())?, mode)?;
                 }

@@ -43,7 +43,7 @@ impl Digest {
     /// The hexadecimal digits alone.
     #[must_use]
     pub fn hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        sampan_util::hex::encode(&self.0)
     }
 
     /// A digest from its hexadecimal digits alone.
