@@ -2,11 +2,15 @@
 //!
 //! Names contain this process's id, so that several labs can run at the same time.
 
+use std::sync::atomic::{AtomicU8, Ordering};
+
 use crate::node::BenchError;
 use crate::process::run;
 
 /// The first two bytes of the lab's addresses.
 const NET: &str = "10.77";
+/// Numbers the labs of this process: the kernel removes the interfaces of the previous one only after a while.
+static LABS: AtomicU8 = AtomicU8::new(0);
 /// The last byte of the address of the machine that runs this program.
 const HERE: u8 = 254;
 
@@ -37,7 +41,7 @@ impl Lab {
         let pid = std::process::id();
         let lab = Self {
             // Not "sp": a node on this machine takes such interfaces for those of pods, and applies policies to them.
-            tag: format!("lb{:x}", pid & 0xf_ffff),
+            tag: format!("lb{:x}{}", pid & 0xf_ffff, LABS.fetch_add(1, Ordering::Relaxed)),
             net: u8::try_from(pid % 250).unwrap_or(0),
             machines: Vec::new(),
             router: None,
