@@ -69,11 +69,10 @@ impl Faults {
         }
     }
 
-    async fn dawdle(&self) {
-        if !self.is_calm.load(Ordering::SeqCst) {
-            let delay = self.within(60);
-            sleep(delay).await;
-        }
+    /// Every request takes time, also without faults: simulated time stands still while a controller is busy, and
+    /// one that acts on a stale cache stays busy until its broken watch is retried.
+    async fn delay(&self) {
+        sleep(self.within(60)).await;
     }
 }
 
@@ -85,12 +84,12 @@ fn faulty(server: &ApiServer, faults: Arc<Faults>) -> Client {
         async move {
             let watching = request.uri().query().is_some_and(|query| query.contains("watch=true"));
             let fault = faults.strike().filter(|_| request.method() != Method::GET || watching);
-            faults.dawdle().await;
+            faults.delay().await;
             if fault == Some(Fault::Refused) {
                 return Ok(unavailable());
             }
             let response = tower::Service::call(&mut service, request).await?;
-            faults.dawdle().await;
+            faults.delay().await;
             Ok::<_, Infallible>(match fault {
                 Some(_) => unavailable(),
                 None if watching => response.map(|body| late(body, faults)),
@@ -111,7 +110,7 @@ fn late(body: Body, faults: Arc<Faults>) -> Body {
     Body::from_stream(body.into_data_stream().then(move |chunk| {
         let faults = faults.clone();
         async move {
-            faults.dawdle().await;
+            faults.delay().await;
             chunk
         }
     }))
@@ -135,6 +134,8 @@ async fn restart_again_and_again(server: ApiServer, faults: Arc<Faults>) {
 struct Oracle {
     there: BTreeMap<String, Pod>,
     of_job: BTreeSet<String>,
+    /// Whether the workloads were deleted. Until a controller sees that, it replaces what the garbage collector deletes.
+    is_ending: bool,
 }
 
 impl Oracle {
@@ -162,7 +163,7 @@ impl Oracle {
         let active = active.filter(|pod| pod.metadata.deletion_timestamp.is_none()).count();
         // At most five pods, and one more while a new template is rolled out; a job's pods remain after they have
         // ended.
-        assert!(active <= 6, "{active} pods of {app}");
+        assert!(self.is_ending || active <= 6, "{active} pods of {app}");
     }
 }
 
@@ -293,6 +294,7 @@ async fn run(seed: u64) {
         until("an orphan to be released", released).await;
     }
 
+    oracle.lock().is_ending = true;
     let params = DeleteParams::background();
     cluster.api::<Deployment>().delete("web", &params).await.unwrap();
     cluster.api::<StatefulSet>().delete("db", &params).await.unwrap();
