@@ -4,6 +4,7 @@
 
 mod authorizer;
 mod bootstrap;
+pub(crate) mod jwt;
 mod node;
 pub(crate) mod rbac;
 mod revocation;

@@ -5,21 +5,29 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, decode, encode};
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::pki_types::pem::PemObject as _;
 use sampan_util::hex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+
+use super::jwt::{JwtError, Unverified};
+
+/// By how many seconds the clocks of two servers may differ.
+const LEEWAY: f64 = 10.0;
 
 /// Why a token was not signed, or was refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenError {
     /// The key cannot be read, or signing failed.
     #[error("the service account key cannot be used")]
-    Key(#[source] jsonwebtoken::errors::Error),
+    Key,
     /// The token is malformed, expired, of another issuer, or not signed by this cluster.
     #[error("the token is not valid")]
-    Invalid(#[source] jsonwebtoken::errors::Error),
+    Invalid(#[from] JwtError),
     /// The token is for another audience.
     #[error("the token's audiences do not include this server's")]
     Audience,
@@ -63,8 +71,7 @@ pub(crate) struct Claims {
 
 /// Signs and verifies tokens.
 pub(crate) struct TokenAuthority {
-    encoding: EncodingKey,
-    decoding: DecodingKey,
+    private: EcdsaKeyPair,
     key_id: String,
     /// The public key as a JSON Web Key, for programs that verify the tokens.
     public: Value,
@@ -82,10 +89,15 @@ impl TokenAuthority {
     ) -> Result<Self, TokenError> {
         let digest = Sha256::digest(public_pem.as_bytes());
         let key_id = hex::encode(digest.get(..16).unwrap_or_default());
+        let der = PrivatePkcs8KeyDer::from_pem_slice(private_pem.as_bytes()).map_err(|_| TokenError::Key)?;
+        let private = EcdsaKeyPair::from_pkcs8(
+            &ECDSA_P256_SHA256_FIXED_SIGNING,
+            der.secret_pkcs8_der(),
+            &SystemRandom::new(),
+        );
         Ok(Self {
             public: json_web_key(public_pem, &key_id),
-            encoding: EncodingKey::from_ec_pem(private_pem.as_bytes()).map_err(TokenError::Key)?,
-            decoding: DecodingKey::from_ec_pem(public_pem.as_bytes()).map_err(TokenError::Key)?,
+            private: private.map_err(|_| TokenError::Key)?,
             key_id,
             issuer: issuer.to_owned(),
             audiences,
@@ -109,21 +121,18 @@ impl TokenAuthority {
 
     /// Signs claims.
     pub(crate) fn sign(&self, claims: &Claims) -> Result<String, TokenError> {
-        let mut header = Header::new(Algorithm::ES256);
-        header.kid = Some(self.key_id.clone());
-        encode(&header, claims, &self.encoding).map_err(TokenError::Key)
+        let header = json!({"typ": "JWT", "alg": "ES256", "kid": self.key_id});
+        let signed = [header, json!(claims)].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature =
+            self.private.sign(&SystemRandom::new(), signed.as_bytes()).map_err(|_| TokenError::Key)?;
+        Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
     /// The claims of a token that is genuine, in date, and meant for one of `audiences`
     /// (which are this server's own where the list is empty).
     pub(crate) fn verify(&self, token: &str, audiences: &[String]) -> Result<Claims, TokenError> {
-        let mut validation = Validation::new(Algorithm::ES256);
-        validation.set_issuer(&[&self.issuer]);
-        validation.validate_aud = false;
-        validation.validate_nbf = true;
-        validation.leeway = 10;
-        let claims =
-            decode::<Claims>(token, &self.decoding, &validation).map_err(TokenError::Invalid)?.claims;
+        let claims = Unverified::parse(token)?.verify(&self.public, &self.issuer, LEEWAY)?;
+        let claims: Claims = serde_json::from_value(claims).map_err(|_| JwtError::Malformed)?;
         let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
         if claims.aud.iter().any(|a| wanted.contains(a)) { Ok(claims) } else { Err(TokenError::Audience) }
     }
@@ -142,6 +151,7 @@ fn json_web_key(public_pem: &str, key_id: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode};
 
     fn authority(issuer: &str) -> (TokenAuthority, rcgen::KeyPair) {
         let key = rcgen::KeyPair::generate().unwrap();

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use http::header::{ACCEPT, HOST};
 use http::{Request, Uri};
 use http_body_util::{BodyExt, Limited};
-use jsonwebtoken::jwk::{Jwk, JwkSet};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use sampan_util::error;
@@ -31,7 +30,7 @@ const AGAIN: Duration = Duration::from_secs(10);
 pub(super) struct Keys {
     issuer: String,
     trust: Arc<ClientConfig>,
-    known: Mutex<Option<(Instant, JwkSet)>>,
+    known: Mutex<Option<(Instant, Vec<Value>)>>,
 }
 
 impl Keys {
@@ -46,11 +45,11 @@ impl Keys {
     }
 
     /// The key with this id. For a token without a key id, the issuer's key if it has only one.
-    pub(super) async fn find(&self, id: Option<&str>) -> Result<Jwk, String> {
+    pub(super) async fn find(&self, id: Option<&str>) -> Result<Value, String> {
         let mut known = self.known.lock().await;
-        let pick = |keys: &JwkSet| match id {
-            Some(id) => keys.find(id).cloned(),
-            None => keys.keys.first().filter(|_| keys.keys.len() == 1).cloned(),
+        let pick = |keys: &[Value]| match id {
+            Some(id) => keys.iter().find(|key| key.get("kid").is_some_and(|known| known == id)).cloned(),
+            None => keys.first().filter(|_| keys.len() == 1).cloned(),
         };
         if let Some((asked, keys)) = &*known {
             match pick(keys) {
@@ -67,7 +66,7 @@ impl Keys {
         found.ok_or_else(|| format!("the issuer has no key {id:?}"))
     }
 
-    async fn fetch(&self) -> Result<JwkSet, String> {
+    async fn fetch(&self) -> Result<Vec<Value>, String> {
         let root = self.issuer.trim_end_matches('/');
         let document = self.get(&format!("{root}/.well-known/openid-configuration")).await?;
         let text = |name: &str| document.get(name).and_then(Value::as_str).unwrap_or_default();
@@ -75,7 +74,10 @@ impl Keys {
             return Err(format!("the document there is of {:?}", text("issuer")));
         }
         let keys = self.get(text("jwks_uri")).await?;
-        serde_json::from_value(keys).map_err(|error| format!("they cannot be read: {error}"))
+        keys.get("keys")
+            .and_then(Value::as_array)
+            .cloned()
+            .ok_or_else(|| "the answer lists no keys".to_owned())
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {

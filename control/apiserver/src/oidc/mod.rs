@@ -6,13 +6,14 @@ mod keys;
 
 use std::path::PathBuf;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
 use serde_json::Value;
 
 use crate::auth::UserInfo;
+use crate::auth::jwt::{self, Unverified};
 use keys::Keys;
+
+/// By how many seconds the issuer's clock may differ.
+const LEEWAY: f64 = 60.0;
 
 /// The accepted issuer, and the meaning of its tokens' claims: the `--oidc-…` flags of Kubernetes' API server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,46 +43,40 @@ pub struct OidcSettings {
 /// Verifies id tokens.
 pub(crate) struct Oidc {
     settings: OidcSettings,
-    algorithms: Vec<Algorithm>,
     keys: Keys,
 }
 
 impl Oidc {
     /// Checks the settings. The error is a text for the administrator.
     pub(crate) fn new(settings: OidcSettings) -> Result<Self, String> {
-        let mut algorithms = Vec::new();
-        for name in &settings.signing_algorithms {
-            let algorithm: Option<Algorithm> = name.parse().ok();
-            let algorithm = algorithm.filter(|known| known.family() != AlgorithmFamily::Hmac);
-            algorithms.push(algorithm.ok_or_else(|| format!("unsupported signing algorithm {name:?}"))?);
+        if let Some(name) = settings.signing_algorithms.iter().find(|name| !jwt::is_supported(name)) {
+            return Err(format!("unsupported signing algorithm {name:?}"));
         }
         let keys = Keys::new(&settings.issuer_url, settings.ca_file.as_deref())?;
-        Ok(Self { settings, algorithms, keys })
+        Ok(Self { settings, keys })
     }
 
     /// Whether the token's `iss` claim names this issuer. The token is not verified here.
     pub(crate) fn is_addressed(&self, token: &str) -> bool {
-        let claims = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-        let claims: Option<Value> = claims.and_then(|text| serde_json::from_slice(&text).ok());
-        claims.is_some_and(|claims| {
-            claims.get("iss").and_then(Value::as_str) == Some(self.settings.issuer_url.as_str())
-        })
+        Unverified::parse(token).is_ok_and(|token| token.issuer() == self.settings.issuer_url)
     }
 
     /// Verifies a token and returns its user. The error is for the log.
     pub(crate) async fn user(&self, token: &str) -> Result<UserInfo, String> {
-        let header = decode_header(token).map_err(|error| error.to_string())?;
-        if !self.algorithms.contains(&header.alg) {
-            return Err(format!("the token is signed by {:?}", header.alg));
+        let token = Unverified::parse(token).map_err(|error| error.to_string())?;
+        if !self.settings.signing_algorithms.iter().any(|name| name == token.algorithm()) {
+            return Err(format!("the token is signed by {:?}", token.algorithm()));
         }
-        let key = self.keys.find(header.kid.as_deref()).await?;
-        let key = DecodingKey::from_jwk(&key).map_err(|error| error.to_string())?;
-        let mut validation = Validation::new(header.alg);
-        validation.set_issuer(&[&self.settings.issuer_url]);
-        validation.set_audience(&[&self.settings.client_id]);
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.validate_nbf = true;
-        let claims = decode::<Value>(token, &key, &validation).map_err(|error| error.to_string())?.claims;
+        let key = self.keys.find(token.key_id()).await?;
+        let claims =
+            token.verify(&key, &self.settings.issuer_url, LEEWAY).map_err(|error| error.to_string())?;
+        let client = Value::from(self.settings.client_id.as_str());
+        let is_for_us = |audience: &Value| {
+            *audience == client || audience.as_array().is_some_and(|all| all.contains(&client))
+        };
+        if !claims.get("aud").is_some_and(is_for_us) {
+            return Err("the token is for another client".to_owned());
+        }
         claims::user(&self.settings, &claims)
     }
 }

@@ -1,0 +1,186 @@
+//! Verifies JSON Web Tokens (RFC 7519) that are signed with a public key's counterpart. The signatures are ring's, as in
+//! TLS: the crates for such tokens bring a second, slower implementation of each algorithm.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jiff::Timestamp;
+use ring::signature::{
+    self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
+use serde_json::Value;
+
+use crate::validation::view::text;
+
+/// Why a token is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum JwtError {
+    #[error("it is not a JSON Web Token")]
+    Malformed,
+    #[error("its signature does not match the key")]
+    Signature,
+    #[error("it is of another issuer")]
+    Issuer,
+    #[error("it has expired, or does not say when it will")]
+    Expired,
+    #[error("it is not valid yet")]
+    Early,
+}
+
+enum Algorithm {
+    Rsa(&'static RsaParameters),
+    /// With the name of its curve.
+    Curve(&'static str, &'static dyn VerificationAlgorithm),
+}
+
+fn algorithm(name: &str) -> Option<Algorithm> {
+    Some(match name {
+        "RS256" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+        "RS384" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+        "RS512" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+        "PS256" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA256),
+        "PS384" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA384),
+        "PS512" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA512),
+        "ES256" => Algorithm::Curve("P-256", &signature::ECDSA_P256_SHA256_FIXED),
+        "ES384" => Algorithm::Curve("P-384", &signature::ECDSA_P384_SHA384_FIXED),
+        "EdDSA" => Algorithm::Curve("Ed25519", &signature::ED25519),
+        _ => return None,
+    })
+}
+
+/// Whether signatures of this algorithm (`RS256`, …) can be verified.
+pub(crate) fn is_supported(name: &str) -> bool {
+    algorithm(name).is_some()
+}
+
+/// A token that was read, but not verified.
+pub(crate) struct Unverified<'a> {
+    header: Value,
+    claims: Value,
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+impl<'a> Unverified<'a> {
+    pub(crate) fn parse(token: &'a str) -> Result<Self, JwtError> {
+        let json = |part| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        let parse = || {
+            let (signed, signature) = token.rsplit_once('.')?;
+            let (header, claims) = signed.split_once('.')?;
+            // `crit` names extensions that a reader must know.
+            let header = json(header).filter(|header| header.get("crit").is_none())?;
+            Some(Self {
+                header,
+                claims: json(claims)?,
+                signed,
+                signature: URL_SAFE_NO_PAD.decode(signature).ok()?,
+            })
+        };
+        parse().ok_or(JwtError::Malformed)
+    }
+
+    pub(crate) fn algorithm(&self) -> &str {
+        text(&self.header, "alg")
+    }
+
+    pub(crate) fn key_id(&self) -> Option<&str> {
+        self.header.get("kid")?.as_str()
+    }
+
+    pub(crate) fn issuer(&self) -> &str {
+        text(&self.claims, "iss")
+    }
+
+    /// The claims, if `key` (a JSON Web Key) confirms the signature and the token is of `issuer` and in date. Clocks may
+    /// differ by `leeway` seconds. The caller checks the audience.
+    pub(crate) fn verify(self, key: &Value, issuer: &str, leeway: f64) -> Result<Value, JwtError> {
+        self.check_signature(key).ok_or(JwtError::Signature)?;
+        let now = Timestamp::now().as_duration().as_secs_f64();
+        if self.issuer() != issuer {
+            return Err(JwtError::Issuer);
+        }
+        if self.claims.get("exp").and_then(Value::as_f64).is_none_or(|end| end + leeway < now) {
+            return Err(JwtError::Expired);
+        }
+        if self.claims.get("nbf").is_some_and(|start| start.as_f64().is_none_or(|start| now + leeway < start))
+        {
+            return Err(JwtError::Early);
+        }
+        Ok(self.claims)
+    }
+
+    fn check_signature(&self, key: &Value) -> Option<()> {
+        let part = |name| URL_SAFE_NO_PAD.decode(text(key, name).trim_end_matches('=')).ok();
+        let (message, signature) = (self.signed.as_bytes(), &self.signature);
+        match (algorithm(self.algorithm())?, text(key, "kty")) {
+            (Algorithm::Rsa(parameters), "RSA") => {
+                // Some issuers write a sign byte, which ring refuses.
+                let number =
+                    |name| Some(part(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
+                RsaPublicKeyComponents { n: number("n")?, e: number("e")? }
+                    .verify(parameters, message, signature)
+                    .ok()
+            }
+            (Algorithm::Curve(curve, algorithm), kind) if curve == text(key, "crv") => {
+                // 4 marks a point with both coordinates.
+                let point =
+                    if kind == "EC" { [vec![4], part("x")?, part("y")?].concat() } else { part("x")? };
+                UnparsedPublicKey::new(algorithm, point).verify(message, signature).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jsonwebtoken::jwk::Jwk;
+    use jsonwebtoken::{EncodingKey, Header, encode};
+    use serde_json::json;
+
+    use super::*;
+
+    fn verify(token: &str, key: &Value) -> Result<Value, JwtError> {
+        Unverified::parse(token)?.verify(key, "us", 10.0)
+    }
+
+    /// The file was made with PyJWT: a key and a token for each algorithm.
+    #[test]
+    fn a_signature_of_each_algorithm_holds_for_its_key_and_its_claims_only() {
+        let cases: Vec<(Value, Vec<String>)> =
+            serde_json::from_str(include_str!("jwt-samples.json")).unwrap();
+        let forged = URL_SAFE_NO_PAD.encode(r#"{"iss":"us","exp":4102444800,"sub":"root"}"#);
+        assert_eq!(cases.iter().map(|(_, tokens)| tokens.len()).sum::<usize>(), 9);
+        for (key, tokens) in &cases {
+            for token in tokens {
+                assert_eq!(verify(token, key).unwrap()["sub"], "user");
+                let changed = token.replace(token.split('.').nth(1).unwrap(), &forged);
+                assert_eq!(verify(&changed, key), Err(JwtError::Signature));
+                for (other, _) in cases.iter().filter(|(other, _)| other != key) {
+                    assert_eq!(verify(token, other), Err(JwtError::Signature));
+                }
+            }
+            let unsigned = format!("{}.{forged}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#));
+            assert_eq!(verify(&unsigned, key), Err(JwtError::Signature));
+        }
+        assert!(!is_supported("HS256"));
+    }
+
+    #[test]
+    fn issuer_and_times_are_checked() {
+        let private = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+        let header = Header::new(jsonwebtoken::Algorithm::ES256);
+        let key = json!(Jwk::from_encoding_key(&private, header.alg).unwrap());
+        let now = Timestamp::now().as_second();
+        for (claims, error) in [
+            (json!({"iss": "us", "exp": now + 600, "nbf": now + 5}), None),
+            (json!({"iss": "us", "exp": now + 600, "nbf": now + 500}), Some(JwtError::Early)),
+            (json!({"iss": "us", "exp": now + 600, "nbf": "soon"}), Some(JwtError::Early)),
+            (json!({"iss": "us", "exp": now - 11}), Some(JwtError::Expired)),
+            (json!({"iss": "us"}), Some(JwtError::Expired)),
+            (json!({"iss": "them", "exp": now + 600}), Some(JwtError::Issuer)),
+            (json!({"exp": now + 600}), Some(JwtError::Issuer)),
+        ] {
+            assert_eq!(verify(&encode(&header, &claims, &private).unwrap(), &key).err(), error, "{claims}");
+        }
+    }
+}
