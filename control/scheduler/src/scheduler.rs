@@ -12,7 +12,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use sampan_client::{CachedPod, Change, EventType, Reader, Recorder, SharedInformers};
 use sampan_util::error::chain;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::act::{self, conditions, names, reference};
@@ -27,6 +27,9 @@ use crate::profile::{DEFAULT_SCHEDULER, Profiles};
 use crate::queue::{QueuedPod, SchedulingQueue};
 use crate::schedule::{FitError, schedule};
 use crate::storage::Informed;
+
+/// How many bindings the API server works on at once: each holds copies of its pod.
+const BINDINGS: usize = 64;
 
 /// What reaches the scheduler's task.
 enum Message {
@@ -73,6 +76,7 @@ pub struct Scheduler {
     storage: Informed,
     budgets: Reader<PodDisruptionBudget>,
     asking: Asking,
+    bindings: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Scheduler {
@@ -116,6 +120,7 @@ impl Scheduler {
             storage,
             recorders: HashMap::new(),
             asking: Asking::default(),
+            bindings: Arc::new(Semaphore::new(BINDINGS)),
             client,
             cache: Cache::default(),
             queue: SchedulingQueue::new(profiles.backoff),
@@ -374,7 +379,7 @@ impl Scheduler {
     fn bind(&mut self, queued: QueuedPod, node: String, framework: &Framework) {
         let recorder = self.recorder(&queued.pod);
         let (client, sender) = (self.client.clone(), self.sender.clone());
-        let pre_binds = framework.pre_binds.clone();
+        let (pre_binds, bindings) = (framework.pre_binds.clone(), Arc::clone(&self.bindings));
         tokio::spawn(async move {
             let pod = queued.pod.clone();
             for plugin in pre_binds {
@@ -385,6 +390,7 @@ impl Scheduler {
                     return;
                 }
             }
+            let _turn = bindings.acquire().await;
             match act::bind(client, &pod, &node).await {
                 Ok(()) => {
                     let (namespace, name) = names(&pod);

@@ -138,6 +138,7 @@ fn is_noise(value: &[u8]) -> bool {
 
 thread_local! {
     static COMPRESSOR: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
+    static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 
 /// A failure to compress is no failure: the value is then kept as it is.
@@ -159,7 +160,8 @@ fn unpack(frame: &[u8]) -> Result<Bytes, StorageError> {
         Ok(Some(size)) if size <= MAX_TXN_BYTES as u64 => size as usize,
         _ => return Err(StorageError::Corrupt { what: "a compressed value has no sound length".into() }),
     };
-    zstd::bulk::decompress(frame, size)
+    DECOMPRESSOR
+        .with_borrow_mut(|decompressor| decompressor.decompress(frame, size))
         .map(Bytes::from)
         .map_err(|error| StorageError::Corrupt { what: format!("a compressed value is damaged: {error}") })
 }

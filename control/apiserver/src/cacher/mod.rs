@@ -7,6 +7,7 @@
 
 mod feed;
 mod object;
+mod pending;
 mod replay;
 mod selection;
 mod state;

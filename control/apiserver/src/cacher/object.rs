@@ -1,8 +1,10 @@
 //! One cached object: the bytes that clients get, and what selectors ask for.
 
+use sampan_api::meta::ObjectMeta;
 use serde_json::Value;
 
 use crate::strategy::Strategy;
+use crate::validation::view::member;
 
 /// An object as of one revision, immutable and shared.
 ///
@@ -36,14 +38,30 @@ impl Object {
     ) -> Result<Self, serde_json::Error> {
         let mut value: Value = serde_json::from_slice(stored)?;
         strategy.renew(&mut value);
-        let labels = value.pointer("/metadata/labels").and_then(Value::as_object);
+        Ok(Self::new(strategy, key, &value).at(revision))
+    }
+
+    /// An object that has no revision yet.
+    pub(crate) fn new(strategy: &dyn Strategy, key: &str, value: &Value) -> Self {
+        let labels = ObjectMeta::of(value).labels();
         let text = |v: &Value| v.as_str().unwrap_or_default().into();
         let labels = labels.into_iter().flatten().map(|(k, v)| (k.as_str().into(), text(v))).collect();
-        let fields = strategy.field_labels().iter().map(|l| strategy.field_value(&value, l).into()).collect();
-        let references = strategy.references(&value).join("\n").into();
-        let version = strategy.stored_version(&value);
-        let (tail, metadata_end) = tail(&mut value);
-        Ok(Self { key: key.into(), revision, tail, metadata_end, labels, fields, references, version })
+        let fields = strategy.field_labels().iter().map(|l| strategy.field_value(value, l).into()).collect();
+        let references = strategy.references(value).join("\n").into();
+        let version = strategy.stored_version(value);
+        let (tail, metadata_end) = tail(value);
+        Self { key: key.into(), revision: 0, tail, metadata_end, labels, fields, references, version }
+    }
+
+    /// The object with the revision at which it was stored.
+    pub(super) fn at(self, revision: u64) -> Self {
+        Self { revision, ..self }
+    }
+
+    /// The bytes for the store: everything but the resourceVersion, which the store knows.
+    pub(crate) fn to_stored(&self, TypeMeta { api_version, kind }: TypeMeta<'_>) -> Vec<u8> {
+        let head = format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","metadata":{{"#);
+        [head.as_bytes(), &self.tail].concat()
     }
 
     /// Where the object lies among those of its kind: `namespace/name`, or the name alone.
@@ -150,28 +168,30 @@ pub(crate) struct TypeMeta<'a> {
 
 /// The JSON after `{"metadata":{"resourceVersion":"N",`: the rest of the metadata first, then the
 /// other members without the type. Also returns where the metadata ends.
-fn tail(value: &mut Value) -> (Box<[u8]>, usize) {
-    let mut out = Vec::new();
-    let Value::Object(members) = value else { return (Box::new(*b"}}"), 1) };
-    members.remove("apiVersion");
-    members.remove("kind");
-    let mut metadata = members.remove("metadata").unwrap_or_default();
-    if let Value::Object(metadata) = &mut metadata {
-        metadata.remove("resourceVersion");
-    }
-    // Each of the two begins with a brace that is not wanted; writing to memory cannot fail.
-    let metadata = serde_json::to_vec(&metadata).unwrap_or_default();
-    out.extend_from_slice(metadata.get(1..).unwrap_or(b"}"));
+fn tail(value: &Value) -> (Box<[u8]>, usize) {
+    let mut out = Vec::with_capacity(4096);
+    write_members(&mut out, member(value, "metadata"), &["resourceVersion"]);
     let metadata_end = out.len();
-    if members.is_empty() {
-        out.push(b'}');
-    } else {
-        out.push(b',');
-        let rest = serde_json::to_vec(&members).unwrap_or_default();
-        out.extend_from_slice(rest.get(1..).unwrap_or(b"}"));
-    }
+    write_members(&mut out, value, &["apiVersion", "kind", "metadata"]);
     // A copy of the exact size: shrinking in place would leave a gap behind each object.
     (out.as_slice().into(), metadata_end)
+}
+
+/// Appends the members of an object and its closing brace.
+fn write_members(out: &mut Vec<u8>, object: &Value, except: &[&str]) {
+    for (name, value) in object.as_object().into_iter().flatten() {
+        if except.contains(&name.as_str()) {
+            continue;
+        }
+        if !out.is_empty() {
+            out.push(b',');
+        }
+        // Writing to memory cannot fail.
+        drop(serde_json::to_writer(&mut *out, name));
+        out.push(b':');
+        drop(serde_json::to_writer(&mut *out, value));
+    }
+    out.push(b'}');
 }
 
 #[cfg(test)]
@@ -181,7 +201,7 @@ mod tests {
     use super::*;
 
     fn written(mut value: Value) -> Value {
-        let (tail, metadata_end) = tail(&mut value);
+        let (tail, metadata_end) = tail(value);
         let object = Object {
             key: "ns/a".into(),
             revision: 3,

@@ -9,6 +9,7 @@ use sampan_api::status::Status;
 use tokio::sync::watch;
 
 use super::object::Object;
+use super::pending::Pending;
 use super::selection::Selection;
 use super::watcher::{Delivery, Slot, Start, Subscription};
 use crate::strategy::Strategy;
@@ -38,6 +39,7 @@ impl Event {
 pub(crate) struct Cacher {
     strategy: Arc<dyn Strategy>,
     state: Mutex<State>,
+    pub(crate) pending: Pending,
     progress: watch::Receiver<u64>,
 }
 
@@ -78,7 +80,7 @@ pub(crate) struct Listing {
 
 impl Cacher {
     pub(super) fn new(strategy: Arc<dyn Strategy>, progress: watch::Receiver<u64>) -> Self {
-        Self { strategy, state: Mutex::default(), progress }
+        Self { strategy, state: Mutex::default(), pending: Pending::default(), progress }
     }
 
     /// The strategy of the kind.

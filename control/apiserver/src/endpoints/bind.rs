@@ -16,6 +16,7 @@ use crate::request::decode;
 use crate::request::options::WriteOptions;
 use crate::respond;
 use crate::strategy::Part;
+use crate::validation::view::{list, member, text};
 
 const BINDING: (&str, &str, &str) = ("v1", "Binding", "io.k8s.api.core.v1.Binding");
 
@@ -79,16 +80,16 @@ fn bind(pod: &Value, binding: &Value, name: &str, now: jiff::Timestamp) -> Resul
     if is.is_deleting() {
         return Err(conflict(&format!("pod {name} is being deleted, cannot be assigned to a host")));
     }
-    let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
+    let node = text(member(pod, "spec"), "nodeName");
     if !node.is_empty() {
         return Err(conflict(&format!("pod {name} is already assigned to node {}", go_quote(node))));
     }
-    if pod.pointer("/spec/schedulingGates").and_then(Value::as_array).is_some_and(|gates| !gates.is_empty()) {
+    if !list(member(pod, "spec"), "schedulingGates").is_empty() {
         return Err(conflict(&format!("pod {name} has non-empty .spec.schedulingGates")));
     }
     let mut bound = pod.clone();
     if let Some(spec) = bound.get_mut("spec").and_then(Value::as_object_mut) {
-        spec.insert("nodeName".into(), binding.pointer("/target/name").cloned().unwrap_or_default());
+        spec.insert("nodeName".into(), text(member(binding, "target"), "name").into());
     }
     for (key, value) in wanted.annotations().into_iter().flatten() {
         meta::set_annotation(&mut bound, key, value.as_str().unwrap_or_default());

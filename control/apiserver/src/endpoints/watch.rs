@@ -210,7 +210,7 @@ impl Watch {
 
     /// An event, and as many more as are waiting and fit into a chunk.
     fn deliver(&mut self, first: Delivery) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(first.object.size());
         self.write(&mut out, &first);
         self.drain(&mut out, CHUNK);
         out

@@ -14,6 +14,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response};
 use hyper::upgrade::OnUpgrade;
 use sampan_api::status::Status;
@@ -32,12 +33,16 @@ pub use websocket_token::take_websocket_token;
 
 const AUDIT_ID: &str = "audit-id";
 
-/// Serves one request.
-pub(crate) async fn handle(
+/// Serves one request. The future is boxed, so that crates that await it do not compile all endpoints again.
+pub(crate) fn handle(
     state: Arc<ServerState>,
     caller: Caller,
     request: Request<Body>,
-) -> Response<Body> {
+) -> BoxFuture<'static, Response<Body>> {
+    Box::pin(measured(state, caller, request))
+}
+
+async fn measured(state: Arc<ServerState>, caller: Caller, request: Request<Body>) -> Response<Body> {
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
     let id = request_id(&request);

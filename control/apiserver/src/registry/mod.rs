@@ -24,7 +24,7 @@ use sampan_store::{Compare, Op, RangeRequest, Revision, Storage, Txn};
 use serde_json::Value;
 
 use crate::admission::Write;
-use crate::cacher::{Cacher, Caches};
+use crate::cacher::{Cacher, Caches, Object, TypeMeta};
 use crate::encryption::EncryptedStorage;
 use crate::errors::storage_status;
 use crate::stored::{ROOT, relative_key};
@@ -150,13 +150,16 @@ impl Registry {
         draw: &mut Draw,
     ) -> Result<Put, Status> {
         let key = self.key(write.namespace, name);
-        let bytes = if self.converts() {
+        let within = relative_key(write.namespace, name);
+        let (object, bytes) = if self.converts() {
             let mut value = value.clone();
             self.convert(&self.resource, std::slice::from_mut(&mut value)).await?;
-            self.encode(&value)?
+            self.encode(&within, &value)?
         } else {
-            self.encode(value)?
+            self.encode(&within, value)?
         };
+        // A custom resource gets the defaults of its newest schema when it enters the cache.
+        let pending = self.resource.custom.is_none().then(|| self.cacher.pending.add(object, bytes.clone()));
         let mut claims = self.claims_between(old.map(|old| &old.value), Some(value))?;
         let revision = Revision(old.map_or(0, |old| old.revision));
         let mut compares = vec![Compare::ModRevision { key: key.clone(), revision }];
@@ -166,6 +169,7 @@ impl Registry {
         let txn = Txn { compares, success, failure: std::mem::take(&mut claims.failure) };
         let done = self.storage.txn(txn).await.map_err(|e| storage_status(&e))?;
         if done.succeeded {
+            pending.into_iter().for_each(|write| write.succeeded());
             return Ok(Put::Written(done.revision.0));
         }
         self.judge(write, name, claims, &done.results, draw).await
@@ -186,17 +190,17 @@ impl Registry {
         Ok(done.succeeded.then_some(done.revision.0))
     }
 
-    /// The bytes that are stored: everything but the resourceVersion, which the store knows.
-    fn encode(&self, value: &Value) -> Result<Bytes, Status> {
+    /// An object as the cache keeps it, and as the store does.
+    fn encode(&self, key: &str, value: &Value) -> Result<(Object, Bytes), Status> {
         if Extent::of(value).depth > MAX_DEPTH {
             return Err(Status::bad_request(format!(
                 "the object is nested more than {MAX_DEPTH} levels deep"
             )));
         }
-        let mut value = value.clone();
-        meta::remove(&mut value, "resourceVersion");
-        set_type(&mut value, &self.resource);
-        serde_json::to_vec(&value).map(Bytes::from).map_err(|e| Status::internal(e.to_string()))
+        let object = Object::new(&*self.strategy, key, value);
+        let bytes = object
+            .to_stored(TypeMeta { api_version: &self.resource.api_version(), kind: &self.resource.kind });
+        Ok((object, bytes.into()))
     }
 }
 

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::batched::Batched;
 use crate::auth::{self, KEY_EXTRA, UserInfo};
 use crate::body::Body;
 use crate::filters::{self, Caller};
@@ -126,7 +127,8 @@ async fn connection(
         async move { Ok::<_, Infallible>(filters::handle(state, caller, request.map(Body::new)).await) }
     });
     let builder = builder(http2);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    let connection =
+        builder.serve_connection_with_upgrades(TokioIo::new(Batched::new(stream, http2)), service);
     tokio::pin!(connection);
     tokio::select! {
         ended = connection.as_mut() => return ended,

@@ -1,6 +1,7 @@
 //! The server: made once, reached over TLS ([`ApiServer::serve`]) and in process
 //! ([`ApiServer::service`]) through the same filters.
 
+mod batched;
 mod bootstrap;
 mod event_ttl;
 mod listener;
