@@ -11,18 +11,15 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::StreamExt;
 use kube::Api;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, watcher};
 use parking_lot::RwLock;
-use sampan_util::error::chain;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::Cache;
 pub use crate::cache::{ObjectKey, Reader, Written};
+use crate::list_watch::{Event, list_watch};
 
 /// What happened to an object.
 #[derive(Clone, Debug)]
@@ -72,7 +69,7 @@ impl<K> Default for Listing<K> {
 /// Watches one kind. Built, given its handlers, then run; only [`Informer::run`] writes the cache.
 pub struct Informer<K> {
     api: Api<K>,
-    config: watcher::Config,
+    fields: String,
     cache: Arc<RwLock<Cache<K>>>,
     synced: watch::Sender<bool>,
     handlers: Vec<Handler<K>>,
@@ -89,11 +86,11 @@ impl<K> Informer<K>
 where
     K: kube::Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
-    /// An informer over what `api` and `config` (selectors) pick.
-    pub fn new(api: Api<K>, config: watcher::Config) -> Self {
+    /// An informer over the objects of `api` that a field selector picks (empty: all).
+    pub fn new(api: Api<K>, fields: &str) -> Self {
         Self {
             api,
-            config,
+            fields: fields.to_owned(),
             cache: Arc::default(),
             synced: watch::Sender::new(false),
             handlers: Vec::new(),
@@ -120,41 +117,26 @@ where
 
     /// Lists and watches until `shutdown`. Failures are logged and retried with back-off.
     pub async fn run(self, shutdown: CancellationToken) {
-        let stream = watcher(self.api.clone(), self.config.clone()).default_backoff();
-        let mut stream = std::pin::pin!(stream);
         let mut listing = Listing::default();
-        loop {
-            let event = tokio::select! {
-                () = shutdown.cancelled() => return,
-                event = stream.next() => event,
-            };
-            match event {
-                Some(Ok(event)) => self.apply(event, &mut listing),
-                Some(Err(error)) => {
-                    tracing::debug!(error = %chain(&error), "watch failed; it is retried");
-                }
-                None => return,
-            }
-        }
+        let events = list_watch(self.api.clone(), &self.fields, |event| self.apply(event, &mut listing));
+        shutdown.run_until_cancelled(events).await;
     }
 
-    fn apply(&self, event: watcher::Event<K>, listing: &mut Listing<K>) {
-        let event = match &self.trim {
-            Some(trim) => event.modify(|object| trim(object)),
-            None => event,
+    fn apply(&self, event: Event<K>, listing: &mut Listing<K>) {
+        let trimmed = |mut object| {
+            self.trim.iter().for_each(|trim| trim(&mut object));
+            Arc::new(object)
         };
         match event {
-            watcher::Event::Init => *listing = Listing::default(),
-            watcher::Event::InitApply(object) => {
-                let object = Arc::new(object);
-                listing.objects.insert(ObjectKey::of(object.as_ref()), object);
-            }
-            watcher::Event::InitDone => {
+            Event::ListStarted => *listing = Listing::default(),
+            Event::Listed(object) => drop(listing.objects.insert(ObjectKey::of(&object), trimmed(object))),
+            Event::ListEnded => {
                 self.replace(std::mem::take(listing));
                 self.synced.send_replace(true);
             }
-            watcher::Event::Apply(object) => self.store(Arc::new(object)),
-            watcher::Event::Delete(object) => self.remove(&ObjectKey::of(&object), Some(Arc::new(object))),
+            Event::Put(object) => self.store(trimmed(object)),
+            Event::Deleted(object) => self.remove(&ObjectKey::of(&object), Some(trimmed(object))),
+            Event::Failed => {}
         }
     }
 
@@ -215,7 +197,6 @@ fn compare<K: kube::Resource>(old: Option<Arc<K>>, new: Arc<K>) -> impl Iterator
 pub(crate) mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::ConfigMap;
-    use kube::runtime::watcher::Event;
     use parking_lot::Mutex;
 
     fn config_map(name: &str, uid: &str, version: &str) -> ConfigMap {
@@ -232,7 +213,7 @@ pub(crate) mod tests {
     }
 
     fn informer() -> (Informer<ConfigMap>, Arc<Mutex<Vec<String>>>) {
-        let mut informer = Informer::new(Api::all(unused_client()), watcher::Config::default());
+        let mut informer = Informer::new(Api::all(unused_client()), "");
         let seen = Arc::new(Mutex::new(Vec::new()));
         let log = seen.clone();
         informer.on_change(move |change| {
@@ -259,20 +240,20 @@ pub(crate) mod tests {
         let (informer, seen) = informer();
         let mut listing = Listing::default();
         for event in [
-            Event::Init,
-            Event::InitApply(config_map("kept", "1", "1")),
-            Event::InitApply(config_map("gone", "2", "1")),
-            Event::InitDone,
+            Event::ListStarted,
+            Event::Listed(config_map("kept", "1", "1")),
+            Event::Listed(config_map("gone", "2", "1")),
+            Event::ListEnded,
         ] {
             informer.apply(event, &mut listing);
         }
         assert!(informer.reader().is_synced());
         seen.lock().clear();
         for event in [
-            Event::Init,
-            Event::InitApply(config_map("kept", "1", "1")),
-            Event::InitApply(config_map("new", "3", "5")),
-            Event::InitDone,
+            Event::ListStarted,
+            Event::Listed(config_map("kept", "1", "1")),
+            Event::Listed(config_map("new", "3", "5")),
+            Event::ListEnded,
         ] {
             informer.apply(event, &mut listing);
         }
@@ -284,10 +265,10 @@ pub(crate) mod tests {
     async fn a_reused_name_is_a_deletion_and_an_addition() {
         let (informer, seen) = informer();
         let mut listing = Listing::default();
-        informer.apply(Event::Apply(config_map("a", "1", "1")), &mut listing);
-        informer.apply(Event::Apply(config_map("a", "1", "2")), &mut listing);
-        informer.apply(Event::Apply(config_map("a", "9", "3")), &mut listing);
-        informer.apply(Event::Delete(config_map("a", "9", "4")), &mut listing);
+        informer.apply(Event::Put(config_map("a", "1", "1")), &mut listing);
+        informer.apply(Event::Put(config_map("a", "1", "2")), &mut listing);
+        informer.apply(Event::Put(config_map("a", "9", "3")), &mut listing);
+        informer.apply(Event::Deleted(config_map("a", "9", "4")), &mut listing);
         assert_eq!(
             *seen.lock(),
             ["added ns/a", "updated ns/a", "deleted ns/a", "added ns/a", "deleted ns/a"]

@@ -8,6 +8,7 @@ mod cache;
 pub mod events;
 pub mod informer;
 pub mod link;
+pub mod list_watch;
 pub mod pod;
 pub mod shared;
 pub mod workqueue;

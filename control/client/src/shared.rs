@@ -12,7 +12,6 @@ use std::fmt::Debug;
 use futures::future::BoxFuture;
 use kube::Api;
 use kube::core::{ApiResource, ObjectMeta};
-use kube::runtime::watcher;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -107,13 +106,10 @@ impl SharedInformers {
     /// component needs a few, and the cluster has many or large ones.
     pub fn informer<K: Watched>(&mut self, fields: &str) -> &mut Informer<K> {
         let client = &self.client;
-        let informer = self.informers.entry((TypeId::of::<K>(), fields.to_owned())).or_insert_with(|| {
-            let mut config = watcher::Config::default();
-            if !fields.is_empty() {
-                config = config.fields(fields);
-            }
-            Box::new(Informer::<K>::new(Api::all(client.clone()), config).trim(trim()))
-        });
+        let informer = self
+            .informers
+            .entry((TypeId::of::<K>(), fields.to_owned()))
+            .or_insert_with(|| Box::new(Informer::<K>::new(Api::all(client.clone()), fields).trim(trim())));
         let informer: &mut dyn Any = informer.as_mut();
         match informer.downcast_mut() {
             Some(informer) => informer,

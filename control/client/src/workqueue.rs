@@ -9,6 +9,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -214,19 +216,34 @@ pub enum Next {
 
 /// The loop of every controller: takes keys from `queue` with `workers` tasks and reconciles
 /// them; a failure is logged and the key comes back later. Ends with `shutdown`.
-pub async fn run_workers<T, F, Fut, E>(
+pub fn run_workers<T, F, Fut, E>(
     name: &'static str,
     queue: WorkQueue<T>,
     workers: usize,
     shutdown: CancellationToken,
     reconcile: F,
-) where
+) -> BoxFuture<'static, ()>
+where
     T: Clone + Eq + Hash + Debug + Send + 'static,
     F: Fn(T) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Result<Next, E>> + Send,
-    E: std::error::Error + Send,
+    Fut: Future<Output = Result<Next, E>> + Send + 'static,
+    E: std::error::Error + 'static,
 {
-    let reconcile = Arc::new(reconcile);
+    let reconcile: Reconcile<T> =
+        Arc::new(move |key| Box::pin(reconcile(key).map_err(|error| sampan_util::error::chain(&error))));
+    Box::pin(work(name, queue, workers, shutdown, reconcile))
+}
+
+/// Boxed, so that all controllers share the code of the loop and an idle worker holds no reconciliation's state.
+type Reconcile<T> = Arc<dyn Fn(T) -> BoxFuture<'static, Result<Next, String>> + Send + Sync>;
+
+async fn work<T: Clone + Eq + Hash + Debug + Send + 'static>(
+    name: &'static str,
+    queue: WorkQueue<T>,
+    workers: usize,
+    shutdown: CancellationToken,
+    reconcile: Reconcile<T>,
+) {
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..workers.max(1) {
         let (queue, shutdown, reconcile) = (queue.clone(), shutdown.clone(), reconcile.clone());
@@ -244,7 +261,7 @@ pub async fn run_workers<T, F, Fut, E>(
                         }
                     }
                     Err(error) => {
-                        tracing::debug!(controller = name, ?key, error = %sampan_util::error::chain(&error), "retrying");
+                        tracing::debug!(controller = name, ?key, error, "retrying");
                         queue.add_rate_limited(key.clone());
                     }
                 }

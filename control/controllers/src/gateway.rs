@@ -13,7 +13,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, ObjectMeta};
-use kube::runtime::watcher;
 use sampan_api::gateway::{self, CONTROLLER, ENTRY, Observed, Plan, TABLE, Written, plan};
 use sampan_client::{Informer, ObjectKey, Reader, SharedInformers};
 use serde::de::DeserializeOwned;
@@ -156,7 +155,7 @@ fn follow<K>(client: &kube::Client, changed: &Arc<Notify>, shutdown: &Cancellati
 where
     K: kube::Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
-    let mut informer = Informer::<K>::new(Api::all(client.clone()), watcher::Config::default());
+    let mut informer = Informer::<K>::new(Api::all(client.clone()), "");
     let told = Arc::clone(changed);
     informer.on_change(move |_| told.notify_one());
     let reader = informer.reader();
@@ -169,7 +168,7 @@ fn follow_certificates(
     changed: &Arc<Notify>,
     shutdown: &CancellationToken,
 ) -> Reader<Secret> {
-    let config = watcher::Config::default().fields("type=kubernetes.io/tls");
+    let config = "type=kubernetes.io/tls";
     let informer = Informer::<Secret>::new(Api::all(client.clone()), config);
     let mut informer = informer.trim(|secret| secret.data = None);
     let told = Arc::clone(changed);

@@ -42,6 +42,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Namespace, ReplicationController};
 use kube::api::{Api, PostParams};
@@ -111,36 +112,41 @@ pub fn run(
     informers: &mut SharedInformers,
     shutdown: &CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static + use<> {
+    // Boxed, so that tokio's code for a task is compiled once for all controllers.
     let mut tasks = JoinSet::new();
-    tasks.spawn(namespace::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(service_account::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(account_tokens::run(client.clone(), config.root_ca.clone(), informers, shutdown.clone()));
-    tasks.spawn(api_service::run(client.clone(), config.api, informers, shutdown.clone()));
-    tasks.spawn(root_ca::run(client.clone(), config.root_ca, informers, shutdown.clone()));
-    tasks.spawn(cluster_dns::run(client.clone(), config.dns, informers, shutdown.clone()));
+    tasks.spawn(namespace::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(service_account::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(
+        account_tokens::run(client.clone(), config.root_ca.clone(), informers, shutdown.clone()).boxed(),
+    );
+    tasks.spawn(api_service::run(client.clone(), config.api, informers, shutdown.clone()).boxed());
+    tasks.spawn(root_ca::run(client.clone(), config.root_ca, informers, shutdown.clone()).boxed());
+    tasks.spawn(cluster_dns::run(client.clone(), config.dns, informers, shutdown.clone()).boxed());
     if let Some(signer) = config.signer {
-        tasks.spawn(certificate_signing::run(client.clone(), signer, informers, shutdown.clone()));
+        tasks.spawn(certificate_signing::run(client.clone(), signer, informers, shutdown.clone()).boxed());
     }
-    tasks.spawn(cluster_role_aggregation::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(pod_gc::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(replicas::run::<ReplicaSet>(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(replicas::run::<ReplicationController>(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(deployment::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(daemon_set::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(stateful_set::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(job::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(cron_job::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(volumes::run(client.clone(), informers, shutdown.clone()));
+    tasks.spawn(cluster_role_aggregation::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(pod_gc::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(replicas::run::<ReplicaSet>(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(replicas::run::<ReplicationController>(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(deployment::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(daemon_set::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(stateful_set::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(job::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(cron_job::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(volumes::run(client.clone(), informers, shutdown.clone()).boxed());
     let recount = resource_quota::Recount::new(informers);
-    tasks.spawn(resource_quota::run(client.clone(), recount.clone(), informers, shutdown.clone()));
-    tasks.spawn(garbage_collector::run(client.clone(), recount, informers, shutdown.clone()));
-    tasks.spawn(node_lifecycle::run(client.clone(), config.nodes, informers, shutdown.clone()));
-    tasks.spawn(endpoint_slice::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(autoscaler::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(disruption::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(gateway::run(client.clone(), informers, shutdown.clone()));
-    tasks.spawn(load_balancer::run(client.clone(), config.load_balancers, informers, shutdown.clone()));
-    tasks.spawn(endpoints::run(client.clone(), informers, shutdown.clone()));
+    tasks.spawn(resource_quota::run(client.clone(), recount.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(garbage_collector::run(client.clone(), recount, informers, shutdown.clone()).boxed());
+    tasks.spawn(node_lifecycle::run(client.clone(), config.nodes, informers, shutdown.clone()).boxed());
+    tasks.spawn(endpoint_slice::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(autoscaler::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(disruption::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(gateway::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(
+        load_balancer::run(client.clone(), config.load_balancers, informers, shutdown.clone()).boxed(),
+    );
+    tasks.spawn(endpoints::run(client.clone(), informers, shutdown.clone()).boxed());
     async move {
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {

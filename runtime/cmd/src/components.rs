@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +32,8 @@ impl Components {
         Fut: Future<Output = ()> + Send + 'static,
     {
         let shutdown = CancellationToken::new();
-        let task = tokio::spawn(component(shutdown.clone()));
+        // Boxed, so that tokio's code for a task is compiled once for all components.
+        let task = tokio::spawn(component(shutdown.clone()).boxed());
         self.running.push(Component { name, shutdown, task, stop_timeout });
     }
 

@@ -74,8 +74,8 @@ pub(crate) async fn start(
     reached: &NodeRouter,
 ) -> Result<(), CommandError> {
     check_room(settings, place)?;
-    let network = pod_network(settings, place).await?;
-    let services = ServiceRange::set_up(place.service_cidr, network.how()).await;
+    let network = pod_network(settings, place)?;
+    let services = ServiceRange::set_up(place.service_cidr, network.how());
     let mut informers = SharedInformers::new(api.client.clone());
     let (names, dns) = resolver::new(place, &settings.resolv_conf, &mut informers)?;
     resolver::serve(components, &services, &dns, names.clone());
@@ -153,13 +153,13 @@ async fn start_kubelet(
         if let Err(error) = kubelet.run(shutdown).await {
             tracing::error!(error = %sampan_util::error::chain(&error), "the node failed");
         }
-        network.tear_down().await;
+        network.tear_down();
     });
     Ok(())
 }
 
 /// Sets up the node's part of the range of pod addresses.
-async fn pod_network(settings: &NodeSettings, place: &Place) -> Result<Arc<PodNetwork>, CommandError> {
+fn pod_network(settings: &NodeSettings, place: &Place) -> Result<Arc<PodNetwork>, CommandError> {
     let range = RangeConfig {
         cluster: place.cluster_cidr,
         max_pods: settings.max_pods,
@@ -168,7 +168,7 @@ async fn pod_network(settings: &NodeSettings, place: &Place) -> Result<Arc<PodNe
         node_prefix: place.prefix,
         ..RangeConfig::default()
     };
-    let network = PodNetwork::set_up(&range).await.doing(|| "pod addresses cannot be set up".to_owned())?;
+    let network = PodNetwork::set_up(&range).doing(|| "pod addresses cannot be set up".to_owned())?;
     let network = Arc::new(network);
     // The machine itself uses the first address for connections with pods of other nodes and with pods in network
     // namespaces.

@@ -9,7 +9,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use kube::runtime::watcher;
 use sampan_client::{Change, Informer, SharedInformers};
 use sampan_network::ServiceRange;
 use sampan_network::dns::server::Sockets;
@@ -49,7 +48,7 @@ pub(crate) fn new(
 
 /// Watches the ConfigMap with the users' additions to the cluster's DNS, and applies them.
 pub(crate) fn follow(components: &mut Components, client: kube::Client, resolver: Arc<Resolver>) {
-    let only = watcher::Config::default().fields(&format!("metadata.name={CUSTOM}"));
+    let only = &format!("metadata.name={CUSTOM}");
     let mut entries = Informer::<ConfigMap>::new(Api::namespaced(client, "kube-system"), only);
     entries.on_change(move |change| {
         let data = match change {

@@ -237,7 +237,7 @@ pub(crate) fn start(
     let (carrying, families) = (proxy.clone(), families(around.pods));
     components.start("services", STOP_TIMEOUT, |shutdown| async move {
         tokio::join!(carrying.run(shutdown.clone()), own_addresses::follow(families, own, shutdown));
-        services.tear_down().await;
+        services.tear_down();
     });
     let ports = around.settings.ingress;
     if ports == (Ports { http: 0, https: 0 }) {

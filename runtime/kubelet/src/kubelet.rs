@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::Api;
-use kube::runtime::watcher;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{ApiLink, Change, Informer, Recorder};
 use sampan_cri::{ContainerEvent, ContainerId, EventStream, SandboxStatus};
@@ -224,7 +223,7 @@ impl Kubelet {
 
     fn node_informer(&self) -> Informer<Node> {
         let context = self.manager.context().clone();
-        let only = watcher::Config::default().fields(&format!("metadata.name={}", context.config.node_name));
+        let only = &format!("metadata.name={}", context.config.node_name);
         let mut informer = Informer::new(Api::all(context.config.client.clone()), only);
         informer.on_change(move |change| {
             if !matches!(change, Change::Deleted(_)) {
@@ -236,7 +235,7 @@ impl Kubelet {
 
     fn pod_informer(&self) -> Informer<Pod> {
         let config = &self.manager.context().config;
-        let ours = watcher::Config::default().fields(&format!("spec.nodeName={}", config.node_name));
+        let ours = &format!("spec.nodeName={}", config.node_name);
         let manager = self.manager.clone();
         let mut informer = Informer::new(Api::<Pod>::all(config.client.clone()), ours).trim(|pod| {
             // Not read here, and it would be stored for each pod.

@@ -10,13 +10,11 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::Api;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, watcher};
 use parking_lot::Mutex;
+use sampan_client::list_watch::{Event, list_watch};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -284,29 +282,19 @@ impl<K: Object> Inner<K> {
 /// Watches one object.
 async fn watch<K: Object>(inner: Arc<Inner<K>>, key: Key, stop: CancellationToken) {
     let api: Api<K> = Api::namespaced(inner.client.clone(), &key.0);
-    let config = watcher::Config::default().fields(&format!("metadata.name={}", key.1));
-    let stream = watcher(api, config).default_backoff();
-    let mut stream = std::pin::pin!(stream);
-    let mut listed = None;
-    loop {
-        let event = tokio::select! {
-            () = stop.cancelled() => return,
-            event = stream.next() => event,
-        };
+    let (mut listed, settled) = (None, stop.child_token());
+    let events = list_watch(api, &format!("metadata.name={}", key.1), |event| {
         match event {
-            Some(Ok(watcher::Event::Init)) => listed = None,
-            Some(Ok(watcher::Event::InitApply(object))) => listed = Some(Arc::new(object)),
-            Some(Ok(watcher::Event::InitDone)) => inner.put(&key, listed.take(), Some(&stop)),
-            Some(Ok(watcher::Event::Apply(object))) => inner.put(&key, Some(Arc::new(object)), Some(&stop)),
-            Some(Ok(watcher::Event::Delete(_))) => inner.put(&key, None, Some(&stop)),
-            Some(Err(error)) => {
-                tracing::debug!(name = key.1, %error, "watch failed; it is retried");
-                inner.not_live(&key);
-            }
-            None => return,
+            Event::ListStarted => listed = None,
+            Event::Listed(object) => listed = Some(Arc::new(object)),
+            Event::ListEnded => inner.put(&key, listed.take(), Some(&stop)),
+            Event::Put(object) => inner.put(&key, Some(Arc::new(object)), Some(&stop)),
+            Event::Deleted(_) => inner.put(&key, None, Some(&stop)),
+            Event::Failed => inner.not_live(&key),
         }
         if inner.is_settled(&key) {
-            return;
+            settled.cancel();
         }
-    }
+    });
+    settled.run_until_cancelled(events).await;
 }

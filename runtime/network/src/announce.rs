@@ -8,26 +8,21 @@
 //! another machine's hardware address.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
-use rtnetlink::Handle;
-use rtnetlink::packet_route::address::AddressMessage;
-use rtnetlink::packet_route::link::LinkAttribute;
 use sampan_api::ingress::BALANCER_NODE;
 use sampan_client::{Reader, SharedInformers};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::neighbours;
-use crate::own_addresses::{address_of, is_own};
-use crate::route::{add_address, explain, remove_address, with_handle};
+use crate::rtnetlink::Rtnetlink;
 
 /// The lifetime of an address on the interface, unless it is renewed: shorter than the time after which a node counts
 /// as lost.
@@ -76,12 +71,12 @@ impl Announcer {
                 }
                 // Without a connection to a server, another node may have taken the addresses over.
                 let wanted = if self.is_connected().await { wanted } else { BTreeSet::new() };
-                self.keep(wanted).await;
+                self.keep(wanted);
                 drop(tokio::time::timeout(RENEW, self.changed.notified()).await);
             }
         };
         shutdown.run_until_cancelled(work).await;
-        self.keep(BTreeSet::new()).await;
+        self.keep(BTreeSet::new());
     }
 
     /// Whether an API server responds. The request is for a `RuntimeClass` because the node's own copy of the API has
@@ -91,21 +86,21 @@ impl Announcer {
         matches!(tokio::time::timeout(RENEW, classes.get_opt(ANY)).await, Ok(Ok(_)))
     }
 
-    async fn keep(&self, wanted: BTreeSet<IpAddr>) {
+    fn keep(&self, wanted: BTreeSet<IpAddr>) {
         let held = self.held.borrow().clone();
         let mut now = BTreeSet::new();
         let gone: Vec<IpAddr> = held.difference(&wanted).copied().collect();
         for address in gone {
-            match with_handle(async |handle| remove_address(&handle, address).await).await {
+            match Rtnetlink::open().and_then(|kernel| kernel.remove_extra_address(address)) {
                 Ok(()) => tracing::info!(%address, "another node answers for this address from now on"),
                 Err(why) => {
-                    tracing::warn!(%address, why, "an address that is not this node's any more stays")
+                    tracing::warn!(%address, %why, "an address that is not this node's any more stays")
                 }
             }
         }
         for address in wanted {
             let is_new = !held.contains(&address);
-            match with_handle(async |handle| put(&handle, address).await).await {
+            match put(address) {
                 Ok(interface) => {
                     now.insert(address);
                     if is_new {
@@ -113,7 +108,7 @@ impl Announcer {
                         tokio::spawn(send_announcements(interface, address));
                     }
                 }
-                Err(why) => tracing::warn!(%address, why, "this node cannot answer for the address"),
+                Err(why) => tracing::warn!(%address, %why, "this node cannot answer for the address"),
             }
         }
         self.held.send_if_modified(|held| {
@@ -138,29 +133,16 @@ fn wanted(services: &[Arc<Service>], node: &str) -> BTreeSet<IpAddr> {
 }
 
 /// Renews an address, or adds it to the interface whose network contains it. Returns the interface's name.
-async fn put(handle: &Handle, address: IpAddr) -> Result<String, String> {
-    let known: Vec<AddressMessage> =
-        handle.address().get().execute().try_collect().await.map_err(|error| explain(&error))?;
-    let index =
-        interface(&known, address).ok_or("no interface of this machine is in the network of the address")?;
-    add_address(handle, index, address, LIFE).await?;
-    let link = handle.link().get().match_index(index).execute().try_next().await;
-    let link = link.map_err(|error| explain(&error))?.ok_or("the interface is gone")?;
-    let name = link.attributes.into_iter().find_map(|attribute| match attribute {
-        LinkAttribute::IfName(name) => Some(name),
-        _ => None,
-    });
-    name.ok_or_else(|| "the interface has no name".to_owned())
-}
-
-/// The index of the interface whose network contains an address.
-fn interface(known: &[AddressMessage], address: IpAddr) -> Option<u32> {
-    let networks = known.iter().filter(|message| is_own(message)).filter_map(|message| {
-        let network = IpNet::new(address_of(message)?, message.header.prefix_len).ok()?;
-        (network.contains(&address) && !network.addr().is_loopback())
-            .then_some((network, message.header.index))
-    });
-    networks.max_by_key(|(network, _)| network.prefix_len()).map(|(_, index)| index)
+fn put(address: IpAddr) -> io::Result<String> {
+    let kernel = Rtnetlink::open()?;
+    let mut known = kernel.addresses()?;
+    known.retain(|own| own.is_own && own.network.contains(&address) && !own.network.addr().is_loopback());
+    let nearest = known.iter().max_by_key(|own| own.network.prefix_len());
+    let index = nearest
+        .ok_or_else(|| io::Error::other("no interface of this machine is in the network of the address"))?
+        .interface;
+    kernel.add_extra_address(index, address, LIFE)?;
+    Ok(kernel.link_by_index(index)?.name)
 }
 
 /// Tells the neighbours that this machine has an address.

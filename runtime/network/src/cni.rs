@@ -11,19 +11,14 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::net::IpAddr;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
-use futures::TryStreamExt as _;
 use ipnet::IpNet;
-use rtnetlink::packet_route::address::AddressHeaderFlags;
-use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
-use rtnetlink::packet_route::route::RouteAttribute;
-use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
-use crate::route::{self, LO, TABLE_LOCAL, explain};
+use crate::rtnetlink::{LO, Rtnetlink, Target};
 use crate::{Family, sysctl};
 
 /// The plugin's name.
@@ -48,10 +43,7 @@ pub fn is_plugin(program: &OsStr) -> bool {
 /// and whether the request succeeded.
 #[must_use]
 pub fn run(program: &OsStr) -> (String, bool) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let done =
-        runtime.map_err(|error| error.to_string()).and_then(|runtime| runtime.block_on(serve(program)));
-    match done {
+    match serve(program) {
         Ok(Value::Null) => (String::new(), true),
         Ok(answer) => (answer.to_string(), true),
         Err(why) => (json!({ "cniVersion": "1.0.0", "code": IO_ERROR, "msg": why }).to_string(), false),
@@ -66,7 +58,7 @@ struct Request {
     interface: String,
 }
 
-async fn serve(program: &OsStr) -> Result<Value, String> {
+fn serve(program: &OsStr) -> Result<Value, String> {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let command = variable("CNI_COMMAND");
     if command == "VERSION" {
@@ -83,9 +75,9 @@ async fn serve(program: &OsStr) -> Result<Value, String> {
     };
     let loopback = Path::new(program).file_name().is_some_and(|name| name == LOOPBACK);
     match command.as_str() {
-        "ADD" if loopback => request.add_loopback().await,
-        "ADD" => request.add().await,
-        "DEL" if !loopback => request.delete().await.map(|()| Value::Null),
+        "ADD" if loopback => request.add_loopback(),
+        "ADD" => request.add(),
+        "DEL" if !loopback => request.delete().map(|()| Value::Null),
         "DEL" | "CHECK" => Ok(Value::Null),
         other => Err(format!("CNI_COMMAND {other:?} is unknown")),
     }
@@ -101,33 +93,32 @@ impl Request {
         self.config.get("cniVersion").cloned().unwrap_or_else(|| "1.0.0".into())
     }
 
-    fn enter(&self) -> Result<(File, Handle), String> {
+    fn enter(&self) -> Result<(File, Rtnetlink), String> {
         let path = &self.namespace;
         let opened = File::open(path).and_then(|file| {
-            let handle = connect(Some(&file))?;
-            Ok((file, handle))
+            let socket = connect(&file)?;
+            Ok((file, socket))
         });
         opened.map_err(|error| format!("the pod's network namespace {}: {error}", path.display()))
     }
 
-    async fn add_loopback(&self) -> Result<Value, String> {
+    fn add_loopback(&self) -> Result<Value, String> {
         let (_namespace, pod) = self.enter()?;
-        let up = LinkMessageBuilder::<LinkUnspec>::new().index(LO).up().build();
-        pod.link().change(up).execute().await.map_err(|error| explain(&error))?;
+        pod.set_up(LO).map_err(|error| error.to_string())?;
         let interface = json!({ "name": "lo", "sandbox": self.namespace });
         Ok(json!({ "cniVersion": self.version(), "interfaces": [interface] }))
     }
 
-    async fn add(&self) -> Result<Value, String> {
+    fn add(&self) -> Result<Value, String> {
         let addresses = addresses(&self.config)?;
         let (namespace, pod) = self.enter()?;
-        let machine = connect(None).map_err(|error| error.to_string())?;
+        let machine = Rtnetlink::open().map_err(|error| error.to_string())?;
         let device = self.device();
-        let made = self.pair(&machine, &pod, &namespace, &device, &addresses).await;
+        let made = self.pair(&machine, &pod, &namespace, &device, &addresses);
         if let Err(error) = made {
             // A half-configured pair is removed; the runtime gets the error.
-            drop(self.delete().await);
-            return Err(explain(&error));
+            drop(self.delete());
+            return Err(error.to_string());
         }
         let (mut ips, mut routes) = (Vec::new(), Vec::new());
         for (address, gateway) in addresses {
@@ -147,57 +138,37 @@ impl Request {
         }))
     }
 
-    async fn pair(
+    fn pair(
         &self,
-        machine: &Handle,
-        pod: &Handle,
+        machine: &Rtnetlink,
+        pod: &Rtnetlink,
         namespace: &File,
         device: &str,
         addresses: &[(IpAddr, IpAddr)],
-    ) -> Result<(), rtnetlink::Error> {
-        let peer = LinkMessageBuilder::<LinkUnspec>::new()
-            .name(self.interface.clone())
-            .setns_by_fd(namespace.as_raw_fd())
-            .build();
-        let pair = LinkMessageBuilder::<LinkVeth>::new(device, &self.interface)
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
-            .up()
-            .build();
-        machine.link().add(pair).execute().await?;
-        let (outside, hardware) = find(machine, device).await?;
-        let (inside, pods_hardware) = find(pod, &self.interface).await?;
-        let up = LinkMessageBuilder::<LinkUnspec>::new().index(inside).up().build();
-        pod.link().change(up).execute().await?;
+    ) -> io::Result<()> {
+        machine.add_veth(device, &self.interface, namespace.as_fd())?;
+        let (outside, inside) = (machine.link_by_name(device)?, pod.link_by_name(&self.interface)?);
+        pod.set_up(inside.index)?;
         for &(address, gateway) in addresses {
-            let mut adding = pod.address().add(inside, address, IpNet::from(address).prefix_len());
             if address.is_ipv6() {
                 // Neither side waits for the detection of duplicate addresses.
-                adding.message_mut().header.flags |= AddressHeaderFlags::Nodad;
-                machine
-                    .neighbours()
-                    .add(outside, address)
-                    .link_layer_address(&pods_hardware)
-                    .execute()
-                    .await?;
+                machine.add_neighbour(outside.index, address, &inside.hardware)?;
             }
-            adding.execute().await?;
-            pod.neighbours().add(inside, gateway).link_layer_address(&hardware).execute().await?;
-            pod.route().add(route::through(gateway.into(), inside, None)).execute().await?;
-            let mut default = route::of_family(address.into());
-            default.attributes.push(RouteAttribute::Gateway(gateway.into()));
-            pod.route().add(default).execute().await?;
-            let mut to_pod = route::through(address.into(), outside, Some(gateway));
-            to_pod.header.table = TABLE_LOCAL;
-            machine.route().add(to_pod).replace().execute().await?;
+            pod.add_address(inside.index, address)?;
+            pod.add_neighbour(inside.index, gateway, &outside.hardware)?;
+            pod.add_route(gateway.into(), Target::Interface(inside.index), None)?;
+            let everywhere = IpNet::new(gateway, 0).map_err(io::Error::other)?;
+            pod.add_route(everywhere, Target::Gateway(gateway), None)?;
+            machine.add_route(address.into(), Target::Pod(outside.index), Some(gateway))?;
         }
         Ok(())
     }
 
     /// Removes the pair, and with it its routes. The namespace may be missing, for example after a restart of the machine.
-    async fn delete(&self) -> Result<(), String> {
-        let machine = connect(None).map_err(|error| error.to_string())?;
-        match find(&machine, &self.device()).await {
-            Ok((index, _)) => machine.link().del(index).execute().await.map_err(|error| explain(&error)),
+    fn delete(&self) -> Result<(), String> {
+        let machine = Rtnetlink::open().map_err(|error| error.to_string())?;
+        match machine.link_by_name(&self.device()) {
+            Ok(link) => machine.remove_link(link.index).map_err(|error| error.to_string()),
             Err(_) => Ok(()),
         }
     }
@@ -217,32 +188,14 @@ fn addresses(config: &Value) -> Result<Vec<(IpAddr, IpAddr)>, &'static str> {
     addresses.into_iter().map(with_gateway).collect()
 }
 
-/// Opens a netlink connection to the kernel, in the machine's network namespace or another: a socket stays in the one
-/// where it was opened.
-fn connect(namespace: Option<&File>) -> io::Result<Handle> {
+/// Opens a netlink socket in another network namespace: a socket stays in the one where it was opened.
+fn connect(namespace: &File) -> io::Result<Rtnetlink> {
     let kind = Some(LinkNameSpaceType::Network);
     let home = File::open("/proc/thread-self/ns/net")?;
-    if let Some(namespace) = namespace {
-        move_into_link_name_space(namespace.as_fd(), kind)?;
-    }
-    let opened = rtnetlink::new_connection();
-    if namespace.is_some() {
-        move_into_link_name_space(home.as_fd(), kind)?;
-    }
-    let (connection, handle, _) = opened?;
-    tokio::spawn(connection);
-    Ok(handle)
-}
-
-/// An interface's index and hardware address.
-async fn find(handle: &Handle, name: &str) -> Result<(u32, Vec<u8>), rtnetlink::Error> {
-    let found = handle.link().get().match_name(name.to_owned()).execute().try_next().await?;
-    let found = found.ok_or(rtnetlink::Error::RequestFailed)?;
-    let address = found.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::Address(address) => Some(address.clone()),
-        _ => None,
-    });
-    Ok((found.header.index, address.unwrap_or_default()))
+    move_into_link_name_space(namespace.as_fd(), kind)?;
+    let opened = Rtnetlink::open();
+    move_into_link_name_space(home.as_fd(), kind)?;
+    opened
 }
 
 /// Allows forwarding of an interface's packets to other interfaces, and of their responses from outside the machine,

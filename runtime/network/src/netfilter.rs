@@ -77,17 +77,27 @@ impl Message {
 
     /// The message's bytes in the kernel's format.
     pub(crate) fn encode(&self, sequence: u32) -> Vec<u8> {
-        let length = u32::try_from(HEADER + 4 + self.body.len()).unwrap_or(u32::MAX);
-        let mut message = length.to_ne_bytes().to_vec();
-        message.extend(self.kind.to_ne_bytes());
-        message.extend(self.flags.to_ne_bytes());
-        message.extend(sequence.to_ne_bytes());
-        message.extend([0; 4]);
-        message.extend([self.family, 0]);
-        message.extend(self.about.to_be_bytes());
-        message.extend(&self.body);
-        message
+        encode(
+            self.kind,
+            self.flags,
+            sequence,
+            &[&[self.family, 0][..], &self.about.to_be_bytes(), &self.body].concat(),
+        )
     }
+}
+
+/// A netlink message: its header, then `body`.
+pub(crate) fn encode(kind: u16, flags: u16, sequence: u32, body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(HEADER + body.len()).unwrap_or(u32::MAX);
+    [
+        &length.to_ne_bytes()[..],
+        &kind.to_ne_bytes(),
+        &flags.to_ne_bytes(),
+        &sequence.to_ne_bytes(),
+        &[0; 4],
+        body,
+    ]
+    .concat()
 }
 
 /// The messages that remove a table, whether or not it exists.

@@ -1,17 +1,18 @@
 //! The machine's present own addresses: node ports are served on each.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
-use rtnetlink::{Handle, MulticastGroup};
+use rustix::net::RecvFlags;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::Family;
-use crate::route::LABEL;
+use crate::rtnetlink::Rtnetlink;
 
 /// The time to wait for further changes, because several addresses often change together.
 const SETTLE: Duration = Duration::from_millis(20);
@@ -23,79 +24,37 @@ pub async fn follow(
     addresses: watch::Sender<BTreeSet<IpAddr>>,
     shutdown: CancellationToken,
 ) {
-    let (connection, handle, mut changes) = match rtnetlink::new_multicast_connection(&[
-        MulticastGroup::Ipv4Ifaddr,
-        MulticastGroup::Ipv6Ifaddr,
-    ]) {
-        Ok(opened) => opened,
-        Err(error) => {
-            tracing::warn!(%error, "changes of this machine's addresses cannot be watched");
-            return shutdown.cancelled().await;
-        }
-    };
-    let connection = tokio::spawn(connection);
-    let work = async {
-        loop {
-            match list(&handle).await {
-                Ok(mut now) => {
-                    now.retain(|address| families.contains(&Family::of(*address)));
-                    addresses.send_if_modified(|held| {
-                        let changed = *held != now;
-                        *held = now;
-                        changed
-                    });
-                }
-                Err(error) => tracing::warn!(%error, "this machine's addresses cannot be read"),
+    if let Some(Err(error)) = shutdown.run_until_cancelled(publish(&families, &addresses)).await {
+        tracing::warn!(%error, "changes of this machine's addresses cannot be watched");
+        shutdown.cancelled().await;
+    }
+}
+
+async fn publish(families: &[Family], addresses: &watch::Sender<BTreeSet<IpAddr>>) -> io::Result<()> {
+    #[expect(deprecated, reason = "its descriptor must stay the same one, and an `OwnedFd` does")]
+    let changes = AsyncFd::with_interest(Rtnetlink::open()?.into_address_changes()?, Interest::READABLE)?;
+    loop {
+        match list() {
+            Ok(mut now) => {
+                now.retain(|address| families.contains(&Family::of(*address)));
+                addresses.send_if_modified(|held| std::mem::replace(held, now) != *held);
             }
-            if changes.next().await.is_none() {
-                return std::future::pending().await;
-            }
-            tokio::time::sleep(SETTLE).await;
-            while futures::FutureExt::now_or_never(changes.next()).flatten().is_some() {}
+            Err(error) => tracing::warn!(%error, "this machine's addresses cannot be read"),
         }
-    };
-    shutdown.run_until_cancelled(work).await;
-    connection.abort();
+        changes.readable().await?.clear_ready();
+        tokio::time::sleep(SETTLE).await;
+        // The messages' contents do not matter, nor that some were lost (`NOBUFS`).
+        while let Ok(_) | Err(rustix::io::Errno::NOBUFS) =
+            rustix::net::recv(&changes, &mut [0], RecvFlags::DONTWAIT)
+        {}
+    }
 }
 
 /// The addresses of all interfaces, without those of load balancers, at which only their services respond. Addresses
 /// that are local only because of a route are not included.
-async fn list(handle: &Handle) -> Result<BTreeSet<IpAddr>, rtnetlink::Error> {
-    let mut found = BTreeSet::from([IpAddr::V4(Ipv4Addr::LOCALHOST)]);
-    let mut messages = std::pin::pin!(handle.address().get().execute());
-    while let Some(message) = messages.try_next().await? {
-        found.extend(address_of(&message).filter(|_| is_own(&message)));
-    }
-    Ok(found)
-}
-
-/// The address on this machine's side of an interface.
-pub(crate) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
-    let mut found = None;
-    for attribute in &message.attributes {
-        match attribute {
-            AddressAttribute::Local(address) => return Some(*address),
-            AddressAttribute::Address(address) => found = Some(*address),
-            _ => {}
-        }
-    }
-    found
-}
-
-/// Whether clients can reach the machine itself at an address: it is not link-local, and not one of
-/// [`crate::route::add_address`].
-pub(crate) fn is_own(message: &AddressMessage) -> bool {
-    match address_of(message) {
-        Some(IpAddr::V6(address)) => {
-            let is_added = message.header.prefix_len == 128
-                && message.header.flags.contains(AddressHeaderFlags::Deprecated);
-            !is_added && !address.is_unicast_link_local()
-        }
-        _ => !message
-            .attributes
-            .iter()
-            .any(|one| matches!(one, AddressAttribute::Label(label) if label == LABEL)),
-    }
+fn list() -> io::Result<BTreeSet<IpAddr>> {
+    let own = Rtnetlink::open()?.addresses()?.into_iter().filter(|address| address.is_own);
+    Ok(own.map(|address| address.network.addr()).chain([Ipv4Addr::LOCALHOST.into()]).collect())
 }
 
 #[cfg(test)]

@@ -36,13 +36,13 @@ pub struct PodNetwork {
 impl PodNetwork {
     /// Sets up the node's part of the range: tries the local route, and falls back to loopback
     /// addresses if the configuration allows it.
-    pub async fn set_up(config: &RangeConfig) -> Result<Self, NetworkError> {
+    pub fn set_up(config: &RangeConfig) -> Result<Self, NetworkError> {
         let routed = config.part_of(config.cluster)?;
         // Loopback addresses are IPv4, so they cannot replace the primary addresses of an IPv6 cluster.
         let addressing = if routed.first().addr().is_ipv6() { Addressing::Routed } else { config.addressing };
         let attempt = match addressing {
             Addressing::Loopback => None,
-            Addressing::Auto | Addressing::Routed => Some(route::add_local(routed).await),
+            Addressing::Auto | Addressing::Routed => Some(route::add_local(routed)),
         };
         let (net, set_up) = match plan::choose(addressing, attempt) {
             Choice::Routed => (routed, SetUp::Routed),
@@ -136,11 +136,11 @@ impl PodNetwork {
     }
 
     /// Reverts the changes that [`PodNetwork::set_up`] made to the machine.
-    pub async fn tear_down(&self) {
+    pub fn tear_down(&self) {
         if self.set_up == SetUp::Routed
-            && let Err(why) = route::remove_local(self.net).await
+            && let Err(why) = route::remove_local(self.net)
         {
-            tracing::warn!(range = %self.net, why, "the route of the pods' range was not removed");
+            tracing::warn!(range = %self.net, %why, "the route of the pods' range was not removed");
         }
     }
 }
@@ -149,27 +149,27 @@ impl PodNetwork {
 mod tests {
     use super::*;
 
-    async fn loopback() -> PodNetwork {
+    fn loopback() -> PodNetwork {
         let config = RangeConfig { addressing: Addressing::Loopback, ..Default::default() };
-        PodNetwork::set_up(&config).await.unwrap()
+        PodNetwork::set_up(&config).unwrap()
     }
 
-    #[tokio::test]
-    async fn loopback_addresses_can_be_bound_without_any_set_up() {
-        let network = loopback().await;
+    #[test]
+    fn loopback_addresses_can_be_bound_without_any_set_up() {
+        let network = loopback();
         assert_eq!(network.net().to_string(), "127.42.0.0/24");
         let address = network.allocate().unwrap()[0];
-        assert!(tokio::net::TcpListener::bind((address, 0)).await.is_ok());
+        assert!(tokio::net::TcpListener::bind((address, 0)).is_ok());
     }
 
-    #[tokio::test]
-    async fn automatic_set_up_ends_with_addresses_that_can_be_bound() {
+    #[test]
+    fn automatic_set_up_ends_with_addresses_that_can_be_bound() {
         // A part of the range that no other test or cluster of this machine uses.
         let config = RangeConfig { node_index: 213, ..Default::default() };
-        let network = PodNetwork::set_up(&config).await.unwrap();
+        let network = PodNetwork::set_up(&config).unwrap();
         let address = network.allocate().unwrap()[0];
-        let bound = tokio::net::TcpListener::bind((address, 0)).await;
-        network.tear_down().await;
+        let bound = tokio::net::TcpListener::bind((address, 0));
+        network.tear_down();
         assert!(bound.is_ok(), "{address} is not local after {:?}", network.how());
     }
 }

@@ -30,12 +30,12 @@ enum How {
 
 impl ServiceRange {
     /// Makes `range` local, by a route if the pods' addresses are local by a route too.
-    pub async fn set_up(range: Cidrs, pods: &SetUp) -> Self {
+    pub fn set_up(range: Cidrs, pods: &SetUp) -> Self {
         if range.iter().all(|range| range.addr().is_loopback()) {
             return Self { range, how: How::Loopback };
         }
         let why = match pods {
-            SetUp::Routed => match route::add_local(range).await {
+            SetUp::Routed => match route::add_local(range) {
                 Ok(()) => return Self { range, how: How::Routed },
                 Err(why) => why,
             },
@@ -76,11 +76,11 @@ impl ServiceRange {
     }
 
     /// Reverts the changes that [`ServiceRange::set_up`] made to the machine.
-    pub async fn tear_down(&self) {
+    pub fn tear_down(&self) {
         if self.how == How::Routed
-            && let Err(why) = route::remove_local(self.range).await
+            && let Err(why) = route::remove_local(self.range)
         {
-            tracing::warn!(range = %self.range, why, "the route of the services' range was not removed");
+            tracing::warn!(range = %self.range, %why, "the route of the services' range was not removed");
         }
     }
 }
@@ -89,8 +89,8 @@ impl ServiceRange {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_machine_without_the_services_addresses_serves_them_at_others() {
+    #[test]
+    fn a_machine_without_the_services_addresses_serves_them_at_others() {
         let without = SetUp::Loopback { why: "not root".into() };
         let cases = [
             ("10.43.0.0/16", "10.43.1.2:80", "127.43.1.2:80"),
@@ -99,7 +99,7 @@ mod tests {
             ("127.43.0.0/16", "127.43.1.2:80", "127.43.1.2:80"),
         ];
         for (range, address, here) in cases {
-            let range = ServiceRange::set_up(range.parse().unwrap(), &without).await;
+            let range = ServiceRange::set_up(range.parse().unwrap(), &without);
             assert_eq!(range.here(address.parse().unwrap()).to_string(), here);
         }
     }

@@ -3,13 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use futures::StreamExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, DynamicObject};
 use kube::core::{ApiResource, PartialObjectMeta};
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, watcher};
 use parking_lot::Mutex;
+use sampan_client::list_watch::{Event, list_watch};
 use sampan_util::error::chain;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -127,40 +125,36 @@ impl Collector {
     /// Watches the metadata of a kind.
     async fn follow(self: Arc<Self>, kind: Arc<ApiResource>, synced: watch::Sender<bool>) {
         let api = Api::<PartialObjectMeta<DynamicObject>>::all_with(self.client.clone(), &kind);
-        let mut events = std::pin::pin!(watcher(api, watcher::Config::default()).default_backoff());
         let mut listed = HashSet::new();
-        while let Some(event) = events.next().await {
-            match event {
-                Ok(watcher::Event::Init) => listed.clear(),
-                Ok(watcher::Event::InitApply(object)) => {
-                    listed.insert(object.metadata.uid.clone().unwrap_or_default());
-                    self.look_for_kinds(&kind);
-                    self.observe(&kind, &object.metadata);
-                }
-                Ok(watcher::Event::InitDone) => {
-                    let todo: Vec<Uid> = {
-                        let mut graph = self.graph.lock();
-                        let missing = graph.missing(&kind, &listed);
-                        missing.iter().flat_map(|uid| graph.doubt(uid)).collect()
-                    };
-                    todo.into_iter().for_each(|uid| self.queue.add(uid));
-                    listed = HashSet::new();
-                    synced.send_replace(true);
-                }
-                Ok(watcher::Event::Apply(object)) => {
-                    self.observe(&kind, &object.metadata);
-                    self.look_for_kinds(&kind);
-                }
-                Ok(watcher::Event::Delete(object)) => {
-                    self.look_for_kinds(&kind);
-                    self.forget(uid_of(&object.metadata));
-                    self.recount.after_deletion(object.metadata.namespace.as_deref().unwrap_or_default());
-                }
-                Err(error) => {
-                    tracing::debug!(kind = kind.kind, error = %chain(&error), "watch failed; it is retried");
-                }
+        list_watch(api, "", |event| match event {
+            Event::ListStarted => listed.clear(),
+            Event::Listed(object) => {
+                listed.insert(object.metadata.uid.clone().unwrap_or_default());
+                self.look_for_kinds(&kind);
+                self.observe(&kind, &object.metadata);
             }
-        }
+            Event::ListEnded => {
+                let todo: Vec<Uid> = {
+                    let mut graph = self.graph.lock();
+                    let missing = graph.missing(&kind, &listed);
+                    missing.iter().flat_map(|uid| graph.doubt(uid)).collect()
+                };
+                todo.into_iter().for_each(|uid| self.queue.add(uid));
+                listed = HashSet::new();
+                synced.send_replace(true);
+            }
+            Event::Put(object) => {
+                self.observe(&kind, &object.metadata);
+                self.look_for_kinds(&kind);
+            }
+            Event::Deleted(object) => {
+                self.look_for_kinds(&kind);
+                self.forget(uid_of(&object.metadata));
+                self.recount.after_deletion(object.metadata.namespace.as_deref().unwrap_or_default());
+            }
+            Event::Failed => {}
+        })
+        .await;
     }
 }
 

@@ -28,7 +28,7 @@ impl TestNode {
     async fn start(authority: &Authority, dir: &Path, seeds: Vec<String>, runtime: Arc<FakeRuntime>) -> Self {
         let agent = agent(authority, &dir.join("agent"), seeds).await;
         let range = RangeConfig { addressing: Addressing::Loopback, ..RangeConfig::default() };
-        let network = Arc::new(PodNetwork::set_up(&range).await.unwrap());
+        let network = Arc::new(PodNetwork::set_up(&range).unwrap());
         let images = Arc::new(FakeImages::default());
         let mut config =
             Config::new("n1", dir.join("kubelet"), agent.client(), runtime.clone(), images, network);

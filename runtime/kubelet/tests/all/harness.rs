@@ -44,7 +44,7 @@ impl TestNode {
         adjust: impl FnOnce(&mut Config),
     ) -> Self {
         let range = RangeConfig { addressing: Addressing::Loopback, max_pods: 400, ..Default::default() };
-        let network = Arc::new(PodNetwork::set_up(&range).await.unwrap());
+        let network = Arc::new(PodNetwork::set_up(&range).unwrap());
         let images = Arc::new(FakeImages::default());
         let mut config =
             Config::new("n1", dir.path(), api.client(), runtime.clone(), images.clone(), network);

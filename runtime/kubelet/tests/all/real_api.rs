@@ -39,7 +39,7 @@ impl Cluster {
         let authority = json!({ "metadata": { "name": "kube-root-ca.crt" }, "data": { "ca.crt": "x" } });
         maps.create(&PostParams::default(), &serde_json::from_value(authority).unwrap()).await.unwrap();
         let range = RangeConfig { addressing: Addressing::Loopback, ..Default::default() };
-        let network = Arc::new(PodNetwork::set_up(&range).await.unwrap());
+        let network = Arc::new(PodNetwork::set_up(&range).unwrap());
         let (runtime, dir) = (FakeRuntime::new(), tempfile::tempdir().unwrap());
         let images = Arc::new(FakeImages::default());
         let mut config = Config::new("n1", dir.path(), client, runtime.clone(), images, network);

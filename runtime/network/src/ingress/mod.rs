@@ -34,7 +34,6 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
-use kube::runtime::watcher;
 use parking_lot::Mutex;
 use sampan_api::gateway::{ENTRY, TABLE, Table};
 use sampan_api::ingress::Class;
@@ -201,7 +200,7 @@ impl IngressProxy {
     /// Watches the ConfigMap in which the controller publishes the table for gateways.
     fn follow_gateways(&self) -> Informer<ConfigMap> {
         let (namespace, name) = TABLE;
-        let only = watcher::Config::default().fields(&format!("metadata.name={name}"));
+        let only = &format!("metadata.name={name}");
         let mut informer = Informer::new(Api::namespaced(self.client.clone(), namespace), only);
         let (table, changed) = (Arc::clone(&self.table), Arc::clone(&self.changed));
         informer.on_change(move |change: &Change<ConfigMap>| {

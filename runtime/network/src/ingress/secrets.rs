@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
-use kube::runtime::watcher;
 use sampan_client::{Change, Informer, ObjectKey};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -44,7 +43,7 @@ impl Secrets {
 
     fn watch(&self, name: ObjectKey) -> DropGuard {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &name.namespace);
-        let config = watcher::Config::default().fields(&format!("metadata.name={}", name.name));
+        let config = &format!("metadata.name={}", name.name);
         let mut informer = Informer::new(api, config);
         let (certificates, report) = (Arc::clone(&self.certificates), Arc::clone(&self.report));
         informer.on_change(move |change: &Change<Secret>| {

@@ -131,7 +131,7 @@ async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
         mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),
-        services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &crate::SetUp::Routed).await,
+        services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &crate::SetUp::Routed),
         announced: watch::channel(BTreeSet::new()).1,
         policies: Policies::new(
             "here",

@@ -5,11 +5,10 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
-use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 use tokio::sync::mpsc;
 use tun_rs::{AsyncDevice, DeviceBuilder, GROTable, IDEAL_BATCH_SIZE, VIRTIO_NET_HDR_LEN};
 
-use crate::route::{self, explain, with_handle};
+use crate::rtnetlink::{Rtnetlink, Target};
 use crate::{Cidrs, Family, sysctl};
 
 /// The name of the interface; the kernel replaces `%d` by a number.
@@ -28,17 +27,15 @@ pub(super) struct Device {
 impl Device {
     /// Creates the interface and the route for `cluster` through it. The first address of `own` is the source of
     /// packets that the machine itself, not a pod, sends to pods of other nodes.
-    pub(super) async fn open(cluster: Cidrs, own: Cidrs, mtu: u16) -> Result<Self, String> {
+    pub(super) fn open(cluster: Cidrs, own: Cidrs, mtu: u16) -> Result<Self, String> {
         let device = DeviceBuilder::new().name(NAME).mtu(mtu).offload(true).build_async();
         let device = device.map_err(|error| format!("no interface can be made: {error}"))?;
         let name = device.name().map_err(|error| error.to_string())?;
         let index = device.if_index().map_err(|error| error.to_string())?;
         for (range, source) in cluster.iter().zip(own.at(1)) {
-            let route = route::through(range, index, Some(source));
-            with_handle(async |handle| {
-                handle.route().add(route).replace().execute().await.map_err(|error| explain(&error))
-            })
-            .await?;
+            Rtnetlink::open()
+                .and_then(|kernel| kernel.add_route(range, Target::Interface(index), Some(source)))
+                .map_err(|error| error.to_string())?;
             // The kernel must forward packets from this interface to those of Linux pods.
             if let Err(error) = sysctl::forward(&name, Family::of(source)) {
                 tracing::warn!(%range, %error, "Linux pods are not reached from other nodes");
@@ -94,11 +91,9 @@ impl Device {
     }
 
     /// Changes the interface's MTU, in bytes.
-    pub(super) async fn set_mtu(&self, mtu: u16) -> Result<(), String> {
-        let change = LinkMessageBuilder::<LinkUnspec>::new().index(self.index).mtu(mtu.into()).build();
-        with_handle(async |handle| {
-            handle.link().change(change).execute().await.map_err(|error| explain(&error))
-        })
-        .await
+    pub(super) fn set_mtu(&self, mtu: u16) -> Result<(), String> {
+        Rtnetlink::open()
+            .and_then(|kernel| kernel.set_mtu(self.index, mtu.into()))
+            .map_err(|error| error.to_string())
     }
 }

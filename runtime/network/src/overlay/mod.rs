@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kube::Api;
-use kube::runtime::watcher;
 use parking_lot::RwLock;
 use sampan_client::Informer;
 use tokio::sync::{Notify, mpsc, watch};
@@ -119,7 +118,7 @@ impl Overlay {
     ) {
         let changed = Arc::new(Notify::new());
         let told = Arc::clone(&changed);
-        let mut informer = Informer::<NodeObject>::new(Api::all(client), watcher::Config::default());
+        let mut informer = Informer::<NodeObject>::new(Api::all(client), "");
         informer.on_change(move |_| told.notify_one());
         let reader = informer.reader();
         let following = async {
@@ -146,7 +145,7 @@ impl Overlay {
     ) {
         let mut told = false;
         let device = loop {
-            match Device::open(self.0.cluster, self.0.own, MTU).await {
+            match Device::open(self.0.cluster, self.0.own, MTU) {
                 Ok(device) => break device,
                 Err(why) if !told => {
                     tracing::warn!(why, "pods of other nodes are reached through Services only");
@@ -179,7 +178,7 @@ impl Overlay {
 async fn follow_mtu(device: &Device, least: u16, mut mtu: watch::Receiver<u16>) {
     while mtu.changed().await.is_ok() {
         let now = (*mtu.borrow_and_update()).clamp(least, MTU);
-        match device.set_mtu(now).await {
+        match device.set_mtu(now) {
             Ok(()) => tracing::info!(mtu = now, "packets to other nodes' pods have another length"),
             Err(why) => tracing::warn!(why, "packets to other nodes' pods stay as long as they are"),
         }

@@ -23,7 +23,6 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
-use kube::runtime::watcher;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Informer, ObjectKey, Reader, SharedInformers};
 use tokio::sync::{Notify, watch};
@@ -256,8 +255,8 @@ struct Known {
 impl Known {
     fn watch(client: &kube::Client, changed: &Arc<Notify>) -> Self {
         let stop = CancellationToken::new();
-        let mut namespaces = Informer::<Namespace>::new(Api::all(client.clone()), watcher::Config::default());
-        let mut pods = Informer::<PodAddress>::new(Api::all(client.clone()), watcher::Config::default());
+        let mut namespaces = Informer::<Namespace>::new(Api::all(client.clone()), "");
+        let mut pods = Informer::<PodAddress>::new(Api::all(client.clone()), "");
         let (by_namespace, by_pod) = (Arc::clone(changed), Arc::clone(changed));
         namespaces.on_change(move |_| by_namespace.notify_one());
         pods.on_change(move |_| by_pod.notify_one());

@@ -9,13 +9,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
-
 use crate::netfilter::{
-    self, CREATE, Chain, Message, NEW_TABLE, NFTABLES, REQUEST, attribute, attributes, expression, nested,
-    number, text, value,
+    self, CREATE, Chain, Message, NEW_TABLE, NFTABLES, REQUEST, attributes, expression, nested, number, text,
+    value,
 };
 use crate::packet::octets;
+use crate::rtnetlink::Rtnetlink;
 use crate::service::Front;
 use crate::{Cidrs, Family};
 
@@ -47,8 +46,6 @@ const PORT_TYPE: u32 = 13;
 const SLOT_TYPE: u32 = 19;
 // Numbers of <linux/netlink.h> and <linux/rtnetlink.h>.
 const DUMP: u16 = 0x300;
-const GET_ROUTE: u16 = 26;
-const UNICAST: u8 = 1;
 
 /// The endpoints for each address of a front.
 pub(super) type Targets = BTreeMap<SocketAddr, Vec<SocketAddr>>;
@@ -204,12 +201,5 @@ fn has_firewall(socket: &OwnedFd) -> io::Result<bool> {
 
 /// Whether packets to a pod of this node leave the machine's network namespace: it is a Linux pod.
 pub(super) fn is_forwarded(pod: IpAddr) -> bool {
-    // The header of a route has twelve bytes: the first is its family, the eighth its type.
-    let body = [vec![0; 8], attribute(1, &octets(pod))].concat();
-    let request =
-        Message { kind: GET_ROUTE, flags: REQUEST, family: Family::of(pod).number(), about: 0, body };
-    let socket =
-        rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None);
-    let routes = socket.ok().and_then(|socket| netfilter::exchange(&socket, &request.encode(0)).ok());
-    netfilter::messages(&routes.unwrap_or_default()).any(|(_, route)| route.get(7) == Some(&UNICAST))
+    Rtnetlink::open().and_then(|kernel| kernel.is_forwarded(pod)).unwrap_or(false)
 }

@@ -77,7 +77,7 @@ impl Inner {
             if endpoints.iter().any(|endpoint| dnat::is_forwarded(endpoint.ip()))
                 && let Some(interface) = node_address::interface_of(place.ip())
                 // An IPv4 address with a label is listed under that, not under its interface.
-                && interface != crate::route::LABEL
+                && interface != crate::rtnetlink::LABEL
             {
                 sysctl::forward(interface.split(':').next().unwrap_or_default(), Family::of(place.ip()))?;
             }

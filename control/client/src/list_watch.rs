@@ -1,0 +1,256 @@
+//! Lists a kind in pages and then watches it, again after each failure.
+//!
+//! kube's `watcher` does the same, but is compiled anew for each kind, with a second deserialiser of that kind that
+//! works on a copy of each event. Here only the decoding depends on the kind.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{AsyncBufReadExt as _, StreamExt as _};
+use kube::api::{Api, ListParams, WatchParams};
+use kube::core::{ListMeta, Request};
+use sampan_util::backoff::Backoff;
+use sampan_util::error::chain;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The objects in one page of a list.
+const PAGE: u32 = 500;
+/// After so many seconds the server ends a watch.
+const WATCH_SECONDS: u32 = 290;
+/// A watch that is silent for this long has lost its connection.
+const SILENCE: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
+/// The shortest and the longest pause after a failure.
+const FIRST_PAUSE: Duration = Duration::from_millis(800);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// What happened to the objects of a kind.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Event<K> {
+    /// A list begins.
+    ListStarted,
+    /// The list has this object.
+    Listed(K),
+    /// The list is complete: objects that it did not have are gone.
+    ListEnded,
+    /// An object was added or changed.
+    Put(K),
+    /// An object was deleted.
+    Deleted(K),
+    /// A request failed; it is tried again after a pause.
+    Failed,
+}
+
+/// Calls `handle` with the events of the objects of `api` that a field selector picks (empty: all). Never ends.
+pub fn list_watch<'a, K: kube::Resource + DeserializeOwned + 'a>(
+    api: Api<K>,
+    fields: &str,
+    mut handle: impl FnMut(Event<K>) + Send + 'a,
+) -> BoxFuture<'a, ()> {
+    let source = Source {
+        request: Request::new(api.resource_url()),
+        client: api.into_client(),
+        fields: (!fields.is_empty()).then(|| fields.to_owned()),
+        metadata_only: K::metadata_api(),
+    };
+    source.run(Box::new(move |event| decode(event, &mut handle)))
+}
+
+#[derive(Deserialize)]
+struct Page<K> {
+    items: Option<Vec<K>>,
+}
+
+#[derive(Deserialize)]
+struct Line<K> {
+    object: K,
+}
+
+/// Decodes the text of a page or of a watch's line.
+fn decode<K: DeserializeOwned>(
+    event: Event<&str>,
+    handle: &mut dyn FnMut(Event<K>),
+) -> serde_json::Result<()> {
+    let object = |line| serde_json::from_str::<Line<K>>(line).map(|line| line.object);
+    match event {
+        Event::ListStarted => handle(Event::ListStarted),
+        Event::Listed(page) => {
+            for object in serde_json::from_str::<Page<K>>(page)?.items.unwrap_or_default() {
+                handle(Event::Listed(object));
+            }
+        }
+        Event::ListEnded => handle(Event::ListEnded),
+        Event::Put(line) => handle(Event::Put(object(line)?)),
+        Event::Deleted(line) => handle(Event::Deleted(object(line)?)),
+        Event::Failed => handle(Event::Failed),
+    }
+    Ok(())
+}
+
+type Decoder<'a> = Box<dyn FnMut(Event<&str>) -> serde_json::Result<()> + Send + 'a>;
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// What lists, objects, bookmarks and errors say about the position of a watch.
+#[derive(Deserialize)]
+struct Position {
+    #[serde(default)]
+    metadata: ListMeta,
+}
+
+#[derive(Deserialize)]
+struct Head {
+    r#type: String,
+    object: Position,
+}
+
+struct Source {
+    client: kube::Client,
+    request: Request,
+    fields: Option<String>,
+    metadata_only: bool,
+}
+
+impl Source {
+    fn run(self, mut decode: Decoder<'_>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut pauses = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+            // The resource version from which to watch; `None` if a list is needed.
+            let mut version = None;
+            loop {
+                let (begun, before) = (Instant::now(), version.clone());
+                let ended = match &mut version {
+                    Some(version) => self.watch(version, &mut decode).await,
+                    None => self.list(&mut decode).await.map(|listed| version = Some(listed)),
+                };
+                let advanced = version != before;
+                if advanced || begun.elapsed() > LONGEST_PAUSE {
+                    pauses.reset();
+                }
+                match ended {
+                    Ok(()) if advanced => {}
+                    // A server that is stopping ends each watch at once.
+                    Ok(()) => sleep((FIRST_PAUSE / 8).saturating_sub(begun.elapsed())).await,
+                    Err(error) => {
+                        tracing::debug!(path = self.request.url_path, error = %chain(&*error), "watch failed; it is retried");
+                        if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 410)
+                        {
+                            version = None;
+                        }
+                        drop(decode(Event::Failed));
+                        sleep(pauses.failed()).await;
+                    }
+                }
+            }
+        })
+    }
+
+    /// Returns the list's resource version.
+    async fn list(&self, decode: &mut Decoder<'_>) -> Result<String, Failure> {
+        let mut options =
+            ListParams { field_selector: self.fields.clone(), ..ListParams::default().limit(PAGE) };
+        let request = if self.metadata_only { Request::list_metadata } else { Request::list };
+        decode(Event::ListStarted)?;
+        loop {
+            let page = self.client.request_text(request(&self.request, &options)?).await?;
+            decode(Event::Listed(&page)).inspect_err(|error| self.warn(error))?;
+            let metadata = serde_json::from_str::<Position>(&page)?.metadata;
+            options.continue_token = metadata.continue_.filter(|token| !token.is_empty());
+            if options.continue_token.is_none() {
+                let version = metadata.resource_version.ok_or("the list has no resourceVersion")?;
+                decode(Event::ListEnded)?;
+                return Ok(version);
+            }
+        }
+    }
+
+    /// Follows one watch to its end, and advances `version`.
+    async fn watch(&self, version: &mut String, decode: &mut Decoder<'_>) -> Result<(), Failure> {
+        let options = WatchParams {
+            field_selector: self.fields.clone(),
+            ..WatchParams::default().timeout(WATCH_SECONDS)
+        };
+        let request = if self.metadata_only { Request::watch_metadata } else { Request::watch };
+        let body = self.client.request_stream(request(&self.request, &options, version)?).await?;
+        let mut lines = std::pin::pin!(body.lines());
+        while let Some(line) = timeout(SILENCE, lines.next()).await? {
+            let line = line?;
+            let head: Head = serde_json::from_str(&line)?;
+            let decoded = match head.r#type.as_str() {
+                "ADDED" | "MODIFIED" => decode(Event::Put(&line)),
+                "DELETED" => decode(Event::Deleted(&line)),
+                "ERROR" => {
+                    return Err(kube::Error::Api(serde_json::from_str::<Line<_>>(&line)?.object).into());
+                }
+                _ => Ok(()),
+            };
+            if let Err(error) = decoded {
+                self.warn(&error);
+            }
+            *version = head.object.metadata.resource_version.ok_or("an event has no resourceVersion")?;
+        }
+        Ok(())
+    }
+
+    fn warn(&self, error: &serde_json::Error) {
+        tracing::warn!(path = self.request.url_path, %error, "an object cannot be decoded");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn map(name: &str, version: &str) -> Value {
+        json!({"metadata": {"name": name, "resourceVersion": version}})
+    }
+
+    fn line(kind: &str, object: &Value) -> String {
+        format!("{}\n", json!({"type": kind, "object": object}))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_resumes_where_it_broke_and_lists_again_when_that_is_too_old() {
+        let page = |items: Value, metadata: Value| json!({"items": items, "metadata": metadata}).to_string();
+        let undecodable = json!({"metadata": {"resourceVersion": "7"}, "data": 1});
+        // What each request must contain, and its answer.
+        let mut script = [
+            ("fieldSelector=x%3Dy&limit=500", page(json!([map("a", "1")]), json!({"continue": "more"}))),
+            ("continue=more", page(json!([map("b", "2")]), json!({"resourceVersion": "5"}))),
+            ("resourceVersion=5", line("MODIFIED", &map("a", "6")) + "{\"type\":\"DEL"),
+            ("resourceVersion=6", line("ADDED", &undecodable) + &line("DELETED", &map("b", "8"))),
+            ("resourceVersion=8", line("BOOKMARK", &map("", "9"))),
+            ("resourceVersion=9", line("ERROR", &json!({"code": 410}))),
+            ("limit=500", page(Value::Null, json!({"resourceVersion": "20"}))),
+        ]
+        .into_iter();
+        let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let step = script.next();
+            async move {
+                let Some((expected, answer)) = step else { return std::future::pending().await };
+                assert!(request.uri().to_string().contains(expected), "{} lacks {expected}", request.uri());
+                Ok::<_, Failure>(http::Response::new(answer))
+            }
+        });
+        let mut seen = Vec::new();
+        let api = Api::<ConfigMap>::all(kube::Client::new(server, "default"));
+        timeout(SILENCE, list_watch(api, "x=y", |event| seen.push(event))).await.unwrap_err();
+        let typed = |name, version| serde_json::from_value(map(name, version)).unwrap();
+        let expected = [
+            Event::ListStarted,
+            Event::Listed(typed("a", "1")),
+            Event::Listed(typed("b", "2")),
+            Event::ListEnded,
+            Event::Put(typed("a", "6")),
+            Event::Failed,
+            Event::Deleted(typed("b", "8")),
+            Event::Failed,
+            Event::ListStarted,
+            Event::ListEnded,
+        ];
+        assert_eq!(seen, expected);
+    }
+}
