@@ -29,6 +29,10 @@ use clap::{Parser, ValueEnum};
 
 use crate::node::BenchError;
 
+/// The binary's, since the scheduler's memory and speed are measured in this process.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Measures a built `sampan` and prints figures beside their budgets.
 #[derive(Debug, Parser)]
 struct Args {

@@ -43,9 +43,13 @@ impl NodeProcess {
     }
 
     /// Starts a cluster without a node, and waits until it accepts pods.
-    pub(crate) async fn control_plane(sampan: &Path, data: &Path) -> Result<Self, BenchError> {
+    pub(crate) async fn control_plane(sampan: &Path, data: &Path, more: &[&str]) -> Result<Self, BenchError> {
         // The heartbeats of hollow nodes share one client with the load, and fall behind.
-        let node = Self::spawn_with(sampan, data, &["--disable-agent", "--node-monitor-grace-period=10m"])?;
+        let node = Self::spawn_with(
+            sampan,
+            data,
+            &[&["--disable-agent", "--node-monitor-grace-period=10m"], more].concat(),
+        )?;
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             if data.join("kubeconfig.yaml").exists() && node.wait_account().await.is_ok() {

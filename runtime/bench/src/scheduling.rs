@@ -4,15 +4,17 @@
 mod rollout;
 mod standing;
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
+use futures::{AsyncBufReadExt, StreamExt};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Client;
-use kube::api::{Api, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
+use kube::api::{Api, ListParams, Patch, PatchParams, PostParams, WatchParams};
+use kube::core::Request;
 use sampan_scheduler::cache::Cache;
 use sampan_scheduler::plugins::default_framework;
 use sampan_scheduler::pod::PodInfo;
@@ -27,6 +29,8 @@ const NODES: usize = 5_000;
 const PODS: usize = 50_000;
 /// How many pods are scheduled for each figure.
 const PLACED: usize = 5_000;
+/// How often a kubelet renews its lease.
+const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many requests are in progress at the same time.
 const CONCURRENT_REQUESTS: usize = 64;
 
@@ -44,6 +48,11 @@ impl Rule {
         (Self::Apart, "never two on a node", "1,000"),
         (Self::Spread, "spread over zones", "1,000"),
     ];
+
+    /// The name of the pods' application, and of their scheduler.
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
 }
 
 pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
@@ -133,7 +142,7 @@ fn decisions() -> Result<(), BenchError> {
 
 async fn through_the_api(sampan: &Path) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
-    let plane = NodeProcess::control_plane(sampan, &directory.path().join("data")).await?;
+    let plane = NodeProcess::control_plane(sampan, &directory.path().join("data"), &[]).await?;
     let client = plane.client().await?;
     let nodes: Api<Node> = Api::all(client.clone());
     let made = futures::stream::iter(0..NODES).map(|number| make_node(nodes.clone(), number));
@@ -141,18 +150,36 @@ async fn through_the_api(sampan: &Path) -> Result<(), BenchError> {
     made.into_iter().collect::<Result<(), _>>()?;
     let heartbeats = tokio::spawn(heartbeats(client.clone()));
     standing::create(&client, &plane).await?;
-    for (rule, what, budget) in Rule::ALL {
-        let begin = Instant::now();
-        let bound = tokio::spawn(wait_bound(client.clone(), format!("{rule:?}").to_lowercase()));
-        make_pods(&client, rule, PLACED).await?;
-        let joined = bound.await.map_err(|error| BenchError::Failed(error.to_string()))??;
-        let rate = PLACED as f64 / joined.duration_since(begin).as_secs_f64();
-        row(&format!("pods created and bound a second, {what}"), format!("{rate:.0}"), budget);
-    }
     rollout::count_writes(&client).await?;
+    for (rule, ..) in Rule::ALL {
+        make_pods(&client, rule, PLACED).await?;
+    }
     row("control plane of 5,000 nodes and 70,000 pods, resident", megabytes(plane.resident()?), "—");
     heartbeats.abort();
-    plane.stop()
+    plane.stop()?;
+    for (rule, what, budget) in Rule::ALL {
+        let rate = bind_waiting(sampan, directory.path(), rule).await?;
+        row(&format!("pods bound a second, {what}"), format!("{rate:.0}"), budget);
+    }
+    Ok(())
+}
+
+/// Starts the server with the scheduler profile that the pods of a rule wait for; returns how many it binds a second.
+async fn bind_waiting(sampan: &Path, directory: &Path, rule: Rule) -> Result<f64, BenchError> {
+    let file = directory.join("scheduler.json");
+    let config = json!({
+        "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
+        "profiles": [{"schedulerName": rule.name()}],
+    });
+    std::fs::write(&file, config.to_string())?;
+    let flag = format!("--scheduler-config={}", file.display());
+    let plane = NodeProcess::control_plane(sampan, &directory.join("data"), &[&flag]).await?;
+    let client = plane.client().await?;
+    let heartbeats = tokio::spawn(heartbeats(client.clone()));
+    let bound = watch_bindings(&client, &rule.name()).await?.await?;
+    heartbeats.abort();
+    plane.stop()?;
+    Ok(PLACED as f64 / (bound.end - bound.start).as_secs_f64())
 }
 
 async fn make_node(nodes: Api<Node>, number: usize) -> Result<(), BenchError> {
@@ -164,15 +191,16 @@ async fn make_node(nodes: Api<Node>, number: usize) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Renews all nodes' leases every ten seconds, as kubelets do.
+/// Renews all nodes' leases, one after the other.
 async fn heartbeats(client: Client) {
     let leases: Api<Lease> = Api::namespaced(client, "kube-node-lease");
     let apply = PatchParams::apply("bench").force();
     loop {
-        let begin = Instant::now();
+        let begin = tokio::time::Instant::now();
         let renewed = futures::stream::iter(0..NODES).map(|number| {
             let (leases, apply, name) = (leases.clone(), apply.clone(), format!("hollow-{number}"));
             async move {
+                tokio::time::sleep_until(begin + HEARTBEAT.mul_f64((number + 1) as f64 / NODES as f64)).await;
                 let now = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(
                     k8s_openapi::jiff::Timestamp::now(),
                 );
@@ -185,7 +213,6 @@ async fn heartbeats(client: Client) {
             }
         });
         renewed.buffer_unordered(8).collect::<Vec<()>>().await;
-        tokio::time::sleep(Duration::from_secs(10).saturating_sub(begin.elapsed())).await;
     }
 }
 
@@ -194,7 +221,8 @@ async fn make_pods(client: &Client, rule: Rule, count: usize) -> Result<(), Benc
     let made = futures::stream::iter(0..count).map(|number| {
         let pods = pods.clone();
         async move {
-            let pod = object(pod(&format!("{rule:?}").to_lowercase(), number, rule))?;
+            let mut pod: Pod = object(pod(&rule.name(), number, rule))?;
+            pod.spec.get_or_insert_default().scheduler_name = Some(rule.name());
             pods.create(&PostParams::default(), &pod).await?;
             Ok(())
         }
@@ -206,20 +234,29 @@ async fn make_pods(client: &Client, rule: Rule, count: usize) -> Result<(), Benc
         .collect()
 }
 
-/// When the last pod of an application was bound.
-async fn wait_bound(client: Client, app: String) -> Result<Instant, BenchError> {
-    let pods: Api<Pod> = Api::default_namespaced(client);
-    let mut bound = std::collections::HashSet::new();
-    let watch = WatchParams::default().labels(&format!("app={app}")).timeout(290);
-    let mut events = std::pin::pin!(pods.watch(&watch, "0").await?);
-    while let Some(event) = events.next().await {
-        let (WatchEvent::Added(pod) | WatchEvent::Modified(pod)) = event? else { continue };
-        if pod.spec.and_then(|spec| spec.node_name).is_some() {
-            bound.insert(pod.metadata.name);
-        }
-        if bound.len() == PLACED {
-            return Ok(Instant::now());
-        }
+/// Opens a watch; the returned future tells when it saw the first and the last binding of an application's pods.
+async fn watch_bindings(
+    client: &Client,
+    app: &str,
+) -> Result<impl Future<Output = Result<Range<Instant>, BenchError>> + use<>, BenchError> {
+    let pods: Api<Pod> = Api::default_namespaced(client.clone());
+    let (labels, bound) = (format!("app={app}"), "spec.nodeName!=");
+    let early = pods.list(&ListParams::default().labels(&labels).fields(bound).limit(1)).await?;
+    if !early.items.is_empty() {
+        return Err(BenchError::Failed("the scheduler began before the measurement".to_owned()));
     }
-    Err(BenchError::Failed(format!("only {} of {PLACED} pods were bound in time", bound.len())))
+    let options = WatchParams::default().labels(&labels).fields(bound).disable_bookmarks();
+    let watch = Request::new(pods.resource_url())
+        .watch_metadata(&options, &early.metadata.resource_version.unwrap_or_default());
+    let events = client.request_stream(watch.map_err(kube::Error::BuildRequest)?).await?.lines();
+    // Events are not parsed: this process shares the cores with the server.
+    let added =
+        events.filter_map(async |line| line.ok()?.starts_with(r#"{"type":"ADDED""#).then(Instant::now));
+    Ok(async move {
+        let times: Vec<Instant> = added.take(PLACED).collect().await;
+        match (times.first(), times.get(PLACED - 1)) {
+            (Some(first), Some(last)) => Ok(*first..*last),
+            _ => Err(BenchError::Failed(format!("only {} of {PLACED} pods were bound in time", times.len()))),
+        }
+    })
 }

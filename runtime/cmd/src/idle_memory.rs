@@ -1,4 +1,4 @@
-//! Gives pages of program code back to the kernel once the process is idle.
+//! Gives free heap memory and pages of program code back to the kernel once the process is idle.
 //!
 //! At each page fault in the program's file the kernel maps the 64 KiB around it. Most of the code that
 //! starting a cluster touches never runs again, yet it stays resident: on an idle machine it is more than
@@ -42,9 +42,9 @@ impl Release {
     }
 }
 
-/// Starts the component that gives code back each time the process becomes idle.
+/// Starts the component that gives memory back each time the process becomes idle.
 pub(crate) fn start(components: &mut Components) {
-    components.start("code pages", INTERVAL, release_when_idle);
+    components.start("idle memory", INTERVAL, release_when_idle);
 }
 
 async fn release_when_idle(shutdown: CancellationToken) {
@@ -56,6 +56,8 @@ async fn release_when_idle(shutdown: CancellationToken) {
             () = tokio::time::sleep(INTERVAL) => {}
         }
         if release.is_due(cpu_time().saturating_sub(last)) {
+            // The allocator would keep what a burst of work has freed until the next one.
+            mimalloc::collect(true);
             release_code();
         }
         // The release itself is no work that calls for another one.

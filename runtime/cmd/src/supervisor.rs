@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::components::Components;
 use crate::error::CommandError;
 use crate::server::Stop;
-use crate::{code_pages, logging};
+use crate::{idle_memory, logging};
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl Supervisor {
     /// Starts the components that concern the process as a whole.
     pub(crate) fn start_components(&self, components: &mut Components) {
         if self.owns_process() {
-            code_pages::start(components);
+            idle_memory::start(components);
             start_watchdog(components);
         }
     }

@@ -200,8 +200,8 @@ mod tests {
 
     use super::*;
 
-    fn written(mut value: Value) -> Value {
-        let (tail, metadata_end) = tail(value);
+    fn written(value: Value) -> Value {
+        let (tail, metadata_end) = tail(&value);
         let object = Object {
             key: "ns/a".into(),
             revision: 3,

@@ -36,7 +36,7 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// Measures sampan, and then the `peer` (kube-apiserver and etcd) if there is one.
 pub(crate) async fn run(sampan: &Path, peer: Option<(&Path, &Path)>, pods: usize) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
-    let node = NodeProcess::control_plane(sampan, directory.path()).await?;
+    let node = NodeProcess::control_plane(sampan, directory.path(), &[]).await?;
     let config = node.config().await?;
     Server { name: "sampan", connection: Connection::open(&config).await?, processes: vec![node.id()] }
         .measure(pods)

@@ -5,7 +5,7 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 use serde_json::json;
 
-use super::{PLACED, Rule, object, pod, wait_bound};
+use super::{PLACED, Rule, object, pod, watch_bindings};
 use crate::node::BenchError;
 use crate::report::{millis, row};
 
@@ -16,9 +16,10 @@ pub(super) async fn count_writes(client: &Client) -> Result<(), BenchError> {
         "replicas": PLACED, "selector": {"matchLabels": labels},
         "template": {"metadata": {"labels": labels}, "spec": pod("rollout", 0, Rule::None).get("spec")},
     }}))?;
+    let bindings = watch_bindings(client, "rollout").await?;
     let (before, begin) = (writes(client).await?, std::time::Instant::now());
     Api::default_namespaced(client.clone()).create(&PostParams::default(), &deployment).await?;
-    let bound = wait_bound(client.clone(), "rollout".to_owned()).await?;
+    let bound = bindings.await?.end;
     let written = writes(client).await?.saturating_sub(before);
     row("a deployment of 5,000 replicas, all bound after", millis(bound - begin), "—");
     row("… writes of its controllers, besides a binding for each pod", written, "10,000");
