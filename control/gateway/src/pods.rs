@@ -160,6 +160,11 @@ impl Gateway {
 
 #[async_trait]
 impl PodRoute for Shared {
+    fn is_direct(self: Arc<Self>, node: &str) -> bool {
+        let is_here = self.nodes.lock().current(node).is_some();
+        is_here || Gateway { shared: self }.others().iter().any(|server| server.name == node)
+    }
+
     async fn open(self: Arc<Self>, ask: &Ask) -> Result<Stream, Fault> {
         // Only this process's own node asks here.
         if *ask == Ask::Server {

@@ -190,6 +190,9 @@ impl From<io::Error> for Fault {
 pub trait PodRoute: Send + Sync + 'static {
     /// A stream on which `ask` was answered well.
     async fn open(self: Arc<Self>, ask: &Ask) -> Result<Stream, Fault>;
+
+    /// Whether streams to this node pass no third machine.
+    fn is_direct(self: Arc<Self>, node: &str) -> bool;
 }
 
 /// Opens a stream on a connection and asks. A connection that has ended, or does before the answer, is

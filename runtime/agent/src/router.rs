@@ -15,11 +15,12 @@ use sampan_network::Overlay;
 use sampan_network::overlay::{Machine, PacketLinks};
 use sampan_network::remote::{BoxedDatagrams, BoxedStream, RemotePods};
 use sampan_streaming::upgrade;
-use sampan_transport::{Endpoint, Role, Stream};
+use sampan_transport::{Connection, Endpoint, Role, Stream};
 use tower::ServiceExt;
 
 use crate::packets::Packets;
 use crate::pods::datagrams::OverStream;
+use crate::pods::direct::Direct;
 use crate::pods::{Ask, PodRoute, deliver};
 
 /// Whether an address and port are those of a pod of this node.
@@ -34,6 +35,7 @@ pub struct NodeRouter {
     elsewhere: Arc<OnceLock<Weak<dyn PodRoute>>>,
     endpoint: Arc<OnceLock<Endpoint>>,
     packets: Arc<OnceLock<Packets>>,
+    direct: Direct,
 }
 
 impl std::fmt::Debug for NodeRouter {
@@ -103,12 +105,22 @@ impl NodeRouter {
     pub async fn accept(self) {
         let Some(endpoint) = self.endpoint.get().cloned() else { return };
         while let Some(connection) = endpoint.accept().await {
-            if self.packets.get().is_some_and(|packets| packets.is_known(&connection)) {
-                tokio::spawn(deliver::serve_line(connection, self.clone()));
-            } else {
-                connection.close("this node does not know you");
+            tokio::spawn(self.clone().serve_machine(connection));
+        }
+    }
+
+    /// Serves the streams of another machine as long as it is a node of the cluster.
+    async fn serve_machine(self, connection: Connection) {
+        let is_known = || self.packets().is_some_and(|packets| packets.is_known(&connection));
+        if is_known() {
+            connection.carry_many();
+            while let Ok((purpose, stream)) = connection.accept().await
+                && is_known()
+            {
+                deliver::take(purpose, stream, &self, None);
             }
         }
+        connection.close("this node does not know you");
     }
 
     /// Whether an address belongs to a pod of this node, to which other nodes may connect.
@@ -128,7 +140,15 @@ impl NodeRouter {
         }
         // The cluster has only one machine, or the server is still starting.
         let none = || io::Error::new(io::ErrorKind::HostUnreachable, "there is no connection to other nodes");
-        Ok(self.elsewhere.get().and_then(Weak::upgrade).ok_or_else(none)?.open(ask).await?)
+        let route = self.elsewhere.get().and_then(Weak::upgrade).ok_or_else(none)?;
+        Ok(match (ask, self.packets()) {
+            (Ask::Tcp { node, .. } | Ask::TcpFrom { node, .. } | Ask::Udp { node, .. }, Some(packets))
+                if !route.clone().is_direct(node) =>
+            {
+                self.direct.open(packets, node, ask, route.open(ask)).await?
+            }
+            _ => route.open(ask).await?,
+        })
     }
 
     /// Passes a request to the kubelet; returns 503 if there is none yet.

@@ -1,5 +1,5 @@
-//! Requests per second of the HTTP pod, compared with a plain hyper server in the same run. The guest reads no files
-//! for the requested path, so only HTTP and the guest are measured.
+//! Requests per second of the HTTP pod, compared with a plain hyper server and with `wasmtime serve` in the same run.
+//! The guest reads no files for the requested path, so only HTTP and the guest are measured.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -12,15 +12,17 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::Api;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::process::{Child, Command};
 
 use crate::node::{BenchError, NodeProcess, create_http_pod};
 use crate::report::{millis, percentile, row};
 
+const MODULE: &[u8] = include_bytes!("../../../modules/dist/hello-http.wasm");
 const CONNECTIONS: usize = 16;
 const ROUNDS: usize = 3;
 const ROUND: Duration = Duration::from_secs(4);
 
-pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
+pub(crate) async fn run(sampan: &Path, wasmtime: Option<&Path>) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
     let node = NodeProcess::ready(sampan, &directory.path().join("data"), 250).await?;
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
@@ -28,7 +30,14 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let pod = wait_for_address(&pods).await?;
     let plain = plain_server().await?;
     let (mut of_pod, mut of_plain, mut times) = (Vec::new(), Vec::new(), Vec::new());
+    let mut peer = match wasmtime {
+        Some(program) => Some((wasmtime_serve(program, directory.path()).await?, Vec::new())),
+        None => None,
+    };
     for _ in 0..ROUNDS {
+        if let Some(((_, address), rounds)) = &mut peer {
+            rounds.push(load(*address).await?.len());
+        }
         of_plain.push(load(plain).await?.len());
         let round = load(pod).await?;
         of_pod.push(round.len());
@@ -39,9 +48,14 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let per_second =
         |rounds: &[usize]| rounds.get(ROUNDS / 2).copied().unwrap_or(0) as f64 / ROUND.as_secs_f64();
     let (pod, plain) = (per_second(&of_pod), per_second(&of_plain));
-    row("HTTP pod, requests per second", format!("{pod:.0}"), "≥ wasmtime serve");
+    row("HTTP pod, requests per second", format!("{pod:.0}"), "—");
     row("plain hyper in the same run", format!("{plain:.0}"), "—");
     row("HTTP pod / plain hyper", format!("{:.2}", pod / plain), "0.5");
+    if let Some((_, mut rounds)) = peer {
+        rounds.sort_unstable();
+        let peer = per_second(&rounds);
+        row("HTTP pod / wasmtime serve", format!("{pod:.0} / {peer:.0} = {:.2}", pod / peer), "2");
+    }
     row("HTTP pod, p50", millis(percentile(&mut times, 0.5)), "—");
     row("HTTP pod, p99", millis(percentile(&mut times, 0.99)), "—");
     node.stop()
@@ -59,6 +73,25 @@ pub(crate) async fn wait_for_address(pods: &Api<Pod>) -> Result<SocketAddr, Benc
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Err(BenchError::Failed("the HTTP pod did not run".to_owned()))
+}
+
+/// Starts `wasmtime serve` with the pod's module and its own defaults. It ends when the process is dropped.
+async fn wasmtime_serve(program: &Path, directory: &Path) -> Result<(Child, SocketAddr), BenchError> {
+    let (module, address) =
+        (directory.join("hello-http.wasm"), TcpListener::bind("127.0.0.1:0").await?.local_addr()?);
+    std::fs::write(&module, MODULE)?;
+    let mut process = Command::new(program)
+        .args(["serve", "-Scli", "-Ccache=n", "--addr", &address.to_string()])
+        .arg(module)
+        .kill_on_drop(true)
+        .spawn()?;
+    while TcpStream::connect(address).await.is_err() {
+        if let Some(status) = process.try_wait()? {
+            return Err(BenchError::Failed(format!("wasmtime serve ended: {status}")));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok((process, address))
 }
 
 async fn plain_server() -> Result<SocketAddr, BenchError> {

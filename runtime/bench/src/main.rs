@@ -56,6 +56,9 @@ struct Args {
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
+    /// The wasmtime whose `serve` an HTTP pod is compared with
+    #[arg(long)]
+    wasmtime: Option<PathBuf>,
     /// The etcd to compare with
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
@@ -167,7 +170,7 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Pods => pod_start::run(&args.sampan, args.in_a_row, args.at_once).await,
         Section::Exec => exec::run(&args.sampan).await,
         Section::Inside => inside::run(&args.sampan, args.idle_seconds).await,
-        Section::Http => http_load::run(&args.sampan).await,
+        Section::Http => http_load::run(&args.sampan, args.wasmtime.as_deref()).await,
         Section::Linux => {
             let wasm_pods = args.density.first().copied().unwrap_or(0);
             linux::run(&args.sampan, args.idle_seconds, (args.linux_pods, wasm_pods)).await

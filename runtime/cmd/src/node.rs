@@ -9,7 +9,7 @@ use sampan_client::{ApiLink, SharedInformers};
 use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::ingress::Counts;
 use sampan_network::policy::guard;
-use sampan_network::{Cidrs, FarPods, Overlay, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp};
+use sampan_network::{Cidrs, FarPods, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp};
 use sampan_wasm::engine::Engines;
 use sampan_wasm::images::ImageStore;
 use sampan_wasm::{RuntimeConfig, WasmRuntime};
@@ -82,15 +82,16 @@ pub(crate) async fn start(
     resolver::follow(components, api.client.clone(), names.clone());
     let addresses = watch::channel(BTreeSet::from_iter(network.node_addresses()));
     let policies = Policies::new(&settings.name, place.cluster_cidr, network.net(), addresses.1.clone());
-    let cluster = Arc::new(ClusterNetwork::new(place, &network, services, names, policies.clone()));
+    let cluster =
+        Arc::new(ClusterNetwork::new(&settings.name, place, &network, services, names, policies.clone()));
     let (runtime, images) = containers(settings, &network, cluster.clone())?;
-    let counts = Counts::default();
+    let (counts, handlers) = (Counts::default(), Arc::new(services::Handlers(runtime.clone())));
     let around = services::Surroundings {
         node: &settings.name,
         place,
         pods: &network,
         network: &cluster,
-        runtime: runtime.clone(),
+        handlers: handlers.clone(),
         client: api.client.clone(),
         addresses,
         settings,
@@ -99,9 +100,7 @@ pub(crate) async fn start(
     };
     services::start(components, &mut informers, around)?;
     if api.link.is_some() {
-        let overlay = other_nodes(components, settings, place, &network, api.client.clone(), reached);
-        let elsewhere = reached.elsewhere();
-        cluster.reach_far(FarPods::new(place.cluster_cidr, network.net(), overlay, elsewhere));
+        other_nodes(components, &cluster, place, &network, api.client.clone(), reached);
     }
     let known = sampan_kubelet::services::Services {
         services: Some(informers.reader()),
@@ -112,6 +111,7 @@ pub(crate) async fn start(
     let (runtime, images) =
         linux::beside((Arc::new(runtime), images), settings, &network, place.cluster_cidr).await?;
     if images.has_linux() {
+        cluster.expect_linux_pods();
         guard_linux_pods(components, &policies, &cluster);
     }
     let mut config = sampan_kubelet::Config::new(
@@ -131,6 +131,7 @@ pub(crate) async fn start(
     config.link = api.link;
     config.clock_skew = api.clock_skew;
     config.ingress = counts;
+    config.local_pods = Some(handlers);
     config.policies = Some(policies.clone());
     start_kubelet(components, settings, config, (network, policies), reached).await
 }
@@ -206,20 +207,20 @@ fn guard_linux_pods(components: &mut Components, policies: &Policies, cluster: &
 /// Connects this node's pods with the pods of other nodes.
 fn other_nodes(
     components: &mut Components,
-    settings: &NodeSettings,
+    cluster: &ClusterNetwork,
     place: &Place,
     network: &PodNetwork,
     client: kube::Client,
     reached: &NodeRouter,
-) -> Overlay {
-    let overlay = Overlay::new(&settings.name, place.cluster_cidr, network.net());
+) {
+    let overlay = cluster.overlay.clone();
     let links = reached.carry_packets(overlay.clone());
     let routed = *network.how() == SetUp::Routed;
     let running = overlay.clone();
     components.start("other nodes' pods", WATCH_STOP_TIMEOUT, |shutdown| {
         running.run(client, links, routed, shutdown)
     });
-    overlay
+    cluster.reach_far(FarPods::new(place.cluster_cidr, network.net(), overlay, reached.elsewhere()));
 }
 
 /// The largest number of pods: the configured one, or less if the machine's limits are lower.

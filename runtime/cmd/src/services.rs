@@ -19,8 +19,8 @@ use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::remote::RemotePods;
 use sampan_network::service::{PortName, Protocol};
 use sampan_network::{
-    Announcer, Family, FarPods, IngressConfig, IngressProxy, LocalPods, PodNetwork, Policies, Proxy,
-    ProxyConfig, ServiceRange, own_addresses,
+    Announcer, Family, FarPods, IngressConfig, IngressProxy, LocalHandler, LocalPods, Overlay, PodNetwork,
+    Policies, Proxy, ProxyConfig, ServiceRange, own_addresses,
 };
 use sampan_wasm::{HostNetwork, MadeBy, ResolveError, Transport, WasmRuntime};
 use tokio::sync::watch;
@@ -41,6 +41,7 @@ pub(crate) struct ClusterNetwork {
     services: ServiceRange,
     names: Arc<Resolver>,
     policies: Policies,
+    pub(crate) overlay: Overlay,
     /// Set after the runtime was created, because the proxy needs it.
     proxy: OnceLock<Proxy>,
     /// Set in clusters of several machines.
@@ -49,6 +50,7 @@ pub(crate) struct ClusterNetwork {
 
 impl ClusterNetwork {
     pub(crate) fn new(
+        node: &str,
         place: &Place,
         pods: &PodNetwork,
         services: ServiceRange,
@@ -61,12 +63,20 @@ impl ClusterNetwork {
         for range in [place.cluster_cidr, place.service_cidr, pods.net()] {
             host.ranges.extend(range.iter());
         }
-        Self { host, services, names, policies, proxy: OnceLock::new(), far: OnceLock::new() }
+        let overlay = Overlay::new(node, place.cluster_cidr, pods.net());
+        Self { host, services, names, policies, overlay, proxy: OnceLock::new(), far: OnceLock::new() }
     }
 
     /// The range of service addresses on this machine.
     pub(crate) fn services(&self) -> &ServiceRange {
         &self.services
+    }
+
+    /// Tells the proxy that this node can run Linux pods.
+    pub(crate) fn expect_linux_pods(&self) {
+        if let Some(proxy) = self.proxy.get() {
+            proxy.expect_linux_pods();
+        }
     }
 
     /// Sets the connections to pods of other nodes, which pods use from then on. Only the first call has an effect.
@@ -103,9 +113,13 @@ impl sampan_wasm::PodConnectivity for ClusterNetwork {
             Transport::Udp => Protocol::Udp,
         };
         let meant = self.far.get().map_or(remote, |far| far.meant(remote));
-        // For services, the proxy checks the policies, because it selects the endpoint.
-        self.host.may_connect(pod, remote, by)
-            && (self.services.contains(remote.ip()) || self.policies.may_connect(&key(pod), meant, protocol))
+        let is_allowed = if self.services.contains(remote.ip()) {
+            // For connections, the proxy checks the policies when it selects the endpoint.
+            by == Transport::Tcp || self.proxy.get().is_none_or(|proxy| proxy.may_send(&key(pod), remote))
+        } else {
+            self.policies.may_connect(&key(pod), meant, protocol)
+        };
+        is_allowed && self.host.may_connect(pod, remote, by)
     }
 
     fn may_accept(&self, pod: &PodRef, remote: SocketAddr) -> bool {
@@ -166,11 +180,16 @@ fn key(pod: &PodRef) -> ObjectKey {
 }
 
 /// The HTTP handlers of this node's runtime.
-struct Handlers(WasmRuntime);
+pub(crate) struct Handlers(pub(crate) WasmRuntime);
 
 impl LocalPods for Handlers {
     fn hand_over(&self, to: SocketAddr, connection: TcpStream, client: SocketAddr) -> Result<(), TcpStream> {
         self.0.hand_over(to, connection, client)
+    }
+
+    fn handler(&self, to: SocketAddr) -> Option<LocalHandler> {
+        let call = self.0.handler(to)?;
+        Some(Box::new(|request| Box::pin(call.send(request))))
     }
 }
 
@@ -180,7 +199,7 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) place: &'a Place,
     pub(crate) pods: &'a PodNetwork,
     pub(crate) network: &'a Arc<ClusterNetwork>,
-    pub(crate) runtime: WasmRuntime,
+    pub(crate) handlers: Arc<Handlers>,
     pub(crate) client: kube::Client,
     /// The machine's own addresses, with the sender that updates them.
     pub(crate) addresses: (watch::Sender<BTreeSet<IpAddr>>, watch::Receiver<BTreeSet<IpAddr>>),
@@ -211,7 +230,8 @@ pub(crate) fn start(
         services: services.clone(),
         addresses: addresses.clone(),
         policies: around.network.policies.clone(),
-        local_pods: Arc::new(Handlers(around.runtime)),
+        local_pods: around.handlers,
+        routed: around.network.overlay.routed(),
         remote: Some(around.remote),
         report: Arc::new(move |port, reason, text| match reason {
             WAITS => drop(tokio::spawn(wake(asking.clone(), reference(port), node.clone(), text))),

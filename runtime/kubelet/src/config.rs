@@ -111,6 +111,8 @@ pub struct Config {
     pub ingress: sampan_network::ingress::Counts,
     /// The network policies, which must know a pod before it starts.
     pub policies: Option<sampan_network::Policies>,
+    /// The HTTP handlers of this process, which probes reach without a connection.
+    pub local_pods: Option<Arc<dyn sampan_network::LocalPods>>,
     /// The container runtime.
     pub runtime: Arc<dyn ContainerRuntime>,
     /// The image service.
@@ -188,6 +190,7 @@ impl Config {
             clock_skew: None,
             ingress: sampan_network::ingress::Counts::default(),
             policies: None,
+            local_pods: None,
             runtime,
             images,
             network,

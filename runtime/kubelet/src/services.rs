@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, Service};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use sampan_client::Reader;
+use sampan_network::service::{CachedEndpoint, CachedService, CachedSlice};
 
 use crate::pod::spec;
 use crate::pod::state::EndpointState;
@@ -21,9 +21,9 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default)]
 pub struct Services {
     /// All services.
-    pub services: Option<Reader<Service>>,
+    pub services: Option<Reader<CachedService>>,
     /// Their endpoints.
-    pub slices: Option<Reader<EndpointSlice>>,
+    pub slices: Option<Reader<CachedSlice>>,
 }
 
 impl Services {
@@ -76,65 +76,56 @@ impl Services {
     }
 }
 
-fn is_of(endpoint: &Endpoint, uid: &str) -> bool {
-    endpoint.target_ref.as_ref().is_some_and(|target| target.uid.as_deref() == Some(uid))
+fn is_of(endpoint: &CachedEndpoint, uid: &str) -> bool {
+    endpoint.uid.as_deref() == Some(uid)
 }
 
-fn endpoint_condition(endpoint: &Endpoint) -> EndpointState {
-    let Some(conditions) = &endpoint.conditions else { return EndpointState::Ready };
-    let ready = conditions.ready.unwrap_or(true);
-    match conditions.terminating {
-        Some(true) if ready || conditions.serving != Some(false) => EndpointState::Terminating,
-        Some(true) => EndpointState::Absent,
-        _ if ready => EndpointState::Ready,
+fn endpoint_condition(endpoint: &CachedEndpoint) -> EndpointState {
+    match endpoint.terminating {
+        true if endpoint.ready || endpoint.serving => EndpointState::Terminating,
+        false if endpoint.ready => EndpointState::Ready,
         _ => EndpointState::Absent,
     }
 }
 
-fn is_for(service: &Service, namespace: &str, links: bool) -> bool {
+fn is_for(service: &CachedService, namespace: &str, links: bool) -> bool {
     let of = service.metadata.namespace.as_deref().unwrap_or_default();
     let is_api = (of, service.metadata.name.as_deref().unwrap_or_default()) == API;
-    address(service).is_some() && (is_api || (links && of == namespace))
+    !service.addresses.is_empty() && (is_api || (links && of == namespace))
 }
 
-/// The service's address; headless ones have none.
-fn address(service: &Service) -> Option<&str> {
-    let address = service.spec.as_ref()?.cluster_ip.as_deref()?;
-    (!address.is_empty() && address != "None").then_some(address)
-}
-
-fn api_service(host: &str, port: u16) -> Service {
+fn api_service(host: &str, port: u16) -> CachedService {
     use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
     let port = ServicePort { name: Some("https".into()), port: port.into(), ..Default::default() };
     let spec = ServiceSpec { cluster_ip: Some(host.into()), ports: Some(vec![port]), ..Default::default() };
-    Service { spec: Some(spec), ..Default::default() }
+    Service { spec: Some(spec), ..Default::default() }.into()
 }
 
 /// The variables of one service, in Docker's and in Kubernetes' form.
-fn variables(name: &str, service: &Service) -> Vec<(String, String)> {
+fn variables(name: &str, service: &CachedService) -> Vec<(String, String)> {
     let shout = |text: &str| text.replace('-', "_").to_ascii_uppercase();
-    let (prefix, Some(host)) = (shout(name), address(service)) else { return Vec::new() };
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    let bracketed = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let mut all = vec![(format!("{prefix}_SERVICE_HOST"), host.to_owned())];
+    let (prefix, Some(host)) = (shout(name), service.addresses.first()) else { return Vec::new() };
+    let ports = service.ports.iter();
+    let bracketed = if host.is_ipv6() { format!("[{host}]") } else { host.to_string() };
+    let mut all = vec![(format!("{prefix}_SERVICE_HOST"), host.to_string())];
     for (index, port) in ports.clone().enumerate() {
         if index == 0 {
-            all.push((format!("{prefix}_SERVICE_PORT"), port.port.to_string()));
+            all.push((format!("{prefix}_SERVICE_PORT"), port.number.to_string()));
         }
-        if let Some(name) = port.name.as_deref().filter(|name| !name.is_empty()) {
-            all.push((format!("{prefix}_SERVICE_PORT_{}", shout(name)), port.port.to_string()));
+        if !port.name.is_empty() {
+            all.push((format!("{prefix}_SERVICE_PORT_{}", shout(&port.name)), port.number.to_string()));
         }
     }
     for (index, port) in ports.enumerate() {
-        let protocol = port.protocol.as_deref().unwrap_or("TCP");
-        let url = format!("{}://{bracketed}:{}", protocol.to_ascii_lowercase(), port.port);
+        let protocol = port.protocol;
+        let url = format!("{}://{bracketed}:{}", protocol.to_ascii_lowercase(), port.number);
         if index == 0 {
             all.push((format!("{prefix}_PORT"), url.clone()));
         }
-        let link = format!("{prefix}_PORT_{}_{}", port.port, protocol.to_ascii_uppercase());
+        let link = format!("{prefix}_PORT_{}_{}", port.number, protocol.to_ascii_uppercase());
         all.push((format!("{link}_PROTO"), protocol.to_ascii_lowercase()));
-        all.push((format!("{link}_PORT"), port.port.to_string()));
-        all.push((format!("{link}_ADDR"), host.to_owned()));
+        all.push((format!("{link}_PORT"), port.number.to_string()));
+        all.push((format!("{link}_ADDR"), host.to_string()));
         all.push((link, url));
     }
     all
@@ -146,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    fn service(value: Value) -> Service {
+    fn service(value: Value) -> CachedService {
         serde_json::from_value(value).unwrap()
     }
 

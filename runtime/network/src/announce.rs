@@ -14,20 +14,19 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::packet_route::link::LinkAttribute;
-use sampan_api::ingress::BALANCER_NODE;
-use sampan_client::{Reader, SharedInformers};
+use sampan_client::{Change, Reader, SharedInformers};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::neighbours;
 use crate::own_addresses::{address_of, is_own};
 use crate::route::{add_address, explain, remove_address, with_handle};
+use crate::service::CachedService;
 
 /// The lifetime of an address on the interface, unless it is renewed: shorter than the time after which a node counts
 /// as lost.
@@ -45,7 +44,7 @@ const ANY: &str = "wasm";
 pub struct Announcer {
     node: String,
     client: kube::Client,
-    services: Reader<Service>,
+    services: Reader<CachedService>,
     changed: Arc<Notify>,
     held: watch::Sender<BTreeSet<IpAddr>>,
 }
@@ -60,7 +59,14 @@ impl Announcer {
     ) -> (Self, watch::Receiver<BTreeSet<IpAddr>>) {
         let changed = Arc::new(Notify::new());
         let told = Arc::clone(&changed);
-        informers.on_change::<Service>(move |_| told.notify_one());
+        informers.on_change::<CachedService>(move |change| {
+            let is_announced = |service: &CachedService| service.options().balancer_node.is_some();
+            if is_announced(change.object())
+                || matches!(change, Change::Updated { old, .. } if is_announced(old))
+            {
+                told.notify_one();
+            }
+        });
         let (held, published) = watch::channel(BTreeSet::new());
         (Self { node: node.to_owned(), client, services: informers.reader(), changed, held }, published)
     }
@@ -125,16 +131,12 @@ impl Announcer {
 }
 
 /// The load balancer addresses of the services whose annotation names this node.
-fn wanted(services: &[Arc<Service>], node: &str) -> BTreeSet<IpAddr> {
-    let named = |service: &&Arc<Service>| {
-        let annotations = service.metadata.annotations.as_ref();
-        annotations.and_then(|all| all.get(BALANCER_NODE)).is_some_and(|named| named == node)
-    };
-    let points = services
+fn wanted(services: &[Arc<CachedService>], node: &str) -> BTreeSet<IpAddr> {
+    let named = services
         .iter()
-        .filter(named)
-        .filter_map(|service| service.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref());
-    points.flatten().filter_map(|point| point.ip.as_ref()?.parse().ok()).collect()
+        .map(|service| service.options())
+        .filter(|options| options.balancer_node.as_deref() == Some(node));
+    named.flat_map(|options| &options.balancers).copied().collect()
 }
 
 /// Renews an address, or adds it to the interface whose network contains it. Returns the interface's name.
@@ -175,13 +177,14 @@ async fn send_announcements(interface: String, address: IpAddr) {
 
 #[cfg(test)]
 mod tests {
+    use sampan_api::ingress::BALANCER_NODE;
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn a_node_answers_for_the_services_that_name_it() {
-        let service = |node: &str, ip: &str| -> Arc<Service> {
+        let service = |node: &str, ip: &str| -> Arc<CachedService> {
             let object = json!({"metadata": {"name": "s", "annotations": {BALANCER_NODE: node}},
                 "status": {"loadBalancer": {"ingress": [{"ip": ip}]}}});
             Arc::new(serde_json::from_value(object).unwrap())

@@ -163,7 +163,6 @@ async fn carry(
     node: &str,
     to: SocketAddr,
 ) -> io::Result<()> {
-    connection.set_nodelay(true)?;
     let dialled = timeout(DIAL, remote.connect_from(node, to, client.ip())).await;
     let ended = match dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(mut pod) => both_ways(&mut connection, &mut pod).await,

@@ -8,8 +8,7 @@ use std::io;
 
 use ipnet::IpNet;
 
-use crate::netfilter::{self, Chain, Message, expression, number, value};
-use crate::packet::octets;
+use crate::netfilter::{self, Chain, Message, expression, within};
 use crate::{Cidrs, Family};
 
 /// The chain for outgoing packets, with the priority of address translation.
@@ -36,27 +35,6 @@ fn table(pods: IpNet, cluster: IpNet) -> Vec<Message> {
         &format!("sampan-{}", pods.network()).replace(':', "-"),
         &[(chain, vec![expressions.concat()])],
     )
-}
-
-/// Matches packets whose address at this offset is (or is not) in a range.
-fn within(offset: u32, range: IpNet, wanted: bool) -> Vec<Vec<u8>> {
-    let family = Family::of(range.addr());
-    let (_, length) = family.source_field();
-    // Loads the address from the network header into register 1, masks it, and compares.
-    vec![
-        expression("payload", &[number(1, 1), number(2, 1), number(3, offset), number(4, length)]),
-        expression(
-            "bitwise",
-            &[
-                number(1, 1),
-                number(2, 1),
-                number(3, length),
-                value(4, &octets(range.netmask())),
-                value(5, &octets(family.unspecified())),
-            ],
-        ),
-        expression("cmp", &[number(1, 1), number(2, u32::from(!wanted)), value(3, &octets(range.network()))]),
-    ]
 }
 
 #[cfg(test)]

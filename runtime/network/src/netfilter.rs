@@ -3,24 +3,30 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use ipnet::IpNet;
 use rustix::net::netlink::{self, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 
 use crate::Family;
+use crate::packet::octets;
 
 // Numbers of <linux/netlink.h> and <linux/netfilter/nf_tables.h>.
 pub(crate) const REQUEST: u16 = 1;
 pub(crate) const ACK: u16 = 4;
 pub(crate) const CREATE: u16 = 0x400;
+pub(crate) const DUMP: u16 = 0x300;
 const APPEND: u16 = 0x800;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
 pub(crate) const NFTABLES: u16 = 10;
 pub(crate) const NEW_TABLE: u16 = NFTABLES << 8;
-const DELETE_TABLE: u16 = (NFTABLES << 8) | 2;
+pub(crate) const DELETE_TABLE: u16 = (NFTABLES << 8) | 2;
 const NEW_CHAIN: u16 = (NFTABLES << 8) | 3;
+const GET_CHAIN: u16 = (NFTABLES << 8) | 4;
 const NEW_RULE: u16 = (NFTABLES << 8) | 6;
 pub(crate) const IPV4: u8 = 2;
+const INPUT: u32 = 1;
+const FORWARD: u32 = 2;
 const NESTED: u16 = 0x8000;
 const ERROR: u16 = 2;
 /// The length in bytes of the netlink header that each message begins with.
@@ -240,6 +246,38 @@ pub(crate) fn value(kind: u16, bytes: &[u8]) -> Vec<u8> {
 /// One expression of a rule.
 pub(crate) fn expression(name: &str, parts: &[Vec<u8>]) -> Vec<u8> {
     nested(1, &[text(1, name), nested(2, parts)])
+}
+
+/// Matches packets whose address at this offset is (or is not) in a range.
+pub(crate) fn within(offset: u32, range: IpNet, wanted: bool) -> Vec<Vec<u8>> {
+    let family = Family::of(range.addr());
+    let (_, length) = family.source_field();
+    // Loads the address from the network header into register 1, masks it, and compares.
+    vec![
+        expression("payload", &[number(1, 1), number(2, 1), number(3, offset), number(4, length)]),
+        expression(
+            "bitwise",
+            &[
+                number(1, 1),
+                number(2, 1),
+                number(3, length),
+                value(4, &octets(range.netmask())),
+                value(5, &octets(family.unspecified())),
+            ],
+        ),
+        expression("cmp", &[number(1, 1), number(2, u32::from(!wanted)), value(3, &octets(range.network()))]),
+    ]
+}
+
+/// Whether rules of nftables or iptables look at incoming or forwarded packets.
+pub(crate) fn has_firewall(socket: &OwnedFd) -> io::Result<bool> {
+    let request = Message { kind: GET_CHAIN, flags: REQUEST | DUMP, family: 0, about: 0, body: Vec::new() };
+    let chains = exchange(socket, &request.encode(0))?;
+    let fields = messages(&chains).flat_map(|(_, chain)| attributes(chain.get(4..).unwrap_or_default()));
+    let mut hooks = fields.filter(|(kind, _)| *kind == 4).flat_map(|(_, hook)| attributes(hook));
+    let legacy = std::fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
+    Ok(hooks.any(|(kind, hook)| kind == 1 && (hook == INPUT.to_be_bytes() || hook == FORWARD.to_be_bytes()))
+        || legacy.contains("filter"))
 }
 
 #[cfg(test)]

@@ -101,6 +101,11 @@ impl CpuAccount {
         self.used.load(Relaxed)
     }
 
+    /// The time until the container may run again under its limit; `None` if it may now.
+    pub(crate) fn debt(&self) -> Option<Duration> {
+        self.charge(0)
+    }
+
     fn charge(&self, used: u64) -> Option<Duration> {
         self.used.fetch_add(used, Relaxed);
         let limit = self.limit_millis.load(Relaxed);

@@ -1,11 +1,10 @@
 //! The wasmtime engines of a node and the one place where they are configured.
 //!
-//! Two engines share the same compile-time settings, so that code which was compiled once (by the
-//! compiler's child process, see `artifact`) loads into either. The engine for commands has long-lived instances
-//! and allocates memory on demand; the engine for HTTP handlers has short-lived instances from a pool. Nothing here
-//! loads or runs a module.
+//! The engine for commands has long-lived instances and allocates memory on demand; those for HTTP handlers have
+//! short-lived instances from a pool. Nothing here loads or runs a module.
 
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig};
 
@@ -21,21 +20,21 @@ pub const FUEL_YIELD_INTERVAL: u64 = 1_000_000;
 pub enum EngineClass {
     /// Long-lived instances, memory on demand.
     Command,
-    /// `wasi:http` instances: pooled, warm memory kept.
+    /// `wasi:http` instances: pooled, warm memory kept. It has no asynchronous functions, for which wasmtime would
+    /// track a task around every call to the host.
     Handler,
+    /// The same with asynchronous functions, as WASI 0.3 has them.
+    AsyncHandler,
 }
 
-/// The configuration of an engine class. The compiler uses it too: the settings that affect
-/// compiled code are the same for both classes.
+/// The configuration of an engine class, without its pool, which does not affect compiled code.
 #[must_use]
 pub fn config(class: EngineClass) -> Config {
     let mut config = Config::new();
     // At the yield points that fuel causes, a guest can be throttled, descheduled and ended.
     // Epochs would need a thread that ticks, and both together cost half as much again as either.
     config.consume_fuel(true);
-    if class == EngineClass::Handler {
-        config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool()));
-    }
+    config.concurrency_support(class != EngineClass::Handler);
     config
 }
 
@@ -61,6 +60,12 @@ fn pool() -> PoolingAllocationConfig {
     pool
 }
 
+/// An engine with a pool; `None` if the address space is too small for one.
+fn pooled(class: EngineClass) -> Option<Engine> {
+    let engine = Engine::new(config(class).allocation_strategy(InstanceAllocationStrategy::Pooling(pool())));
+    engine.inspect_err(|error| tracing::warn!(error = %format!("{error:#}"), "no pool of instances: handlers start slower")).ok()
+}
+
 /// Why the engines could not be created.
 #[derive(Debug, thiserror::Error)]
 #[error("wasmtime cannot run on this machine: {0}")]
@@ -70,26 +75,27 @@ pub struct EngineError(String);
 #[derive(Clone)]
 pub struct Engines {
     command: Engine,
+    /// Created for the first module that needs it.
+    async_handler: Arc<OnceLock<Engine>>,
     handler: Engine,
     pooled: bool,
 }
 
 impl Engines {
-    /// Creates both engines. If the address space is too small for the pool (because of a limit on
+    /// Creates the engines. If the address space is too small for the pool (because of a limit on
     /// virtual memory), handlers allocate their memory on demand too; see [`Engines::pooled`].
     ///
     /// # Errors
     /// When wasmtime does not support this machine.
     pub fn new() -> Result<Self, EngineError> {
-        let command =
-            Engine::new(&config(EngineClass::Command)).map_err(|e| EngineError(format!("{e:#}")))?;
-        match Engine::new(&config(EngineClass::Handler)) {
-            Ok(handler) => Ok(Self { command, handler, pooled: true }),
-            Err(error) => {
-                tracing::warn!(error = %format!("{error:#}"), "no pool of instances: handlers start slower");
-                Ok(Self { handler: command.clone(), command, pooled: false })
-            }
-        }
+        let on_demand = |class| Engine::new(&config(class)).map_err(|e| EngineError(format!("{e:#}")));
+        let (command, handler) = (on_demand(EngineClass::Command)?, pooled(EngineClass::Handler));
+        Ok(Self {
+            command,
+            async_handler: Arc::default(),
+            pooled: handler.is_some(),
+            handler: handler.map_or_else(|| on_demand(EngineClass::Handler), Ok)?,
+        })
     }
 
     /// The engine of a class.
@@ -98,6 +104,9 @@ impl Engines {
         match class {
             EngineClass::Command => &self.command,
             EngineClass::Handler => &self.handler,
+            EngineClass::AsyncHandler => {
+                self.async_handler.get_or_init(|| pooled(class).unwrap_or_else(|| self.command.clone()))
+            }
         }
     }
 
@@ -127,11 +136,11 @@ mod tests {
     }
 
     #[test]
-    fn code_compiled_for_one_class_loads_into_the_other() {
+    fn asynchronous_handlers_can_run_in_the_engine_for_commands() {
         let engines = Engines::new().unwrap();
         assert_eq!(
             compatibility(engines.get(EngineClass::Command)),
-            compatibility(engines.get(EngineClass::Handler))
+            compatibility(engines.get(EngineClass::AsyncHandler))
         );
     }
 }

@@ -36,7 +36,7 @@ mod together;
 mod toolbox;
 
 pub use artifact::compile_child_main;
-pub use handler::HandlerSettings;
+pub use handler::{HandlerCall, HandlerSettings};
 pub use logs::Rotation;
 pub use net::{HostNetwork, MadeBy, PodConnectivity, ResolveError, Transport};
 pub use node::NodeFacts;

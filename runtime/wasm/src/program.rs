@@ -95,9 +95,11 @@ impl Programs {
             }
             ArtifactKind::Component(component) => component,
         };
-        let linker = match artifact.flavor.engine_class() {
-            EngineClass::Command => &self.command,
-            EngineClass::Handler => &self.handler,
+        // Other engines are rare, so their linkers are not kept.
+        let mut kept = [&self.command, &self.handler].into_iter();
+        let linker = match kept.find(|linker| wasmtime::Engine::same(linker.engine(), component.engine())) {
+            Some(linker) => linker,
+            None => &component_linker(component.engine())?,
         };
         let (pre, imports) = host::link(linker, component)?;
         let run = match artifact.flavor {
@@ -121,9 +123,11 @@ impl Programs {
 fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Linker<Guest>> {
     let mut linker = component::Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
-    wasmtime_wasi::p3::add_to_linker(&mut linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
-    wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
+    if engine.get_concurrency_support() {
+        wasmtime_wasi::p3::add_to_linker(&mut linker)?;
+        wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
+    }
     net::add_to_linker(&mut linker)?;
     Ok(linker)
 }

@@ -28,7 +28,7 @@ use crate::container::Container;
 use crate::cpu::Turns;
 use crate::engine::{Engines, HANDLER_INSTANCES};
 use crate::exit::Ended;
-use crate::handler::{HandlerAddresses, HandlerSettings};
+use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
 use crate::logs::Rotation;
 use crate::net::{HostNetwork, PodConnectivity, PodNet};
 use crate::node::{self, NodeFacts};
@@ -220,6 +220,12 @@ impl WasmRuntime {
         // A socket belongs to the tokio runtime in which it is registered.
         let _entered = self.inner.threads.http().enter();
         handler.take(connection, client)
+    }
+
+    /// The HTTP handler that listens at `to`, for one request without a connection.
+    #[must_use]
+    pub fn handler(&self, to: SocketAddr) -> Option<HandlerCall> {
+        HandlerCall::new(self.inner.handler_addresses.find(to)?, self.inner.threads.http())
     }
 
     /// The engines into which artifacts are loaded.

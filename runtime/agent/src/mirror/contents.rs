@@ -18,7 +18,7 @@ const URGENT_DELAY: Duration = Duration::from_secs(1);
 const WRITE_DELAY: Duration = Duration::from_secs(300);
 
 /// An object from a server, perhaps with changes that the node itself made.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Row {
     /// Its JSON, without the resourceVersion.
     pub(crate) value: Bytes,
@@ -27,7 +27,7 @@ pub(crate) struct Row {
 }
 
 /// A service account's token, as the server returned it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct TokenRow {
     /// The UID of the pod that it is bound to; empty if it is not bound.
     pub(crate) pod: String,
@@ -36,7 +36,7 @@ pub(crate) struct TokenRow {
 }
 
 /// The whole content.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Contents {
     /// Objects by their keys in a store.
     pub(crate) rows: BTreeMap<Bytes, Row>,

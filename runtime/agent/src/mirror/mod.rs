@@ -11,6 +11,7 @@ mod seal;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,9 @@ use store::CopyStore;
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many missing objects are remembered; then the list is cleared.
 const MAX_ABSENT: usize = 4096;
+/// A buffer of this size is mapped on its own: only its used pages take memory, and only until it is dropped. The
+/// allocator would keep a smaller one, once for each thread that has written the file.
+const MAPPED: usize = 33 << 20;
 /// The pause after a failed write.
 const RETRY: Duration = Duration::from_secs(60);
 
@@ -57,6 +61,7 @@ pub struct Mirror {
     limit: usize,
     path: PathBuf,
     seal: Seal,
+    hasher: RandomState,
     held: Mutex<Contents>,
     /// The servers' versions of objects that this node has changed since it received them.
     sent: Mutex<BTreeMap<Bytes, Bytes>>,
@@ -74,8 +79,8 @@ pub struct Mirror {
 struct Saving {
     due: Option<Instant>,
     last: Option<Instant>,
-    /// The content that was written last.
-    written: Option<Contents>,
+    /// The hash of the content that was written last.
+    written: u64,
 }
 
 impl std::fmt::Debug for Mirror {
@@ -98,12 +103,14 @@ impl Mirror {
         let held = read(&path, &seal);
         let store = Arc::new(CopyStore::new());
         store.reset(held.rows.iter().map(|(key, row)| (key.clone(), row.value.clone(), row.revision)));
-        let saving = Saving { written: Some(held.clone()), ..Saving::default() };
+        let hasher = RandomState::new();
+        let saving = Saving { written: hasher.hash_one(&held), ..Saving::default() };
         Ok(Arc::new(Self {
             node: config.node,
             limit: config.limit,
             path,
             seal,
+            hasher,
             held: Mutex::new(held),
             sent: Mutex::default(),
             store,
@@ -165,7 +172,8 @@ impl Mirror {
         }
         sampan_api::meta::remove(&mut object, "managedFields");
         let Some(mut new) = stored::encode(resource, object) else { return };
-        // The encoder's buffer is up to twice as large as the text.
+        // The encoder's buffers are up to twice as large as the texts.
+        new.key = Bytes::copy_from_slice(&new.key);
         new.value = Bytes::copy_from_slice(&new.value);
         let mut held = self.held.lock();
         let old = held.rows.get(&new.key);
@@ -366,19 +374,23 @@ impl Mirror {
             let mut held = self.held.lock();
             let unused = held.forget_unused();
             unused.iter().for_each(|key| self.store.remove(key));
-            let contents = held.within(self.limit).without_leases();
-            if saving.written.as_ref() == Some(&contents) {
-                return Ok(());
-            }
-            contents
+            held.within(self.limit).without_leases()
         };
         let own = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || {
-            own.write(&contents)?;
-            Ok(contents)
-        });
-        let written = written.await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        let contents = written.map_err(|source| AgentError::File { path: self.path.clone(), source })?;
+        let written = tokio::task::spawn_blocking(move || own.write(&contents)).await;
+        written
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|source| AgentError::File { path: self.path.clone(), source })
+    }
+
+    fn write(&self, contents: &Contents) -> std::io::Result<()> {
+        let hash = self.hasher.hash_one(contents);
+        if self.saving.lock().written == hash {
+            return Ok(());
+        }
+        let plain =
+            postcard::to_extend(contents, Vec::with_capacity(MAPPED)).map_err(std::io::Error::other)?;
+        file::replace_private(&self.path, &self.seal.seal(plain).map_err(std::io::Error::other)?)?;
         if let Some(first) = contents.left_out.first() {
             tracing::warn!(
                 objects = contents.left_out.len(),
@@ -387,14 +399,8 @@ impl Mirror {
                 "the node's cache is full: some config maps or secrets are left out"
             );
         }
-        self.saving.lock().written = Some(contents);
+        self.saving.lock().written = hash;
         Ok(())
-    }
-
-    fn write(&self, contents: &Contents) -> std::io::Result<()> {
-        let plain = postcard::to_stdvec(contents).map_err(std::io::Error::other)?;
-        let sealed = self.seal.seal(&plain).map_err(std::io::Error::other)?;
-        file::replace_private(&self.path, &sealed)
     }
 }
 

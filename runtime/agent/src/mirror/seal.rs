@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use chacha20poly1305::aead::{Aead, Payload};
+use chacha20poly1305::aead::{Aead, AeadInPlace, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 
 use crate::error::AgentError;
@@ -60,13 +60,16 @@ impl Seal {
         Ok(Self { cipher, node: node.to_owned() })
     }
 
-    pub(crate) fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, SealError> {
+    /// Encrypts in place.
+    pub(crate) fn seal(&self, mut data: Vec<u8>) -> Result<Vec<u8>, SealError> {
         let mut nonce = [0; NONCE];
         getrandom::fill(&mut nonce).map_err(|_| SealError::Cannot)?;
         let header = [&MAGIC[..], &FORMAT.to_be_bytes()].concat();
-        let payload = Payload { msg: plain, aad: &self.authenticated(&header) };
-        let sealed = self.cipher.encrypt(XNonce::from_slice(&nonce), payload);
-        Ok([header, nonce.to_vec(), sealed.map_err(|_| SealError::Cannot)?].concat())
+        let sealed =
+            self.cipher.encrypt_in_place(XNonce::from_slice(&nonce), &self.authenticated(&header), &mut data);
+        sealed.map_err(|_| SealError::Cannot)?;
+        data.splice(..0, header.into_iter().chain(nonce));
+        Ok(data)
     }
 
     pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
@@ -97,7 +100,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, other) = (dir.path().join("key"), dir.path().join("other"));
         let seal = Seal::load_or_create(&path, "n1").unwrap();
-        let sealed = seal.seal(b"very secret").unwrap();
+        let sealed = seal.seal(b"very secret".into()).unwrap();
         assert!(!sealed.windows(6).any(|window| window == b"secret"));
         assert_eq!(Seal::load_or_create(&path, "n1").unwrap().open(&sealed).unwrap(), b"very secret");
         for stranger in [Seal::load_or_create(&path, "n2"), Seal::load_or_create(&other, "n1")] {
@@ -110,7 +113,7 @@ mod tests {
     fn every_changed_byte_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let seal = Seal::load_or_create(&dir.path().join("key"), "n1").unwrap();
-        let sealed = seal.seal(b"text").unwrap();
+        let sealed = seal.seal(b"text".into()).unwrap();
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;

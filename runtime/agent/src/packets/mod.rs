@@ -95,19 +95,26 @@ impl Packets {
 
     /// Opens a stream over a new connection to the node's machine.
     async fn directly(&self, node: &str) -> Result<Stream, Fault> {
+        streams::ask(&self.connect(node).await?, &self.ask(node)).await
+    }
+
+    /// Opens a connection for pods to the node's machine. One to a server stays open after it was dropped.
+    pub(crate) async fn connect(&self, node: &str) -> Result<Connection, Fault> {
         let (endpoint, target) =
             self.0.node.endpoint().zip(self.target(node)).ok_or_else(|| {
                 Fault::new(Kind::Unreachable, "the node says not where it takes connections")
             })?;
         let connected = endpoint.connect(&target).await;
         let connection = connected.map_err(|error| Fault::new(Kind::Unreachable, error.to_string()))?;
+        connection.carry_many();
         if target.role == Role::Server && endpoint.identity().own().role == Role::Node {
-            connection.carry_many();
             // Without this request, the server would take the connection for this node's main connection.
             streams::ask(&connection, &Ask::Line).await?;
         }
-        tokio::spawn(deliver::serve_line(connection.clone(), self.0.node.clone()));
-        streams::ask(&connection, &self.ask(node)).await
+        if target.role == Role::Server {
+            tokio::spawn(deliver::serve_line(connection.clone(), self.0.node.clone()));
+        }
+        Ok(connection)
     }
 
     fn ask(&self, node: &str) -> Ask {

@@ -63,6 +63,8 @@ pub(super) struct Peer {
     sent: Instant,
     /// When probes began to be sent over the links; `None` while no packets are being sent.
     asking: Option<Instant>,
+    /// Whether the node responds on no link. Then probes go on without packets, until the task ends.
+    is_lost: bool,
 }
 
 impl Peer {
@@ -80,6 +82,7 @@ impl Peer {
             ],
             sent: Instant::now(),
             asking: None,
+            is_lost: false,
         }
     }
 
@@ -88,7 +91,7 @@ impl Peer {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut messages = Vec::with_capacity(BATCH);
         loop {
-            let is_busy = self.sent.elapsed() < BUSY;
+            let is_busy = self.sent.elapsed() < if self.is_lost { FORGOTTEN } else { BUSY };
             tokio::select! {
                 count = inbox.recv_many(&mut messages, BATCH) => {
                     if count == 0 {
@@ -100,6 +103,7 @@ impl Peer {
                 _ = look.tick(), if is_busy => self.look_after(),
                 () = tokio::time::sleep(BUSY), if !is_busy => {
                     self.asking = None;
+                    self.set_lost(false);
                     let idle = self.ways.iter().map(Way::idle).min().unwrap_or(FORGOTTEN);
                     if self.sent.elapsed().min(idle) >= FORGOTTEN && self.forget(&inbox) {
                         return;
@@ -176,9 +180,18 @@ impl Peer {
     /// Sends a probe over each link, and opens those that are missing.
     fn look_after(&mut self) {
         self.ways.retain(|way| !way.has_ended());
-        self.asking.get_or_insert_with(Instant::now);
+        let asked = self.asking.get_or_insert_with(Instant::now).elapsed();
+        self.set_lost(asked > SILENT && self.ways.iter().all(|way| self.is_silent(way)));
         self.ways.iter().for_each(Way::ask);
         self.make_ways();
+    }
+
+    fn set_lost(&mut self, is_lost: bool) {
+        match (std::mem::replace(&mut self.is_lost, is_lost), is_lost) {
+            (false, true) => self.packets.overlay().lose(&self.node),
+            (true, false) => self.packets.overlay().regain(&self.node),
+            _ => {}
+        }
     }
 
     fn make_ways(&mut self) {

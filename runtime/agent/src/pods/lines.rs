@@ -82,6 +82,10 @@ impl Lines {
 
 #[async_trait]
 impl PodRoute for Shared {
+    fn is_direct(self: Arc<Self>, node: &str) -> bool {
+        self.current.borrow().as_ref().is_some_and(|main| main.peer().name == node)
+    }
+
     async fn open(self: Arc<Self>, ask: &Ask) -> Result<Stream, Fault> {
         let main = self.current.borrow().clone();
         let main = main.ok_or_else(|| Fault::new(Kind::Unreachable, "no server can be reached"))?;

@@ -1,12 +1,14 @@
 //! The node's part in connections between pods of different nodes (see [`sampan_gateway::streams`]): it
-//! connects to its own pods ([`deliver`]) and requests connections to those of others from servers ([`lines`]).
+//! connects to its own pods ([`deliver`]) and requests connections to those of others from their machines ([`direct`]) or
+//! from servers ([`lines`]).
 //! Datagrams are messages on such a stream ([`datagrams`]).
 //!
-//! These streams use separate connections between a node and a server: slow clients may delay each
+//! These streams use separate connections between the machines: slow clients may delay each
 //! other, but never the node's API requests.
 
 pub(crate) mod datagrams;
 pub(crate) mod deliver;
+pub(crate) mod direct;
 pub(crate) mod lines;
 
 pub(crate) use sampan_gateway::streams::{Ask, Fault, Kind, PodRoute, ask, asked, carry, finish, go_on};

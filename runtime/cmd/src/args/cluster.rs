@@ -60,7 +60,8 @@ pub(crate) struct NodeArgs {
     /// Load balancers that begin their connections to ingresses with a PROXY protocol header
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub(crate) ingress_proxy_protocol: Vec<IpNet>,
-    /// Who forwards connections to services: auto (the kernel where it can) or userspace (always this program)
+    /// Who forwards connections to services: kernel (wherever it can), userspace (always this program), or auto
+    /// (kernel, but only for node ports and load balancers on a node without Linux pods)
     #[arg(long, value_name = "MODE", default_value = "auto", value_parser = proxy_mode)]
     pub(crate) proxy_mode: ProxyMode,
     /// Largest number of pods on this node
@@ -84,8 +85,9 @@ pub(crate) struct NodeArgs {
 fn proxy_mode(text: &str) -> Result<ProxyMode, &'static str> {
     match text {
         "auto" => Ok(ProxyMode::Auto),
+        "kernel" => Ok(ProxyMode::Kernel),
         "userspace" => Ok(ProxyMode::Userspace),
-        _ => Err("must be auto or userspace"),
+        _ => Err("must be auto, kernel or userspace"),
     }
 }
 

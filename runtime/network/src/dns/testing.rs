@@ -7,14 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use hickory_proto::op::{Message, Metadata, ResponseCode};
 use hickory_proto::rr::rdata::{A, SOA};
 use hickory_proto::rr::{Name, RData, Record};
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::zone::{Objects, Zone};
 use super::{Custom, Machine, Resolver};
+use crate::service::{CachedService, CachedSlice};
 
 pub(super) fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
@@ -47,8 +46,8 @@ pub(crate) fn knowing(hosts: &str) -> Arc<Resolver> {
 /// Services and slices that do not change.
 #[derive(Default)]
 pub(super) struct Fixed {
-    services: Vec<Arc<Service>>,
-    slices: Vec<Arc<EndpointSlice>>,
+    services: Vec<Arc<CachedService>>,
+    slices: Vec<Arc<CachedSlice>>,
     pub(super) incomplete: AtomicBool,
 }
 
@@ -71,17 +70,18 @@ impl Fixed {
 }
 
 impl Objects for Fixed {
-    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
-        let meta = |service: &Service| (service.metadata.namespace.clone(), service.metadata.name.clone());
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<CachedService>> {
+        let meta =
+            |service: &CachedService| (service.metadata.namespace.clone(), service.metadata.name.clone());
         let wanted = (Some(namespace.to_owned()), Some(name.to_owned()));
         self.services.iter().find(|service| meta(service) == wanted).cloned()
     }
 
-    fn services(&self, wanted: &dyn Fn(&Service) -> bool) -> Vec<Arc<Service>> {
+    fn services(&self, wanted: &dyn Fn(&CachedService) -> bool) -> Vec<Arc<CachedService>> {
         self.services.iter().filter(|service| wanted(service)).cloned().collect()
     }
 
-    fn slices(&self, wanted: &dyn Fn(&EndpointSlice) -> bool) -> Vec<Arc<EndpointSlice>> {
+    fn slices(&self, wanted: &dyn Fn(&CachedSlice) -> bool) -> Vec<Arc<CachedSlice>> {
         self.slices.iter().filter(|slice| wanted(slice)).cloned().collect()
     }
 

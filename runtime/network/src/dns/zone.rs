@@ -7,27 +7,25 @@ use std::sync::Arc;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sampan_client::{ObjectKey, Reader};
+
+use crate::service::{CachedPort, CachedService, CachedSlice};
 
 /// The TTL of records in seconds; it is short because endpoints change often.
 const TTL: u32 = 5;
 /// The version of that specification.
 const VERSION: &str = "1.1.0";
-/// The label of a slice with its service's name.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The objects from which the records are built.
 pub trait Objects: Send + Sync {
     /// One service.
-    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<CachedService>>;
     /// The services for which `wanted` returns true.
-    fn services(&self, wanted: &dyn Fn(&Service) -> bool) -> Vec<Arc<Service>>;
+    fn services(&self, wanted: &dyn Fn(&CachedService) -> bool) -> Vec<Arc<CachedService>>;
     /// The endpoint slices for which `wanted` returns true.
-    fn slices(&self, wanted: &dyn Fn(&EndpointSlice) -> bool) -> Vec<Arc<EndpointSlice>>;
+    fn slices(&self, wanted: &dyn Fn(&CachedSlice) -> bool) -> Vec<Arc<CachedSlice>>;
     /// The endpoint slices of a namespace.
-    fn slices_in(&self, namespace: &str) -> Vec<Arc<EndpointSlice>> {
+    fn slices_in(&self, namespace: &str) -> Vec<Arc<CachedSlice>> {
         self.slices(&|slice| slice.metadata.namespace.as_deref() == Some(namespace))
     }
     /// Whether all objects have been listed.
@@ -38,25 +36,25 @@ pub trait Objects: Send + Sync {
 #[derive(Clone, Debug)]
 pub struct Watched {
     /// All services.
-    pub services: Reader<Service>,
+    pub services: Reader<CachedService>,
     /// All endpoint slices.
-    pub slices: Reader<EndpointSlice>,
+    pub slices: Reader<CachedSlice>,
 }
 
 impl Objects for Watched {
-    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<CachedService>> {
         self.services.get(&ObjectKey::new(namespace, name))
     }
 
-    fn services(&self, wanted: &dyn Fn(&Service) -> bool) -> Vec<Arc<Service>> {
+    fn services(&self, wanted: &dyn Fn(&CachedService) -> bool) -> Vec<Arc<CachedService>> {
         self.services.list_where(wanted)
     }
 
-    fn slices(&self, wanted: &dyn Fn(&EndpointSlice) -> bool) -> Vec<Arc<EndpointSlice>> {
+    fn slices(&self, wanted: &dyn Fn(&CachedSlice) -> bool) -> Vec<Arc<CachedSlice>> {
         self.slices.list_where(wanted)
     }
 
-    fn slices_in(&self, namespace: &str) -> Vec<Arc<EndpointSlice>> {
+    fn slices_in(&self, namespace: &str) -> Vec<Arc<CachedSlice>> {
         self.slices.in_namespace(namespace)
     }
 
@@ -104,7 +102,7 @@ struct Endpoint {
     address: IpAddr,
     /// The pod's host name, if it has one in this service; otherwise a label made from its address.
     label: String,
-    slice: Arc<EndpointSlice>,
+    slice: Arc<CachedSlice>,
 }
 
 impl Zone {
@@ -166,7 +164,8 @@ impl Zone {
                 None => Answer::NoName,
             },
             ["svc", namespace] => {
-                let inside = |service: &Service| service.metadata.namespace.as_deref() == Some(*namespace);
+                let inside =
+                    |service: &CachedService| service.metadata.namespace.as_deref() == Some(*namespace);
                 if objects.services(&inside).is_empty() { Answer::NoName } else { Answer::NoData }
             }
             ["svc", namespace, service, rest @ ..] => match objects.service(namespace, service) {
@@ -181,12 +180,12 @@ impl Zone {
     fn service(
         &self,
         objects: &dyn Objects,
-        service: &Service,
+        service: &CachedService,
         name: &Name,
         kind: RecordType,
         rest: &[&str],
     ) -> Answer {
-        if let Some(external) = external_name(service) {
+        if let Some(external) = &service.options().external_name {
             return match (rest, absolute(external.split('.').filter(|label| !label.is_empty()))) {
                 ([], Some(target)) if external.parse::<IpAddr>().is_err() => {
                     let alias = record(name, RData::CNAME(CNAME(target.clone())));
@@ -201,10 +200,10 @@ impl Zone {
         }
         match rest {
             [] if kind == RecordType::SRV => self.ports(objects, service, name, None),
-            [] if headless(service) => {
+            [] if service.options().is_headless => {
                 addresses(name, kind, endpoints(objects, service).into_iter().map(|one| one.address))
             }
-            [] => addresses(name, kind, cluster_addresses(service)),
+            [] => addresses(name, kind, service.addresses.iter().copied()),
             [protocol @ ("_tcp" | "_udp" | "_sctp")] => {
                 match self.ports(objects, service, name, Some((protocol, None))) {
                     Answer::Records { .. } => Answer::NoData,
@@ -236,40 +235,35 @@ impl Zone {
     fn ports(
         &self,
         objects: &dyn Objects,
-        service: &Service,
+        service: &CachedService,
         name: &Name,
         wanted: Option<(&str, Option<&str>)>,
     ) -> Answer {
-        let is_wanted = |protocol: Option<&str>, port: Option<&str>| {
-            let port = port.unwrap_or_default();
+        let is_wanted = |CachedPort { protocol, name: port, .. }: &CachedPort| {
             wanted.is_none_or(|(wanted_protocol, wanted_port)| {
-                let same =
-                    wanted_protocol.trim_start_matches('_').eq_ignore_ascii_case(protocol.unwrap_or("TCP"));
+                let same = wanted_protocol.trim_start_matches('_').eq_ignore_ascii_case(protocol);
                 same && !port.is_empty() && wanted_port.is_none_or(|wanted| wanted.eq_ignore_ascii_case(port))
             })
         };
         let own = self.name_of(service);
         let (mut answers, mut extra) = (Vec::new(), Vec::new());
-        let mut add = |port: i32, target: &Name| {
-            let port = u16::try_from(port).unwrap_or_default();
+        let mut add = |port: u16, target: &Name| {
             answers.push(record(name, RData::SRV(SRV::new(0, 100, port, target.clone()))));
         };
-        if headless(service) {
+        if service.options().is_headless {
             for endpoint in endpoints(objects, service) {
                 let Ok(target) = own.prepend_label(endpoint.label.as_str()) else { continue };
-                let ports = endpoint.slice.ports.iter().flatten();
-                let ports = ports.filter(|port| is_wanted(port.protocol.as_deref(), port.name.as_deref()));
-                ports.for_each(|port| add(port.port.unwrap_or_default(), &target));
+                endpoint
+                    .slice
+                    .ports
+                    .iter()
+                    .filter(|port| is_wanted(port))
+                    .for_each(|port| add(port.number, &target));
                 extra.push(record(&target, data(endpoint.address)));
             }
         } else {
-            let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
-            for port in ports.into_iter().flatten() {
-                if is_wanted(port.protocol.as_deref(), port.name.as_deref()) {
-                    add(port.port, &own);
-                }
-            }
-            extra = cluster_addresses(service).map(|ip| record(&own, data(ip))).collect();
+            service.ports.iter().filter(|port| is_wanted(port)).for_each(|port| add(port.number, &own));
+            extra = service.addresses.iter().copied().map(|ip| record(&own, data(ip))).collect();
         }
         if answers.is_empty() { Answer::NoData } else { Answer::Records { answers, extra } }
     }
@@ -277,23 +271,23 @@ impl Zone {
     /// The names for an address: its service's name, or its endpoint names in headless services.
     fn reverse(&self, objects: &dyn Objects, name: &Name, kind: RecordType, ip: IpAddr) -> Answer {
         let mut names: Vec<Name> = objects
-            .services(&|service| cluster_addresses(service).any(|own| own == ip))
+            .services(&|service| service.addresses.contains(&ip))
             .iter()
             .map(|service| self.name_of(service))
             .collect();
-        let text = ip.to_string();
         let holds =
-            |slice: &EndpointSlice| slice.endpoints.iter().any(|endpoint| endpoint.addresses.contains(&text));
+            |slice: &CachedSlice| slice.endpoints.iter().any(|endpoint| endpoint.addresses.contains(&ip));
         for slice in objects.slices(&holds) {
-            let (Some(namespace), Some(service)) = (&slice.metadata.namespace, service_of(&slice)) else {
+            let (Some(namespace), Some(service)) = (&slice.metadata.namespace, &slice.service) else {
                 continue;
             };
-            let Some(service) = objects.service(namespace, service).filter(|service| headless(service))
+            let Some(service) =
+                objects.service(namespace, service).filter(|service| service.options().is_headless)
             else {
                 continue;
             };
             let own = self.name_of(&service);
-            let named = slice.endpoints.iter().filter(|endpoint| endpoint.addresses.contains(&text));
+            let named = slice.endpoints.iter().filter(|endpoint| endpoint.addresses.contains(&ip));
             names.extend(named.filter_map(|one| own.prepend_label(label(one.hostname.as_deref(), ip)).ok()));
         }
         names.sort();
@@ -305,7 +299,7 @@ impl Zone {
         found(answers, kind, Vec::new())
     }
 
-    fn name_of(&self, service: &Service) -> Name {
+    fn name_of(&self, service: &CachedService) -> Name {
         let meta = &service.metadata;
         self.below(&[
             meta.name.as_deref().unwrap_or_default(),
@@ -375,42 +369,16 @@ fn label(hostname: Option<&str>, ip: IpAddr) -> String {
     }
 }
 
-fn external_name(service: &Service) -> Option<&str> {
-    let spec = service.spec.as_ref()?;
-    let external = spec.type_.as_deref() == Some("ExternalName");
-    external.then(|| spec.external_name.as_deref().unwrap_or_default())
-}
-
-fn headless(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
-}
-
-fn cluster_addresses(service: &Service) -> impl Iterator<Item = IpAddr> + '_ {
-    let spec = service.spec.as_ref();
-    let all = spec.and_then(|spec| spec.cluster_ips.as_deref()).filter(|all| !all.is_empty());
-    let one = spec.and_then(|spec| spec.cluster_ip.as_ref()).map(std::slice::from_ref);
-    all.or(one).unwrap_or_default().iter().filter_map(|ip| ip.parse().ok())
-}
-
-fn service_of(slice: &EndpointSlice) -> Option<&String> {
-    slice.metadata.labels.as_ref()?.get(SERVICE_NAME)
-}
-
 /// The ready endpoints of a service, without duplicates.
-fn endpoints(objects: &dyn Objects, service: &Service) -> Vec<Endpoint> {
-    let spec = service.spec.as_ref();
-    let all = spec.and_then(|spec| spec.publish_not_ready_addresses).unwrap_or(false);
+fn endpoints(objects: &dyn Objects, service: &CachedService) -> Vec<Endpoint> {
+    let all = service.options().publishes_not_ready;
     let slices = objects.slices_in(service.metadata.namespace.as_deref().unwrap_or_default());
-    let slices = slices.into_iter().filter(|slice| service_of(slice) == service.metadata.name.as_ref());
+    let slices =
+        slices.into_iter().filter(|slice| slice.service.as_deref() == service.metadata.name.as_deref());
     let mut found = Vec::new();
     for slice in slices {
-        for endpoint in &slice.endpoints {
-            // An endpoint without the condition counts as ready.
-            let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
-            if !(ready || all) {
-                continue;
-            }
-            for address in endpoint.addresses.iter().filter_map(|text| text.parse().ok()) {
+        for endpoint in slice.endpoints.iter().filter(|endpoint| endpoint.ready || all) {
+            for &address in &endpoint.addresses {
                 let label = label(endpoint.hostname.as_deref(), address);
                 found.push(Endpoint { address, label, slice: slice.clone() });
             }

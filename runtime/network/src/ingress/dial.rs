@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{Request, Response};
-use hyper::body::Incoming;
+use http_body_util::BodyExt as _;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -15,8 +15,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
-use super::body::{BodyError, Upload};
-use super::pool::{Lease, Pool, Target};
+use super::body::{BodyError, Download, Upload};
+use super::pool::{Pool, Target};
 use super::settings::{BackendProtocol, Settings};
 use crate::Proxy;
 use crate::remote::BoxedStream;
@@ -83,14 +83,22 @@ impl Dialler {
         }
     }
 
-    /// Sends a request to an endpoint; the lease holds the connection until the response's body has ended.
+    /// Sends a request to an endpoint.
     pub(super) async fn send(
         &self,
         way: &Way<'_>,
         mut request: Request<Upload>,
-    ) -> Result<(Response<Incoming>, Option<Lease>), Failure> {
+    ) -> Result<Response<Download>, Failure> {
         let mut failed = None;
+        // A handler would get the error of a body that is too large, and respond in the ingress's place.
+        let is_plain =
+            way.speaks == BackendProtocol::Http && !way.is_upgrade && !request.body().may_exceed_limit();
         for endpoint in way.port.choose(Via::Shortcut, way.client, Instant::now()) {
+            if is_plain && let Some(handler) = self.proxy.handler(&endpoint) {
+                let response =
+                    handler(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
+                return Ok(response.map_err(Failure::Unreachable)?.map(Download::Local));
+            }
             let target = Target::new(&endpoint.place, endpoint.address, way.speaks);
             // The endpoint may just have closed an idle connection: then the request is returned and sent again.
             while let Some(waiting) = self.waiting(way, &target) {
@@ -189,15 +197,13 @@ enum Connection {
     Shared(http2::SendRequest<Upload>),
 }
 
-type Answer = (Response<Incoming>, Option<Lease>);
-
 impl Connection {
     /// Sends a request; returns it if it was not sent.
     async fn send(
         self,
         by: &Dialler,
         request: Request<Upload>,
-    ) -> Result<Answer, (Option<Request<Upload>>, Failure)> {
+    ) -> Result<Response<Download>, (Option<Request<Upload>>, Failure)> {
         let (answer, lease) = match self {
             Self::Single(mut connection, target) => {
                 let answer = connection.try_send_request(request).await;
@@ -207,7 +213,7 @@ impl Connection {
             Self::Shared(mut connection) => (connection.try_send_request(request).await, None),
         };
         match answer {
-            Ok(answer) => Ok((answer, lease)),
+            Ok(answer) => Ok(answer.map(|body| Download::Backend(body, lease))),
             Err(mut error) => {
                 if let Some(lease) = lease {
                     lease.forget();

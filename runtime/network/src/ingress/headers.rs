@@ -31,15 +31,22 @@ static X_FORWARDED: [HeaderName; 7] = [
 ];
 
 /// The client of a request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Client {
     pub(super) address: IpAddr,
+    /// The same as a header's value.
+    address_text: HeaderValue,
     /// The port of the proxy that it connected to.
-    pub(super) port: u16,
+    port: HeaderValue,
     pub(super) tls: bool,
 }
 
 impl Client {
+    pub(super) fn new(address: IpAddr, port: u16, tls: bool) -> Self {
+        let text = HeaderValue::try_from(address.to_canonical().to_string());
+        Self { address, address_text: text.unwrap_or(HeaderValue::from_static("")), port: port.into(), tls }
+    }
+
     fn scheme(&self) -> &'static str {
         if self.tls { "https" } else { "http" }
     }
@@ -77,17 +84,16 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Removes headers of the connection, including those that `Connection` names.
 pub(super) fn clean(headers: &mut HeaderMap) {
-    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
-        return;
-    }
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
+        .filter(|name| *name != "keep-alive")
         .filter_map(|name| name.trim().parse().ok())
+        .chain(headers.keys().filter(|name| HOP_BY_HOP.contains(name)).cloned())
         .collect();
-    for name in named.iter().chain(&HOP_BY_HOP) {
+    for name in named {
         headers.remove(name);
     }
 }
@@ -96,17 +102,17 @@ pub(super) fn clean(headers: &mut HeaderMap) {
 /// if it is rewritten. `None` if they are no valid header values.
 pub(super) fn forward(
     parts: &mut request::Parts,
-    client: Client,
+    client: &Client,
     host: &str,
     path: Option<&str>,
     is_http2: bool,
 ) -> Option<()> {
     let upgrade = wants_upgrade(parts).then(|| parts.headers.get(UPGRADE).cloned()).flatten();
     let trailers = parts.headers.get(TE).is_some_and(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    let asked = self::host(parts).unwrap_or_default().to_owned();
+    let asked = HeaderValue::from_str(self::host(parts).unwrap_or_default()).ok()?;
     let headers = &mut parts.headers;
     clean(headers);
-    set_forwarded(headers, client, &asked)?;
+    set_forwarded(headers, client, asked);
     let target: PathAndQuery = match (path, parts.uri.query()) {
         (Some(path), Some(query)) => format!("{path}?{query}").parse().ok()?,
         (Some(path), None) => path.parse().ok()?,
@@ -114,8 +120,8 @@ pub(super) fn forward(
     };
     let mut uri = http::uri::Parts::default();
     uri.path_and_query = Some(target);
-    headers.remove(HOST);
     if is_http2 {
+        headers.remove(HOST);
         uri.scheme = Some(Scheme::HTTP);
         uri.authority = Some(host.parse().ok()?);
         parts.version = Version::HTTP_2;
@@ -124,7 +130,9 @@ pub(super) fn forward(
         }
     } else {
         parts.version = Version::HTTP_11;
-        headers.insert(HOST, HeaderValue::from_str(host).ok()?);
+        if !headers.get_all(HOST).iter().eq([host]) {
+            headers.insert(HOST, HeaderValue::from_str(host).ok()?);
+        }
         join_cookies(headers);
         if let Some(protocol) = upgrade {
             headers.insert(UPGRADE, protocol);
@@ -136,14 +144,13 @@ pub(super) fn forward(
 }
 
 /// Sets the `X-Forwarded-*` headers. Those that the client sent are replaced.
-fn set_forwarded(headers: &mut HeaderMap, client: Client, host: &str) -> Option<()> {
-    let address = HeaderValue::from_str(&client.address.to_canonical().to_string()).ok()?;
+fn set_forwarded(headers: &mut HeaderMap, client: &Client, host: HeaderValue) {
     let scheme = || HeaderValue::from_static(client.scheme());
     let values = [
-        address.clone(),
-        address,
-        HeaderValue::from_str(host).ok()?,
-        client.port.into(),
+        client.address_text.clone(),
+        client.address_text.clone(),
+        host,
+        client.port.clone(),
         scheme(),
         scheme(),
         scheme(),
@@ -153,7 +160,6 @@ fn set_forwarded(headers: &mut HeaderMap, client: Client, host: &str) -> Option<
         headers.insert(name, value);
     }
     headers.remove(FORWARDED);
-    Some(())
 }
 
 /// Joins cookies: HTTP/2 allows a header for each, HTTP/1.1 only one for all.
@@ -175,7 +181,9 @@ mod tests {
 
     use super::*;
 
-    const CLIENT: Client = Client { address: IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)), port: 443, tls: true };
+    fn client() -> Client {
+        Client::new(Ipv4Addr::new(192, 0, 2, 7).into(), 443, true)
+    }
 
     fn parts(request: http::request::Builder) -> request::Parts {
         request.body(()).unwrap().into_parts().0
@@ -192,7 +200,7 @@ mod tests {
                 .header("cookie", "a=1")
                 .header("cookie", "b=2"),
         );
-        forward(&mut parts, CLIENT, "Shop.Example:443", Some("/a"), false).unwrap();
+        forward(&mut parts, &client(), "Shop.Example:443", Some("/a"), false).unwrap();
         assert_eq!(parts.uri, "/a?b=c");
         let header = |name: &str| parts.headers.get(name).map(|value| value.to_str().unwrap());
         for (name, value) in [
@@ -216,7 +224,7 @@ mod tests {
         assert!(!is_grpc(
             &self::parts(Request::post("/").header("content-type", "application/grpc-web")).headers
         ));
-        forward(&mut parts, CLIENT, "a.b", None, true).unwrap();
+        forward(&mut parts, &client(), "a.b", None, true).unwrap();
         assert_eq!(parts.uri, "http://a.b/pkg.Service/Call");
         assert_eq!(parts.headers["te"], "trailers");
         assert!(!parts.headers.contains_key("host"));
@@ -228,7 +236,7 @@ mod tests {
             Request::get("/ws").header("connection", "keep-alive, Upgrade").header("upgrade", "websocket");
         let mut parts = parts(ask);
         assert!(wants_upgrade(&parts));
-        forward(&mut parts, CLIENT, "a", None, false).unwrap();
+        forward(&mut parts, &client(), "a", None, false).unwrap();
         assert_eq!(
             (&parts.headers["connection"], &parts.headers["upgrade"]),
             (&HeaderValue::from_static("upgrade"), &HeaderValue::from_static("websocket"))

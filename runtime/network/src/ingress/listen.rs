@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Inner;
@@ -108,7 +108,9 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
 async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
     loop {
         match listener.accept().await {
-            Ok((connection, client)) => begin(by, connection, client, kind),
+            Ok((connection, client)) => {
+                drop(by.connections.spawn(Arc::clone(by).serve(connection, client, kind)))
+            }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections to ingresses");
@@ -116,11 +118,4 @@ async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
             }
         }
     }
-}
-
-fn begin(by: &Arc<Inner>, connection: TcpStream, client: SocketAddr, kind: Kind) {
-    if let Err(error) = connection.set_nodelay(true) {
-        return tracing::debug!(%error, "a client closed its connection immediately");
-    }
-    by.connections.spawn(Arc::clone(by).serve(connection, client, kind));
 }

@@ -10,6 +10,7 @@ use http::header::{
 use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
+use sampan_client::ObjectKey;
 use sampan_util::error::chain;
 
 use super::Inner;
@@ -34,19 +35,19 @@ enum Verdict {
 
 impl Inner {
     /// Handles one request.
-    pub(super) async fn respond(&self, request: Request<Incoming>, client: Client) -> Response<Download> {
+    pub(super) async fn respond(&self, request: Request<Incoming>, client: &Client) -> Response<Download> {
         let begun = Instant::now();
         let (parts, body) = request.into_parts();
         let written = headers::host(&parts).unwrap_or_default().to_owned();
         let host = headers::bare(&written);
         let routes = Arc::clone(&self.certificates.routes.read());
         if let Some(rule) = routes.gateways.find(&parts, &host, client.tls) {
-            let response = self.by_gateway(rule, parts, body, (&written, client)).await;
-            self.counts.add(&rule.route.to_string(), response.status());
+            let response = Box::pin(self.by_gateway(rule, parts, body, (&written, client))).await;
+            self.counts.add(&rule.route, response.status());
             return response;
         }
         let Some(route) = routes.find(&host, parts.uri.path()) else {
-            self.counts.add("", StatusCode::NOT_FOUND);
+            self.counts.add(&ObjectKey::new("", ""), StatusCode::NOT_FOUND);
             return status(StatusCode::NOT_FOUND);
         };
         let asked = route.settings.logged.then(|| format!("{} {}", parts.method, parts.uri));
@@ -60,7 +61,7 @@ impl Inner {
             let milliseconds = begun.elapsed().as_millis();
             tracing::info!(%ingress, %client, host, asked, status, milliseconds, "request");
         }
-        self.counts.add(&route.ingress.to_string(), response.status());
+        self.counts.add(&route.ingress, response.status());
         response
     }
 
@@ -70,7 +71,7 @@ impl Inner {
         rule: &Ready,
         mut parts: request::Parts,
         body: Incoming,
-        (written, client): (&str, Client),
+        (written, client): (&str, &Client),
     ) -> Response<Download> {
         let mut response = if let Some((code, to)) = rule.redirect(&parts, written, client.tls) {
             redirect(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), &to)
@@ -91,7 +92,7 @@ impl Inner {
         host: &str,
         routes: &Routes,
         route: &Route,
-        client: Client,
+        client: &Client,
     ) -> Verdict {
         let settings = &*route.settings;
         if settings.closed {
@@ -124,7 +125,7 @@ impl Inner {
         route: &Route,
         mut parts: request::Parts,
         body: Incoming,
-        (written, client): (&str, Client),
+        (written, client): (&str, &Client),
     ) -> Response<Download> {
         let settings = &*route.settings;
         let Some(port) = self.backend(route).await else { return status(StatusCode::SERVICE_UNAVAILABLE) };
@@ -151,23 +152,22 @@ impl Inner {
             parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         let upgraded = is_upgrade.then(|| parts.extensions.remove::<hyper::upgrade::OnUpgrade>()).flatten();
-        let progress = Progress::new();
+        let progress = Progress::new(body.is_end_stream());
         let request = Request::from_parts(parts, Upload::new(body, settings.largest_body, progress.clone()));
         let answered = tokio::select! {
             biased;
             answered = self.dialler.send(&way, request) => answered,
-            () = progress.stalled(settings.read) => Err(Failure::TimedOut),
+            () = progress.stalled(settings.send.unwrap_or(settings.read), settings.read) => Err(Failure::TimedOut),
         };
         match answered {
-            Ok((response, _)) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+            Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
                 upgrade(response, upgraded)
             }
-            Ok((response, lease)) => {
-                let (mut parts, body) = response.into_parts();
+            Ok(mut response) => {
                 // A backend that speaks HTTP/1.0 must not end the client's connection.
-                parts.version = http::Version::default();
-                headers::clean(&mut parts.headers);
-                Response::from_parts(parts, Download::Backend(body, lease))
+                *response.version_mut() = http::Version::default();
+                headers::clean(response.headers_mut());
+                response
             }
             Err(failure) => {
                 let (ingress, service) = (&route.ingress, &port.name);
@@ -208,7 +208,7 @@ fn code(failure: &Failure) -> StatusCode {
 
 /// Copies bytes between the client and the backend after the protocol has changed.
 fn upgrade(
-    mut response: Response<Incoming>,
+    mut response: Response<Download>,
     client: Option<hyper::upgrade::OnUpgrade>,
 ) -> Response<Download> {
     let Some(client) = client else { return status(StatusCode::BAD_GATEWAY) };

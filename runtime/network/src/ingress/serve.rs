@@ -46,7 +46,7 @@ impl Inner {
                 }
             }
         }
-        let client = Client { address, port, tls: kind == Kind::Tls };
+        let client = Client::new(address, port, kind == Kind::Tls);
         match kind {
             Kind::Plain => self.speak(connection, client).await,
             Kind::Tls => match tokio::time::timeout(HANDSHAKE, self.tls.accept(connection)).await {
@@ -66,10 +66,15 @@ impl Inner {
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         client: Client,
     ) {
-        let by = Arc::clone(self);
+        let address = client.address;
+        let shared = Arc::new((Arc::clone(self), client));
         let service = service_fn(move |request: Request<Incoming>| {
-            let by = Arc::clone(&by);
-            async move { Ok::<_, Infallible>(by.respond(request, client).await) }
+            let shared = Arc::clone(&shared);
+            // Boxed, because hyper moves the future several times.
+            Box::pin(async move {
+                let (by, client) = &*shared;
+                Ok::<_, Infallible>(by.respond(request, client).await)
+            })
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD);
@@ -84,7 +89,7 @@ impl Inner {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(client = %client.address, %error, "a client's connection ended early");
+            tracing::debug!(client = %address, %error, "a client's connection ended early");
         }
     }
 }

@@ -52,6 +52,8 @@ pub struct Settings {
     pub connect: Duration,
     /// The time limit until a response begins.
     pub read: Duration,
+    /// The time limit between two pieces of a request's body; `None`: the same as `read`.
+    pub send: Option<Duration>,
     /// The backends' protocol.
     pub speaks: BackendProtocol,
     /// The target to which requests for `/` are redirected.
@@ -78,6 +80,7 @@ impl Default for Settings {
             largest_body: None,
             connect: CONNECT,
             read: READ,
+            send: None,
             speaks: BackendProtocol::Http,
             root: None,
             redirect: None,
@@ -117,10 +120,7 @@ impl Settings {
             "proxy-body-size" => self.largest_body = Some(size(value)?).filter(|size| *size > 0),
             "proxy-connect-timeout" => self.connect = seconds(value)?,
             "proxy-read-timeout" => self.read = seconds(value)?,
-            // This proxy never buffers requests, so there is nothing to set.
-            "proxy-send-timeout" => {
-                seconds(value)?;
-            }
+            "proxy-send-timeout" => self.send = Some(seconds(value)?),
             "backend-protocol" => self.speaks = speaks(value)?,
             "app-root" => self.root = text(),
             "permanent-redirect" => self.redirect = text().map(|to| Redirect { to, status: 301 }),

@@ -24,9 +24,12 @@ use super::*;
 use crate::dns::testing::knowing;
 use crate::{LocalPods, Policies, ProxyConfig, ServiceRange};
 
-struct NoLocalPods;
+/// The address of a handler in this process, which echoes bodies. No socket listens there.
+const HANDLER: &str = "127.42.0.9:1";
 
-impl LocalPods for NoLocalPods {
+struct OneHandler;
+
+impl LocalPods for OneHandler {
     fn hand_over(
         &self,
         _: SocketAddr,
@@ -34,6 +37,11 @@ impl LocalPods for NoLocalPods {
         _: SocketAddr,
     ) -> Result<(), std::net::TcpStream> {
         Err(connection)
+    }
+
+    fn handler(&self, to: SocketAddr) -> Option<crate::LocalHandler> {
+        (to.to_string() == HANDLER)
+            .then_some(Box::new(|request| Box::pin(async { Ok(Response::new(request.into_body())) })))
     }
 }
 
@@ -140,8 +148,9 @@ async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
             watch::channel(own.clone()).1,
         ),
         addresses: watch::channel(own).1,
-        local_pods: Arc::new(NoLocalPods),
+        local_pods: Arc::new(OneHandler),
         remote: None,
+        routed: watch::channel(Default::default()).1,
         report: Arc::new(|_, _, _| {}),
     };
     let proxy = Proxy::new(config).unwrap();
@@ -459,4 +468,10 @@ async fn a_grpc_call_streams_both_ways_and_ends_with_trailers() {
     let mut status = http::HeaderMap::new();
     status.insert("grpc-status", 5_u16.into());
     assert_eq!(echoed(http_body::Frame::trailers(status.clone())).await.into_trailers().unwrap(), status);
+}
+
+#[tokio::test]
+async fn a_handler_of_this_process_gets_requests_without_a_connection() {
+    let by = start(&[to_web("a.b", &json!({}))], &[HANDLER.parse().unwrap()]).await;
+    assert_eq!(ask(by.http, "a.b", "/", "question").await, (StatusCode::OK, "question".to_owned()));
 }

@@ -8,6 +8,7 @@
 
 mod device;
 mod nodes;
+mod routed;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{Cidrs, StandIn, packet};
 use device::Device;
 pub use nodes::{MACHINE, Machine, Node, NodeObject, Nodes};
+use routed::Reach;
+pub use routed::Routed;
 
 /// The first MTU of the interface in bytes: on most networks, the connection between two machines can carry packets
 /// of this length.
@@ -57,6 +60,9 @@ struct Inner {
     own: Cidrs,
     stand_in: StandIn,
     nodes: RwLock<Arc<Nodes>>,
+    reach: parking_lot::Mutex<Reach>,
+    routed: watch::Sender<Routed>,
+    interface_changed: Notify,
     arrived: mpsc::Sender<Bytes>,
     waiting: parking_lot::Mutex<Option<mpsc::Receiver<Bytes>>>,
 }
@@ -71,6 +77,9 @@ impl Overlay {
             own,
             stand_in: StandIn::new(cluster),
             nodes: RwLock::default(),
+            reach: parking_lot::Mutex::default(),
+            routed: watch::Sender::default(),
+            interface_changed: Notify::new(),
             arrived,
             waiting: parking_lot::Mutex::new(Some(waiting)),
         }))
@@ -117,6 +126,7 @@ impl Overlay {
         routed: bool,
         shutdown: CancellationToken,
     ) {
+        let publishing = shutdown.run_until_cancelled(self.publish(client.clone()));
         let changed = Arc::new(Notify::new());
         let told = Arc::clone(&changed);
         let mut informer = Informer::<NodeObject>::new(Api::all(client), watcher::Config::default());
@@ -126,6 +136,7 @@ impl Overlay {
             loop {
                 changed.notified().await;
                 *self.0.nodes.write() = Arc::new(Nodes::new(&reader.list()));
+                self.update_routed(|_| {});
                 if routed
                     && self.0.has_others()
                     && let Some(waiting) = self.0.waiting.lock().take()
@@ -134,7 +145,7 @@ impl Overlay {
                 }
             }
         };
-        tokio::join!(informer.run(shutdown.clone()), shutdown.run_until_cancelled(following));
+        tokio::join!(informer.run(shutdown.clone()), shutdown.run_until_cancelled(following), publishing);
     }
 
     /// Transports packets between the machine's interface and the links to other nodes.
@@ -158,6 +169,7 @@ impl Overlay {
                 return;
             }
         };
+        self.set_has_interface(true);
         let reading = device.read(|packets| {
             let Some(ends) = packets.first().and_then(|first| packet::complete(first)) else { return };
             let nodes = self.nodes();
@@ -173,6 +185,7 @@ impl Overlay {
             () = follow_mtu(&device, least, links.mtu()) => {}
             () = shutdown.cancelled() => {}
         }
+        self.set_has_interface(false);
     }
 }
 
@@ -188,9 +201,11 @@ async fn follow_mtu(device: &Device, least: u16, mut mtu: watch::Receiver<u16>) 
 }
 
 impl Inner {
+    /// Whether this node has registered, and is not the only one.
     fn has_others(&self) -> bool {
         let in_cluster = |node: &&Arc<Node>| node.name != self.node && self.cluster.overlaps(node.range);
-        self.nodes.read().iter().any(|node| in_cluster(&node))
+        let nodes = self.nodes.read();
+        nodes.get(&self.node).is_some() && nodes.iter().any(|node| in_cluster(&node))
     }
 
     fn may_come(&self, from: &str, packet: &[u8]) -> bool {

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use kube::core::{ClusterResourceScope, ObjectMeta};
 use serde::{Deserialize, Serialize};
 
+use super::routed::ROUTED;
 use crate::Cidrs;
 
 /// The annotation in which a node publishes how other machines connect to it: a [`Machine`].
@@ -106,6 +107,8 @@ pub struct Node {
     pub addresses: Vec<IpAddr>,
     /// How other machines connect to it; `None` if it accepts no connections.
     pub machine: Option<Machine>,
+    /// Whether it says that its pods get the packets of other nodes' pods.
+    pub is_routed: bool,
 }
 
 /// See the module's description.
@@ -168,6 +171,7 @@ fn read(object: &NodeObject) -> Option<Node> {
         name: object.metadata.name.clone()?,
         range: object.spec.pod_cidrs.join(",").parse().ok()?,
         addresses: object.status.addresses.iter().filter_map(address).collect(),
+        is_routed: object.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ROUTED)),
         machine: machine.and_then(|text| serde_json::from_str(text).ok()),
     })
 }

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use rustix::net::netlink::{self, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 use tokio::io::Interest;
@@ -20,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::Policies;
 use crate::netfilter::{
     self, ACK, Chain, HEADER, IPV4, Message, REQUEST, attribute, attributes, expression, number, value,
+    within,
 };
 use crate::service::Protocol;
 use crate::{Family, ServiceRange, packet};
@@ -54,8 +56,8 @@ const OURS: u32 = 0x5a00_0000;
 /// The pause after a failure.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Applies the policies to Linux pods until `shutdown`. The table stays in the kernel then, so that no connection can
-/// bypass the policies while this program does not run.
+/// Applies the policies to Linux pods until `shutdown`. If such pods still run then, the table stays in the kernel,
+/// so that no connection can bypass the policies while this program does not run.
 pub async fn run(policies: Policies, services: ServiceRange, shutdown: CancellationToken) {
     let work = async {
         policies.known().await;
@@ -63,11 +65,7 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
         let mut changes = policies.changes();
         loop {
             if policies.table().is_none() {
-                for family in policies.0.own_pods.families() {
-                    if let Err(error) = netfilter::commit(&netfilter::removal(family, TABLE)) {
-                        tracing::debug!(%error, "there is no table to remove");
-                    }
-                }
+                remove_table(&policies);
                 drop(changes.changed().await);
                 continue;
             }
@@ -76,10 +74,10 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
                 loop {
                     changes.mark_unchanged();
                     mark = OURS | (mark.wrapping_add(1) & 0xff_ffff);
-                    for family in policies.0.own_pods.families() {
+                    for pods in policies.0.own_pods.iter() {
                         // Some kernels support only the first way to queue packets, others only the second.
-                        netfilter::commit(&table(family, mark, &by_queue()))
-                            .or_else(|_| netfilter::commit(&table(family, mark, &by_target())))?;
+                        netfilter::commit(&table(pods, mark, &by_queue()))
+                            .or_else(|_| netfilter::commit(&table(pods, mark, &by_target())))?;
                     }
                     if policies.table().is_none() {
                         return Ok(());
@@ -98,6 +96,25 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
         }
     };
     shutdown.run_until_cancelled(work).await;
+    if std::fs::read_to_string("/proc/net/dev").is_ok_and(|interfaces| !has_pods(&interfaces)) {
+        remove_table(&policies);
+    }
+}
+
+fn remove_table(policies: &Policies) {
+    for family in policies.0.own_pods.families() {
+        if let Err(error) = netfilter::commit(&netfilter::removal(family, TABLE)) {
+            tracing::debug!(%error, "there is no table to remove");
+        }
+    }
+}
+
+/// Whether the kernel's list has the interface of a pod: the prefix, and the beginning of a sandbox's ID.
+fn has_pods(interfaces: &str) -> bool {
+    let mut ids = interfaces
+        .lines()
+        .filter_map(|line| line.split_once(':')?.0.trim().as_bytes().strip_prefix(INTERFACES));
+    ids.any(|id| id.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// The expression of nftables that queues a packet for this process.
@@ -111,7 +128,10 @@ fn by_target() -> Vec<u8> {
 }
 
 /// The table whose rules queue packets with the expression `queue`, if their connection does not have this mark yet.
-fn table(family: Family, mark: u32, queue: &[u8]) -> Vec<Message> {
+/// Other programs' interfaces may have the same prefix, so one of a packet's addresses must be in `pods`.
+fn table(pods: IpNet, mark: u32, queue: &[u8]) -> Vec<Message> {
+    let family = Family::of(pods.addr());
+    let (source, length) = family.source_field();
     let mark = mark.to_ne_bytes();
     let is = |operator: u32, bytes: &[u8]| {
         expression("cmp", &[number(1, 1), number(2, operator), value(3, bytes)])
@@ -119,8 +139,8 @@ fn table(family: Family, mark: u32, queue: &[u8]) -> Vec<Message> {
     let meta = |key: u32| expression("meta", &[number(2, key), number(1, 1)]);
     let connection = |key: u32| expression("ct", &[number(2, key), number(1, 1)]);
     let load = |bytes: &[u8]| expression("immediate", &[number(1, 1), value(2, bytes)]);
-    let ask = |name: u32| {
-        vec![
+    let ask = |name: u32, address: u32| {
+        let rule = vec![
             meta(name),
             is(EQUAL, INTERFACES),
             // Only packets in the direction of the connection's first packet are checked, not the replies.
@@ -128,8 +148,8 @@ fn table(family: Family, mark: u32, queue: &[u8]) -> Vec<Message> {
             is(EQUAL, &[0]),
             connection(CT_MARK),
             is(UNEQUAL, &mark),
-            queue.to_vec(),
-        ]
+        ];
+        [rule, within(address, pods, true), vec![queue.to_vec()]].concat()
     };
     let remember = vec![
         meta(META_MARK),
@@ -144,9 +164,9 @@ fn table(family: Family, mark: u32, queue: &[u8]) -> Vec<Message> {
         family,
         TABLE,
         &[
-            (chain("from", PREROUTING, ASKED), vec![ask(IN_NAME)]),
+            (chain("from", PREROUTING, ASKED), vec![ask(IN_NAME, source), ask(IN_NAME, source + length)]),
             (chain("from-allowed", PREROUTING, REMEMBERED), vec![remember.clone()]),
-            (chain("to", POSTROUTING, ASKED), vec![ask(OUT_NAME)]),
+            (chain("to", POSTROUTING, ASKED), vec![ask(OUT_NAME, source + length)]),
             (chain("to-allowed", POSTROUTING, REMEMBERED), vec![remember]),
         ],
     )

@@ -3,7 +3,7 @@
 //! A pure table ([`table`]) is rebuilt when a policy, a namespace or a pod of the cluster changes. The service
 //! proxy checks every connection that it forwards, the pods' runtime checks those that pods open and accept
 //! directly, and both check open connections again when the table has changed ([`Policies::until_forbidden`]). The
-//! rules of both ends are checked where a connection begins, because a pod's node does not see for which pod of another
+//! rules of both ends are checked where a connection begins, because a pod's node does not always see for which pod of another
 //! node it is. Pods and namespaces are only watched while there is a policy.
 
 pub mod guard;
@@ -91,6 +91,11 @@ impl Policies {
 
     fn table(&self) -> Option<Arc<PolicyTable>> {
         self.0.table.read().clone()
+    }
+
+    /// Whether there is no policy.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table().is_none()
     }
 
     /// Whether the proxy may forward a client's connection to an endpoint of a service.

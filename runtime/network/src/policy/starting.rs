@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Pod, PodIP, PodStatus};
 use tokio::sync::oneshot;
@@ -11,11 +12,16 @@ use tokio::sync::oneshot;
 use super::Policies;
 use super::pods::PodAddress;
 
+/// How long other nodes may take to learn an address after this node has seen it in the API.
+const SPREAD: Duration = Duration::from_secs(3);
+
 /// See the module's description.
 #[derive(Default)]
 pub(super) struct Starting {
     /// By UID.
     pods: HashMap<String, Arc<PodAddress>>,
+    /// When the API showed those that it did recently.
+    shown: Vec<(Instant, Arc<PodAddress>)>,
     /// Dropped when the next table is in use.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -27,9 +33,10 @@ impl Starting {
         for pod in listed.iter() {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             if self.pods.get(uid).is_some_and(|own| addresses(own) == addresses(pod)) {
-                self.pods.remove(uid);
+                self.shown.extend(self.pods.remove(uid).map(|pod| (Instant::now(), pod)));
             }
         }
+        self.shown.retain(|(at, _)| at.elapsed() < SPREAD);
         listed.extend(self.pods.values().cloned());
         std::mem::take(&mut self.waiting)
     }
@@ -57,6 +64,18 @@ impl Policies {
         }
         self.0.outdated.notify_one();
         drop(in_use.await);
+    }
+
+    /// Whether the node of the pod `to` knows, as far as its policies need it, which pod of this node `client` is.
+    pub(crate) fn is_recognised(&self, client: IpAddr, to: IpAddr) -> bool {
+        let Some(table) = self.table() else { return true };
+        if table.pod_with(to).is_some_and(|pod| !table.isolates(pod)) {
+            return true;
+        }
+        let starting = self.0.starting.lock();
+        let recent = starting.shown.iter().filter(|(at, _)| at.elapsed() < SPREAD).map(|(_, pod)| pod);
+        let mut new = starting.pods.values().chain(recent).filter_map(|pod| addresses(pod)).flatten();
+        table.pod_at(&self.0.node, client).is_some() && !new.any(|new| new.ip.parse() == Ok(client))
     }
 
     /// A pod of this node has released its addresses.

@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -143,6 +144,24 @@ where
         if there.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
     })
     .await
+}
+
+/// Copies in one direction until the reader has ended (`Break`), or one read has filled half a buffer (`Continue`).
+pub(super) async fn until_bulk(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<ControlFlow<()>> {
+    let mut half = Half::default();
+    loop {
+        poll_fn(|cx| half.read(cx, from, to)).await?;
+        let Some(length) = half.held.as_ref().map(|(_, range)| range.len()) else {
+            return poll_fn(|cx| half.poll(cx, from, to)).await.map(ControlFlow::Break);
+        };
+        poll_fn(|cx| half.write(cx, to)).await?;
+        if length >= SIZE / 2 {
+            return Ok(ControlFlow::Continue(()));
+        }
+    }
 }
 
 #[cfg(test)]

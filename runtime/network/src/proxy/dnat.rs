@@ -1,29 +1,31 @@
-//! The nftables tables that translate the destination of TCP connections from a service's address to an endpoint.
+//! The nftables tables that translate the destination of connections from a service's address to an endpoint.
 //!
-//! One map leads from (address, port, slot) to an endpoint. For each number of endpoints that occurs, one rule draws a
+//! One map leads from (address, port, protocol, slot) to an endpoint. For each number of endpoints that occurs, one rule draws a
 //! slot at random from that number's own slots, so a connection costs the same with any number of services. The
 //! tables belong to this process's socket: the kernel removes them when it is closed, also after a crash.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
+use super::conntrack;
 use crate::netfilter::{
-    self, CREATE, Chain, Message, NEW_TABLE, NFTABLES, REQUEST, attribute, attributes, expression, nested,
-    number, text, value,
+    self, CREATE, Chain, DELETE_TABLE, Message, NEW_TABLE, NFTABLES, REQUEST, attribute, expression,
+    has_firewall, nested, number, text, value, within,
 };
 use crate::packet::octets;
-use crate::service::Front;
+use crate::service::{Front, Protocol};
 use crate::{Cidrs, Family};
 
 /// The most endpoints of one address.
 pub(super) const MOST_ENDPOINTS: usize = 255;
 /// The map described above.
 const ENDPOINTS: &str = "endpoints";
-/// The set of (address, port, endpoint). Endpoints reach their own service through the proxy, because a pod drops
+/// The set of (address, port, protocol, endpoint). Endpoints reach their own service through the proxy, because a pod drops
 /// packets that come from its own address.
 const MEMBERS: &str = "members";
 const CHAINS: [Chain; 2] = [
@@ -31,35 +33,81 @@ const CHAINS: [Chain; 2] = [
     Chain { name: "output", kind: "nat", hook: 3, priority: -100 },
 ];
 // Numbers of <linux/netfilter/nf_tables.h>.
-const GET_CHAIN: u16 = (NFTABLES << 8) | 4;
 const NEW_SET: u16 = (NFTABLES << 8) | 9;
 const NEW_ELEMENTS: u16 = (NFTABLES << 8) | 12;
 const DELETE_ELEMENTS: u16 = (NFTABLES << 8) | 14;
 const OWNED: u32 = 2;
 const MAP: u32 = 8;
-const INPUT: u32 = 1;
-const FORWARD: u32 = 2;
 const META_PROTOCOL: u32 = 16;
 /// The first of the registers of four bytes; a key or a value fills several in a row.
 const KEY: u32 = 8;
 // The numbers by which `nft` knows the types of fields; it joins them in steps of six bits.
+const PROTOCOL_TYPE: u32 = 12;
 const PORT_TYPE: u32 = 13;
 const SLOT_TYPE: u32 = 19;
-// Numbers of <linux/netlink.h> and <linux/rtnetlink.h>.
-const DUMP: u16 = 0x300;
+// Numbers of <linux/rtnetlink.h>.
 const GET_ROUTE: u16 = 26;
 const UNICAST: u8 = 1;
 
-/// The endpoints for each address of a front.
-pub(super) type Targets = BTreeMap<SocketAddr, Vec<SocketAddr>>;
+/// Whose connections are translated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Clients {
+    All,
+    /// Those of this node's Linux pods.
+    Pods,
+}
+
+/// An address of a front, with its endpoints.
+#[derive(Debug, PartialEq)]
+pub(super) struct Target {
+    pub(super) place: SocketAddr,
+    pub(super) protocol: Protocol,
+    pub(super) clients: Clients,
+    pub(super) endpoints: Vec<SocketAddr>,
+}
+
+/// Those of one front.
+pub(super) type Targets = Vec<Target>;
+
+impl Target {
+    /// Makes the kernel choose anew for UDP clients, except for those of the endpoints `kept`.
+    fn forget_flows(&self, kept: &[SocketAddr]) {
+        if self.protocol == Protocol::Udp
+            && let Err(error) = conntrack::forget_others(self.place, kept)
+        {
+            tracing::warn!(place = %self.place, %error, "UDP clients keep their endpoints until they pause");
+        }
+    }
+
+    /// Its slots in the map. Targets with the same slots share a rule.
+    fn slots(&self) -> Range<u32> {
+        let count = u32::try_from(self.endpoints.len()).unwrap_or_default();
+        let first = (u32::from(self.clients == Clients::Pods) << 16) | (count << 8);
+        first..first + count
+    }
+}
 
 /// See the module's description.
 pub(super) struct Dnat {
     socket: OwnedFd,
     table: String,
-    /// The numbers of endpoints for which there is a rule.
-    rules: HashSet<(Family, u32)>,
+    pods: Cidrs,
+    /// The slots for which there is a rule.
+    rules: HashSet<(Family, Range<u32>)>,
     fronts: HashMap<Front, Targets>,
+}
+
+impl Drop for Dnat {
+    fn drop(&mut self) {
+        // The tables go first: otherwise the next datagram would be translated again.
+        let removal: Vec<_> = self
+            .pods
+            .families()
+            .map(|family| Message::of_table(family, DELETE_TABLE, 0, text(1, &self.table)))
+            .collect();
+        drop(netfilter::exchange(&self.socket, &netfilter::batch(&removal)));
+        self.fronts.values().flatten().for_each(|target| target.forget_flows(&[]));
+    }
 }
 
 impl Dnat {
@@ -69,7 +117,7 @@ impl Dnat {
         let table = format!("sampan-services-{}", pods.first().network()).replace(':', "-");
         let messages: Vec<Message> = pods.families().flat_map(|family| creation(family, &table)).collect();
         netfilter::exchange(&socket, &netfilter::batch(&messages))?;
-        Ok(Self { socket, table, rules: HashSet::new(), fronts: HashMap::new() })
+        Ok(Self { socket, table, pods, rules: HashSet::new(), fronts: HashMap::new() })
     }
 
     /// Whether a front has these targets already.
@@ -87,27 +135,47 @@ impl Dnat {
     pub(super) fn set(&mut self, front: &Front, targets: Targets) -> io::Result<()> {
         self.check_firewall()?;
         let mut messages = Vec::new();
-        for (place, endpoints) in self.fronts.remove(front).unwrap_or_default() {
-            messages.extend(self.elements(DELETE_ELEMENTS, place, &endpoints));
+        let former = self.fronts.remove(front).unwrap_or_default();
+        for target in &former {
+            messages.extend(self.elements(DELETE_ELEMENTS, target));
         }
-        for (place, endpoints) in &targets {
-            let (family, count) = (Family::of(place.ip()), count(endpoints));
-            if self.rules.insert((family, count)) {
-                messages
-                    .extend(CHAINS.map(|chain| chain.rule(family, &self.table, &translation(family, count))));
+        for target in &targets {
+            if self.rules.insert((Family::of(target.place.ip()), target.slots())) {
+                messages.extend(self.rules(target));
             }
-            messages.extend(self.elements(NEW_ELEMENTS, *place, endpoints));
+            messages.extend(self.elements(NEW_ELEMENTS, target));
         }
+        netfilter::exchange(&self.socket, &netfilter::batch(&messages))?;
+        let removed = former.iter().filter(|old| targets.iter().all(|new| new.place != old.place));
+        removed.for_each(|target| target.forget_flows(&[]));
+        targets.iter().for_each(|target| target.forget_flows(&target.endpoints));
         if !targets.is_empty() {
             self.fronts.insert(*front, targets);
         }
-        netfilter::exchange(&self.socket, &netfilter::batch(&messages)).map(drop)
+        Ok(())
+    }
+
+    /// The messages that add the rules for a target's slots.
+    fn rules(&self, target: &Target) -> Vec<Message> {
+        let family = Family::of(target.place.ip());
+        let rule = translation(family, &target.slots());
+        if target.clients == Clients::All {
+            return CHAINS.map(|chain| chain.rule(family, &self.table, &rule)).into();
+        }
+        // Not on output: WebAssembly pods would get past the policies there.
+        let [prerouting, _] = CHAINS;
+        let pods = self.pods.iter().filter(|pods| Family::of(pods.addr()) == family);
+        let rules = pods.map(|pods| [within(family.source_field().0, pods, true), rule.clone()].concat());
+        rules.map(|rule| prerouting.rule(family, &self.table, &rule)).collect()
     }
 
     /// The messages that add or delete the elements for one address.
-    fn elements(&self, kind: u16, place: SocketAddr, endpoints: &[SocketAddr]) -> [Message; 2] {
-        let key = |last: &[u8]| value(1, &[&padded(place), last].concat());
-        let slots = (first_slot(count(endpoints))..).zip(endpoints);
+    fn elements(&self, kind: u16, target: &Target) -> [Message; 2] {
+        let (place, endpoints) = (target.place, &target.endpoints);
+        let key = |last: &[u8]| {
+            value(1, &[&padded(place)[..], &[target.protocol.number(), 0, 0, 0], last].concat())
+        };
+        let slots = target.slots().zip(endpoints);
         let slots = slots.map(|(slot, to)| nested(1, &[key(&slot.to_ne_bytes()), value(2, &padded(*to))]));
         let mut members: Vec<_> = endpoints.iter().map(|one| nested(1, &[key(&octets(one.ip()))])).collect();
         members.dedup();
@@ -116,14 +184,6 @@ impl Dnat {
             Message::of_table(Family::of(place.ip()), kind, 0, body)
         })
     }
-}
-
-fn count(endpoints: &[SocketAddr]) -> u32 {
-    u32::try_from(endpoints.len()).unwrap_or_default()
-}
-
-fn first_slot(count: u32) -> u32 {
-    count << 8
 }
 
 /// An address and a port as they stand in registers.
@@ -137,7 +197,10 @@ fn creation(family: Family, table: &str) -> Vec<Message> {
     let address_type: u32 = if family == Family::V4 { 7 } else { 8 };
     let place_type = (address_type << 6) | PORT_TYPE;
     let set = |id, name, last_type: u32, last_length: u32, more: &[Vec<u8>]| {
-        let key = [number(4, (place_type << 6) | last_type), number(5, length + 4 + last_length)];
+        let key = [
+            number(4, (((place_type << 6) | PROTOCOL_TYPE) << 6) | last_type),
+            number(5, length + 8 + last_length),
+        ];
         let body = [text(1, table), text(2, name), number(10, id), key.concat(), more.concat()];
         Message::of_table(family, NEW_SET, CREATE, body.concat())
     };
@@ -148,7 +211,7 @@ fn creation(family: Family, table: &str) -> Vec<Message> {
     ];
     let (mut members, port) = destination(family);
     members.extend([
-        load(port + 1, 1, source, length),
+        load(port + 2, 1, source, length),
         expression("lookup", &[text(1, MEMBERS), number(2, KEY)]),
         // The verdict "accept".
         expression("immediate", &[number(1, 0), nested(2, &[nested(2, &[number(1, 1)])])]),
@@ -159,13 +222,13 @@ fn creation(family: Family, table: &str) -> Vec<Message> {
     messages
 }
 
-/// The rule for addresses with this number of endpoints.
-fn translation(family: Family, count: u32) -> Vec<Vec<u8>> {
+/// The rule for addresses with these slots.
+fn translation(family: Family, slots: &Range<u32>) -> Vec<Vec<u8>> {
     let (mut rule, port) = destination(family);
     rule.extend([
         expression(
             "numgen",
-            &[number(1, port + 1), number(2, count), number(3, 1), number(4, first_slot(count))],
+            &[number(1, port + 2), number(2, slots.end - slots.start), number(3, 1), number(4, slots.start)],
         ),
         expression("lookup", &[text(1, ENDPOINTS), number(2, KEY), number(3, KEY)]),
         expression(
@@ -176,30 +239,17 @@ fn translation(family: Family, count: u32) -> Vec<Vec<u8>> {
     rule
 }
 
-/// The expressions that match TCP and load the destination's address and port, and the port's register.
+/// The expressions that load the destination's address, port and protocol, and the port's register.
 fn destination(family: Family) -> (Vec<Vec<u8>>, u32) {
     let (source, length) = family.source_field();
     let port = KEY + length / 4;
-    let protocol = expression("meta", &[number(2, META_PROTOCOL), number(1, KEY)]);
-    let is_tcp = expression("cmp", &[number(1, KEY), number(2, 0), value(3, &[6])]);
-    (vec![protocol, is_tcp, load(KEY, 1, source + length, length), load(port, 2, 2, 2)], port)
+    let protocol = expression("meta", &[number(2, META_PROTOCOL), number(1, port + 1)]);
+    (vec![protocol, load(KEY, 1, source + length, length), load(port, 2, 2, 2)], port)
 }
 
 /// Loads bytes of the network header (1) or the transport header (2).
 fn load(register: u32, header: u32, offset: u32, length: u32) -> Vec<u8> {
     expression("payload", &[number(1, register), number(2, header), number(3, offset), number(4, length)])
-}
-
-/// Whether rules of nftables or iptables look at incoming or forwarded packets.
-fn has_firewall(socket: &OwnedFd) -> io::Result<bool> {
-    let request = Message { kind: GET_CHAIN, flags: REQUEST | DUMP, family: 0, about: 0, body: Vec::new() };
-    let chains = netfilter::exchange(socket, &request.encode(0))?;
-    let fields =
-        netfilter::messages(&chains).flat_map(|(_, chain)| attributes(chain.get(4..).unwrap_or_default()));
-    let mut hooks = fields.filter(|(kind, _)| *kind == 4).flat_map(|(_, hook)| attributes(hook));
-    let legacy = std::fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
-    Ok(hooks.any(|(kind, hook)| kind == 1 && (hook == INPUT.to_be_bytes() || hook == FORWARD.to_be_bytes()))
-        || legacy.contains("filter"))
 }
 
 /// Whether packets to a pod of this node leave the machine's network namespace: it is a Linux pod.

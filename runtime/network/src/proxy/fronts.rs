@@ -15,7 +15,7 @@ pub(crate) const UNPRIVILEGED: u16 = 10_000;
 
 /// The sockets of each front, by address.
 #[derive(Default)]
-pub(super) struct Fronts(HashMap<Front, HashMap<SocketAddr, SocketState>>);
+pub(super) struct Fronts(HashMap<Front, Vec<(SocketAddr, SocketState)>>);
 
 enum SocketState {
     Open(Token),
@@ -35,22 +35,26 @@ impl Fronts {
         sockets.filter(|(_, socket)| matches!(socket, SocketState::Open(_))).map(|(place, _)| *place)
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &Front> {
+        self.0.keys()
+    }
+
     /// The fronts for clients outside the cluster.
     pub(super) fn external(&self) -> impl Iterator<Item = &Front> {
         self.0.keys().filter(|front| !matches!(front.at, At::Cluster(_)))
     }
 
     fn is_troubled(&self) -> bool {
-        self.0.values().flat_map(HashMap::values).any(|socket| matches!(socket, SocketState::Refused))
+        self.0.values().flatten().any(|(_, socket)| matches!(socket, SocketState::Refused))
     }
 }
 
-fn tokens(sockets: HashMap<SocketAddr, SocketState>) -> Vec<Token> {
-    let open = |socket| match socket {
+fn tokens(sockets: impl IntoIterator<Item = (SocketAddr, SocketState)>) -> Vec<Token> {
+    let open = |(_, socket)| match socket {
         SocketState::Open(token) => Some(token),
         SocketState::Refused => None,
     };
-    sockets.into_values().filter_map(open).collect()
+    sockets.into_iter().filter_map(open).collect()
 }
 
 /// The addresses of a front on a machine with these own addresses.
@@ -74,11 +78,9 @@ fn places(front: &Front, config: &ProxyConfig) -> Vec<SocketAddr> {
 impl Inner {
     pub(super) fn open_front(&self, fronts: &mut Fronts, front: &Front) {
         let places = places(front, &self.config);
-        let mut sockets = HashMap::with_capacity(places.len());
-        for place in places {
-            sockets.insert(place, self.open(front, place, Told::Not));
-        }
-        if sockets.values().any(|socket| matches!(socket, SocketState::Refused)) {
+        let sockets: Vec<_> =
+            places.iter().map(|place| (*place, self.open(front, *place, Told::Not))).collect();
+        if sockets.iter().any(|(_, socket)| matches!(socket, SocketState::Refused)) {
             self.troubled.send_replace(true);
         }
         fronts.0.insert(*front, sockets);
@@ -95,15 +97,13 @@ impl Inner {
         let mut fronts = self.fronts.lock();
         for (front, sockets) in &mut fronts.0 {
             let places = places(front, &self.config);
-            let gone: Vec<SocketAddr> =
-                sockets.keys().filter(|place| !places.contains(place)).copied().collect();
-            for place in gone {
-                if let Some(SocketState::Open(token)) = sockets.remove(&place) {
-                    self.sockets.remove(token);
-                }
+            for token in tokens(sockets.extract_if(.., |(place, _)| !places.contains(place))) {
+                self.sockets.remove(token);
             }
             for place in places {
-                sockets.entry(place).or_insert_with(|| self.open(front, place, Told::Not));
+                if !sockets.iter().any(|(held, _)| *held == place) {
+                    sockets.push((place, self.open(front, place, Told::Not)));
+                }
             }
         }
         self.note_trouble(&fronts);

@@ -8,6 +8,7 @@
 //! process gets the client's connection itself ([`LocalPods`]). WebAssembly pods call [`Proxy::route`] and connect to the
 //! endpoint directly. Where it can, the kernel forwards connections in the proxy's place ([`offload`]).
 
+mod conntrack;
 mod copy;
 mod dnat;
 mod fronts;
@@ -15,6 +16,7 @@ mod health;
 mod offload;
 mod relays;
 mod sockets;
+mod splice;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -22,12 +24,12 @@ mod udp;
 mod waiting;
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
 use tokio::sync::watch;
@@ -36,11 +38,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::dns::Resolver;
 use crate::ingress::PortRef;
+use crate::overlay::Routed;
 use crate::remote::{BoxedStream, RemotePods};
 use crate::service::{
-    At, Changes, Endpoint, Front, Place, PortName, Protocol, ServicePort, ServiceTable, Via,
+    At, CachedService, CachedSlice, Changes, Endpoint, Front, Place, PortName, Protocol, ServicePort,
+    ServiceTable, Via,
 };
-use crate::{Cidrs, Policies, ServiceRange};
+use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
 pub(crate) use copy::both_ways;
 use fronts::Fronts;
 pub(crate) use fronts::UNPRIVILEGED;
@@ -49,6 +53,7 @@ pub use offload::ProxyMode;
 use relays::Relays;
 use sockets::Sockets;
 pub(crate) use sockets::{listen, reset_on_close};
+use tcp::Dialled;
 use udp::Flows;
 use waiting::Asked;
 
@@ -58,15 +63,6 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const TRY_AGAIN: Duration = Duration::from_secs(2);
 /// How often to check for a firewall that would drop what the kernel forwards.
 const FIREWALL_CHECK: Duration = Duration::from_secs(10);
-
-/// The containers of this process that can serve connections which the proxy has accepted.
-pub trait LocalPods: Send + Sync + 'static {
-    /// Passes a client's connection to the container that serves `to`.
-    ///
-    /// # Errors
-    /// When no container of this process serves it: the error returns the connection.
-    fn hand_over(&self, to: SocketAddr, connection: TcpStream, client: SocketAddr) -> Result<(), TcpStream>;
-}
 
 /// Receives messages for users about a service: the service's port, a reason in one word, a sentence.
 pub type Report = dyn Fn(&PortName, &str, String) + Send + Sync;
@@ -93,6 +89,8 @@ pub struct ProxyConfig {
     pub local_pods: Arc<dyn LocalPods>,
     /// Connects to pods of other nodes; without it they are dialled directly.
     pub remote: Option<Arc<dyn RemotePods>>,
+    /// The nodes whose pods this node's pods reach by packets.
+    pub routed: watch::Receiver<Routed>,
     /// Receives messages for users.
     pub report: Arc<Report>,
 }
@@ -110,6 +108,8 @@ struct Inner {
     /// Ports that this user may not open, with the ports that are open instead.
     moved: RwLock<HashMap<SocketAddr, SocketAddr>>,
     offload: Mutex<Offload>,
+    /// Whether the kernel forwards the connections of Linux pods to all kinds of endpoints.
+    has_linux_pods: AtomicBool,
     relays: Relays,
     flows: Flows,
     /// Wakes the task that retries ports when some could not be opened.
@@ -149,6 +149,7 @@ impl Proxy {
             sockets: Sockets::new()?,
             moved: RwLock::default(),
             offload: Mutex::default(),
+            has_linux_pods: AtomicBool::new(config.mode == ProxyMode::Kernel),
             relays: Relays::default(),
             flows: Flows::default(),
             troubled: watch::Sender::new(false),
@@ -160,7 +161,7 @@ impl Proxy {
     }
 
     /// A service was added, changed or deleted. When this returns, its sockets are open or closed.
-    pub fn service_changed(&self, change: &Change<Service>) {
+    pub fn service_changed(&self, change: &Change<CachedService>) {
         self.0.change(|table| match change {
             Change::Added(service) | Change::Updated { new: service, .. } => {
                 table.put_service(service.clone())
@@ -170,10 +171,15 @@ impl Proxy {
     }
 
     /// The same for an endpoint slice.
-    pub fn slice_changed(&self, change: &Change<EndpointSlice>) {
+    pub fn slice_changed(&self, change: &Change<CachedSlice>) {
+        if let Change::Updated { old, new } = change
+            && old.service != new.service
+        {
+            self.0.change(|table| table.remove_slice(old));
+        }
         self.0.change(|table| match change {
             Change::Added(slice) | Change::Updated { new: slice, .. } => table.put_slice(slice.clone()),
-            Change::Deleted(slice) => table.remove_slice(&ObjectKey::of(slice.as_ref())),
+            Change::Deleted(slice) => table.remove_slice(slice),
         });
     }
 
@@ -184,8 +190,14 @@ impl Proxy {
         self.0.change(|table| table.set_zone(zone));
     }
 
+    /// This node can run Linux pods. Other nodes are spared the kernel's tracking of connections where possible.
+    pub fn expect_linux_pods(&self) {
+        self.0.has_linux_pods.store(true, Relaxed);
+        self.0.offload_all();
+    }
+
     /// The endpoint to which a pod of this node connects directly instead of `to`. `None` if `to` is no
-    /// service, or if the endpoint is not on this node: then the proxy forwards the connection, at the address from
+    /// service, or if no packets reach the endpoint: then the proxy forwards the connection, at the address from
     /// [`Proxy::here`].
     pub fn route(&self, client: IpAddr, to: SocketAddr) -> Option<SocketAddr> {
         let front = Front { protocol: Protocol::Tcp, at: At::Cluster(to) };
@@ -193,7 +205,9 @@ impl Proxy {
         let port = table.find(&front)?;
         let allowed = |to: &Endpoint| self.0.config.policies.may_pass(client, to, Protocol::Tcp);
         let first = port.choose(Via::Cluster, client, Instant::now()).find(allowed)?;
-        if self.0.is_own_pod(&first) && first.address.is_ipv4() == to.is_ipv4() {
+        let is_reached =
+            self.0.is_own_pod(&first) || (self.0.is_routed(&first) && self.0.may_show(client, &first));
+        if is_reached && first.address.is_ipv4() == to.is_ipv4() {
             return Some(first.address);
         }
         port.give_turn_back();
@@ -243,13 +257,22 @@ impl Proxy {
     /// # Errors
     /// See [`RemotePods`].
     pub async fn connect(&self, port: &ServicePort, endpoint: &Endpoint) -> std::io::Result<BoxedStream> {
-        self.0.dial(port, endpoint).await
+        Ok(match self.0.dial(port, endpoint, None).await? {
+            Dialled::Socket(socket) => Box::new(socket),
+            Dialled::Stream(stream) => stream,
+        })
+    }
+
+    /// The handler in this process that serves an endpoint.
+    pub(crate) fn handler(&self, endpoint: &Endpoint) -> Option<LocalHandler> {
+        self.0.is_own_pod(endpoint).then(|| self.0.config.local_pods.handler(endpoint.address))?
     }
 
     /// Accepts and forwards connections until `shutdown`; then closes everything.
     pub async fn run(self, shutdown: CancellationToken) {
         let inner = &self.0;
         let (mut addresses, mut announced) = (inner.config.addresses.clone(), inner.config.announced.clone());
+        let mut routed = inner.config.routed.clone();
         let mut troubled = inner.troubled.subscribe();
         let mut policies = inner.config.policies.changes();
         let mut again = tokio::time::interval(TRY_AGAIN);
@@ -270,6 +293,7 @@ impl Proxy {
                 },
                 Ok(()) = addresses.changed() => inner.address_changed(),
                 Ok(()) = announced.changed() => inner.address_changed(),
+                Ok(()) = routed.changed() => inner.offload_all(),
                 _ = troubled.changed() => {}
                 Ok(()) = policies.changed() => inner.policies_changed(),
                 _ = again.tick(), if has_trouble => inner.try_again(),
@@ -285,6 +309,18 @@ impl Inner {
     /// Whether an endpoint is a pod of this node with an address of its own.
     fn is_own_pod(&self, endpoint: &Endpoint) -> bool {
         endpoint.place == Place::Here && self.config.own_pods.contains(endpoint.address.ip())
+    }
+
+    /// Whether an endpoint is a pod of another node that packets reach.
+    fn is_routed(&self, endpoint: &Endpoint) -> bool {
+        let Place::Node(node) = &endpoint.place else { return false };
+        self.config.routed.borrow().get(&**node).is_some_and(|range| range.contains(endpoint.address.ip()))
+    }
+
+    /// Whether the node of an endpoint accepts a connection that the policies allow, if it sees the client's address.
+    fn may_show(&self, client: IpAddr, endpoint: &Endpoint) -> bool {
+        self.config.own_pods.contains(client)
+            && self.config.policies.is_recognised(client, endpoint.address.ip())
     }
 
     /// By which way a client has reached a front.
@@ -352,6 +388,11 @@ impl Inner {
         self.end_flows(|flow| !self.still_answers(flow));
         let fronts = self.fronts.lock();
         self.offload(&fronts, fronts.external());
+    }
+
+    fn offload_all(&self) {
+        let fronts = self.fronts.lock();
+        self.offload(&fronts, fronts.all());
     }
 
     fn close(&self) {

@@ -1,14 +1,16 @@
-//! Decides which TCP connections the kernel forwards in the proxy's place, by translating their destination
+//! Decides which connections and datagrams the kernel forwards in the proxy's place, by translating their destination
 //! ([`super::dnat`]). That is faster than copying, and the pod sees its client's address.
 //!
-//! All endpoints must be pods of this node. It is done for cluster addresses that lead to Linux pods, and for fronts
-//! with `externalTrafficPolicy: Local`. The proxy's sockets stay open, and serve whatever the kernel does not forward.
+//! If all endpoints are pods of this node, it is done for cluster addresses that lead to Linux pods, and for fronts with
+//! `externalTrafficPolicy: Local`. For this node's Linux pods as clients, it is done for all cluster addresses whose
+//! endpoints packets reach. The proxy's sockets stay open, and serve whatever the kernel does not forward.
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::Inner;
-use super::dnat::{self, Dnat, Targets};
+use super::dnat::{self, Clients, Dnat, Target, Targets};
 use super::fronts::Fronts;
 use crate::service::{At, Endpoint, Front, Protocol};
 use crate::{Family, node_address, sysctl};
@@ -17,6 +19,8 @@ use crate::{Family, node_address, sysctl};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyMode {
     /// The kernel where it can, otherwise this process.
+    Kernel,
+    /// The same, but without rules for Linux pods as clients until [`super::Proxy::expect_linux_pods`].
     Auto,
     /// This process.
     Userspace,
@@ -51,13 +55,12 @@ impl Offload {
 
 impl Inner {
     /// Brings the kernel up to date about these fronts.
-    pub(super) fn offload<'a>(&self, fronts: &Fronts, changed: impl Iterator<Item = &'a Front>) {
+    pub(super) fn offload<'a>(&self, fronts: &Fronts, mut changed: impl Iterator<Item = &'a Front>) {
         let mut state = self.offload.lock();
         let is_loopback = self.config.own_pods.first().addr().is_loopback();
         if self.config.mode == ProxyMode::Userspace || is_loopback || matches!(*state, Offload::Off) {
             return;
         }
-        let mut changed = changed.filter(|front| front.protocol == Protocol::Tcp);
         if let Err(error) =
             changed.try_for_each(|front| self.update(&mut state, front, self.targets(fronts, front)))
         {
@@ -73,7 +76,8 @@ impl Inner {
         if dnat.has(front, &targets) {
             return Ok(());
         }
-        for (place, endpoints) in targets.iter().filter(|_| !matches!(front.at, At::Cluster(_))) {
+        for Target { place, endpoints, .. } in targets.iter().filter(|_| !matches!(front.at, At::Cluster(_)))
+        {
             if endpoints.iter().any(|endpoint| dnat::is_forwarded(endpoint.ip()))
                 && let Some(interface) = node_address::interface_of(place.ip())
                 // An IPv4 address with a label is listed under that, not under its interface.
@@ -95,13 +99,27 @@ impl Inner {
             let any_pod = || !matches!(front.at, At::Cluster(_)) && !self.config.policies.isolates(address);
             self.is_own_pod(endpoint) && (any_pod() || dnat::is_forwarded(address))
         };
-        if endpoints.len() > dnat::MOST_ENDPOINTS || !endpoints.iter().all(suits) {
+        // The datagrams of WebAssembly pods have no source by which the kernel could ask the policies.
+        let for_all = front.protocol == Protocol::Tcp || !matches!(front.at, At::Cluster(_));
+        let for_pods = matches!(front.at, At::Cluster(_)) && self.has_linux_pods.load(Relaxed);
+        let clients = if endpoints.len() > dnat::MOST_ENDPOINTS {
             return Targets::new();
-        }
+        } else if for_all && endpoints.iter().all(suits) {
+            Clients::All
+        } else if for_pods && endpoints.iter().all(|one| self.is_own_pod(one) || self.is_routed(one)) {
+            Clients::Pods
+        } else {
+            return Targets::new();
+        };
         let of_place = |place: SocketAddr| {
             let all = endpoints.iter().map(|endpoint| endpoint.address);
             let same_family: Vec<_> = all.filter(|address| address.is_ipv4() == place.is_ipv4()).collect();
-            (!same_family.is_empty() && !place.ip().is_loopback()).then_some((place, same_family))
+            (!same_family.is_empty() && !place.ip().is_loopback()).then_some(Target {
+                protocol: front.protocol,
+                place,
+                clients,
+                endpoints: same_family,
+            })
         };
         fronts.places(front).filter_map(of_place).collect()
     }

@@ -104,10 +104,11 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket(address, SocketType::STREAM)?;
     // Connections of an earlier listener may still exist.
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    // Accepted connections inherit these options, so that connections to vanished clients are closed.
+    // Accepted connections inherit these options. The first three close connections to vanished clients.
     sockopt::set_socket_keepalive(&socket, true)?;
     sockopt::set_tcp_keepidle(&socket, KEEP_ALIVE)?;
     sockopt::set_tcp_user_timeout(&socket, UNREAD_MS)?;
+    sockopt::set_tcp_nodelay(&socket, true)?;
     rustix::net::bind(&socket, &address)?;
     rustix::net::listen(&socket, BACKLOG)?;
     Ok(socket.into())

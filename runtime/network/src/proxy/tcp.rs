@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::copy::both_ways;
 use super::sockets::reset_on_close;
-use super::{Inner, health};
+use super::{Inner, health, splice};
 use crate::remote::BoxedStream;
 use crate::service::{At, Endpoint, Front, Place, Protocol, ServicePort};
 
@@ -18,6 +18,13 @@ use crate::service::{At, Endpoint, Front, Place, Protocol, ServicePort};
 const ACCEPTS_PER_TURN: usize = 64;
 /// The time limit for connecting to an endpoint, before the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A connection to an endpoint.
+pub(super) enum Dialled {
+    Socket(TcpStream),
+    /// Over a connection between machines.
+    Stream(BoxedStream),
+}
 
 impl Inner {
     /// Accepts the waiting connections. Returns whether the machine has no free descriptors for more.
@@ -95,7 +102,7 @@ impl Inner {
                     None => return Ok(()),
                 }
             }
-            match self.dial(port, &endpoint).await {
+            match self.dial(port, &endpoint, Some(client.ip())).await {
                 Ok(pod) => return self.exchange(connection, client.ip(), pod, &endpoint).await,
                 Err(error) => {
                     tracing::debug!(endpoint = %endpoint.address, %error, "an endpoint cannot be reached; trying the next one");
@@ -111,17 +118,22 @@ impl Inner {
         &self,
         connection: std::net::TcpStream,
         from: IpAddr,
-        mut pod: BoxedStream,
+        pod: Dialled,
         endpoint: &Endpoint,
     ) -> io::Result<()> {
         connection.set_nonblocking(true)?;
         let mut client = TcpStream::from_std(connection)?;
-        client.set_nodelay(true)?;
         let relay = self.relays.begin(endpoint.address.ip());
         let forbidden =
             self.config.policies.until_forbidden(|policies| policies.may_pass(from, endpoint, Protocol::Tcp));
+        let copying = async {
+            match pod {
+                Dialled::Socket(mut pod) => splice::both_ways(&mut client, &mut pod).await,
+                Dialled::Stream(mut pod) => both_ways(&mut client, &mut pod).await,
+            }
+        };
         let ended = tokio::select! {
-            ended = both_ways(&mut client, &mut pod) => ended,
+            ended = copying => ended,
             () = relay.end.cancelled() => Err(io::Error::other("its endpoint was deleted")),
             () = forbidden => Err(io::Error::other("a network policy no longer allows it")),
         };
@@ -133,20 +145,38 @@ impl Inner {
 
     /// Connects to an endpoint: over the machines' own connections if it is on another node, or if it is a server
     /// that this node may not be able to reach directly.
-    pub(super) async fn dial(&self, port: &ServicePort, endpoint: &Endpoint) -> io::Result<BoxedStream> {
+    pub(super) async fn dial(
+        &self,
+        port: &ServicePort,
+        endpoint: &Endpoint,
+        client: Option<IpAddr>,
+    ) -> io::Result<Dialled> {
+        // Another machine can connect from a pod's address only if that is a loopback address.
+        let client = client.filter(|client| {
+            client.is_loopback() && endpoint.address.ip().is_loopback() && self.may_show(*client, endpoint)
+        });
         let dialling = async {
             match (&endpoint.place, &self.config.remote) {
-                (Place::Node(node), Some(remote)) => return remote.connect(node, endpoint.address).await,
+                (Place::Node(node), Some(remote)) => {
+                    if let Some(client) = client {
+                        match remote.connect_from(node, endpoint.address, client).await {
+                            // That node does not know this one's range yet.
+                            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                            connected => return connected.map(Dialled::Stream),
+                        }
+                    }
+                    return remote.connect(node, endpoint.address).await.map(Dialled::Stream);
+                }
                 (Place::Unknown, Some(remote)) if port.name.is_api() => {
                     if let Ok(api) = remote.api().await {
-                        return Ok(api);
+                        return Ok(Dialled::Stream(api));
                     }
                 }
                 _ => {}
             }
             let pod = TcpStream::connect(endpoint.address).await?;
             pod.set_nodelay(true)?;
-            Ok(Box::new(pod) as BoxedStream)
+            Ok(Dialled::Socket(pod))
         };
         tokio::time::timeout(CONNECT_TIMEOUT, dialling)
             .await

@@ -117,6 +117,7 @@ async fn start_before_policies() -> Harness {
         addresses: watch::channel(own).1,
         local_pods: local_pods.clone(),
         remote: Some(Arc::new(Elsewhere)),
+        routed: watch::channel([("routed".to_owned(), "127.42.7.0/24".parse().unwrap())].into()).1,
         report: Arc::new(move |port, reason, _| reported.lock().push(format!("{port} {reason}"))),
     };
     let proxy = Proxy::new(config).unwrap();
@@ -364,4 +365,17 @@ async fn clients_wait_until_the_policies_have_been_read() {
     assert!(tokio::time::timeout(std::time::Duration::from_millis(200), &mut asked).await.is_err());
     harness.proxy.0.config.policies.set_known();
     assert_eq!(asked.await.unwrap(), format!("{pod} x"));
+}
+
+#[tokio::test]
+async fn pods_connect_to_other_nodes_endpoints_themselves_where_packets_arrive() {
+    let by = start().await;
+    by.service(json!({"clusterIP": "127.43.7.77", "ports": [{"port": 18_080}]}));
+    for (endpoint, is_direct) in
+        [("127.42.7.2:80@routed", true), ("127.42.7.2:80@other", false), ("127.0.0.9:80@routed", false)]
+    {
+        by.endpoints("TCP", &[endpoint]);
+        let routed = by.proxy.route([127, 42, 0, 2].into(), ([127, 43, 7, 77], 18_080).into());
+        assert_eq!(routed.is_some(), is_direct, "{endpoint}");
+    }
 }

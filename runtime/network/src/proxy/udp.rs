@@ -4,21 +4,22 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use sampan_client::ObjectKey;
 use tokio::sync::mpsc;
 
 use super::copy::with_buffer;
 use super::sockets::{self, Token};
-use super::{Inner, Socket};
+use super::{Inner, Proxy, Socket};
 use crate::Family;
 use crate::remote::RemotePods;
-use crate::service::{Endpoint, Front, Place, Protocol};
+use crate::service::{At, Endpoint, Front, Place, Protocol, Via};
 
 /// How many datagrams are read from one socket before the next socket is handled.
 const DATAGRAMS_PER_TURN: usize = 64;
@@ -132,7 +133,36 @@ impl Flows {
     }
 }
 
+impl Proxy {
+    /// Whether the policies let a WebAssembly pod send datagrams to all endpoints of the service that this machine
+    /// serves at `to`. They cannot be checked later: a socket without an address of its own looks like the machine's.
+    pub fn may_send(&self, pod: &ObjectKey, to: SocketAddr) -> bool {
+        let policies = &self.0.config.policies;
+        if policies.is_empty() {
+            return true;
+        }
+        let table = self.0.table.read();
+        let is_moved_there = |front: &Front| {
+            front.protocol == Protocol::Udp
+                && matches!(front.at, At::Cluster(address) if self.here(address) == to)
+        };
+        let port = table
+            .find(&Front { protocol: Protocol::Udp, at: At::Cluster(to) })
+            .or_else(|| Some(table.fronts().find(|(front, _)| is_moved_there(front))?.1));
+        port.is_none_or(|port| {
+            port.endpoints(Via::Cluster)
+                .iter()
+                .all(|one| policies.may_connect(pod, one.address, Protocol::Udp))
+        })
+    }
+}
+
 impl Inner {
+    fn may_forward(&self, client: IpAddr, to: &Endpoint) -> bool {
+        // The kernel gives the machine's own datagrams the service's address as their source.
+        self.config.services.contains(client) || self.config.policies.may_pass(client, to, Protocol::Udp)
+    }
+
     /// Forwards clients' datagrams to their endpoints.
     pub(super) fn forward(self: &Arc<Self>, service: &Arc<UdpSocket>, front: &Front) {
         let Ok(at) = service.local_addr() else { return };
@@ -179,7 +209,7 @@ impl Inner {
         let client = key.1.ip();
         let port = self.table.read().find(front).cloned();
         let port = port.filter(|port| self.admits(port, front, client));
-        let allowed = |to: &Endpoint| self.config.policies.may_pass(client, to, Protocol::Udp);
+        let allowed = |to: &Endpoint| self.may_forward(client, to);
         let chosen =
             port.and_then(|port| port.choose(self.via(front, client), client, Instant::now()).find(allowed));
         let Some(endpoint) = chosen else { return Ok(None) };
@@ -259,7 +289,7 @@ impl Inner {
     pub(super) fn still_answers(&self, flow: &Flow) -> bool {
         let (table, client) = (self.table.read(), flow.key.1.ip());
         let endpoint = table.find(&flow.front).and_then(|port| port.at(flow.endpoint));
-        endpoint.is_some_and(|to| self.config.policies.may_pass(client, to, Protocol::Udp))
+        endpoint.is_some_and(|to| self.may_forward(client, to))
     }
 }
 

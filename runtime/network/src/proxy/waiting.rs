@@ -50,7 +50,7 @@ impl Proxy {
         if !found.waits() {
             return Some(found);
         }
-        self.0.first_endpoint(|table| table.port(service, port).cloned()).await.or(Some(found))
+        Box::pin(self.0.first_endpoint(|table| table.port(service, port).cloned())).await.or(Some(found))
     }
 }
 

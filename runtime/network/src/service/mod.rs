@@ -6,11 +6,13 @@
 //! opens a socket.
 
 mod build;
+mod cached;
 mod choose;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use cached::{CachedEndpoint, CachedPort, CachedService, CachedSlice};
 pub use choose::{Candidates, ServicePort, Via};
 pub use table::{Changes, ServiceTable};
 
@@ -28,6 +30,14 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// Its number in the header of a packet.
+    pub(crate) fn number(self) -> u8 {
+        match self {
+            Self::Tcp => 6,
+            Self::Udp => 17,
+        }
+    }
+
     /// Parses the API's name; a missing one means TCP.
     pub(crate) fn parse(text: Option<&str>) -> Option<Self> {
         match text {

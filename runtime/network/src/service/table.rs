@@ -5,16 +5,11 @@ use std::collections::hash_map::Entry as Slot;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sampan_client::ObjectKey;
 
-use super::build::{Known, Memory, Port};
-use super::{At, Front, PortName, Protocol, ServicePort};
+use super::build::{Known, Port};
+use super::{CachedService, CachedSlice, Front, PortName, Protocol, ServicePort};
 use crate::ingress::PortRef;
-
-/// The label of a slice with its service's name.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The effects of a change.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -44,22 +39,19 @@ pub struct ServiceTable {
     node: String,
     zone: Option<String>,
     services: HashMap<ObjectKey, Entry>,
-    /// The service of each slice.
-    slices: HashMap<ObjectKey, ObjectKey>,
-    fronts: HashMap<Front, (ObjectKey, Arc<ServicePort>)>,
+    fronts: HashMap<Front, Arc<ServicePort>>,
+    /// The ports whose front belongs to another service.
+    refused: Vec<(Front, Arc<ServicePort>)>,
     /// The number of slices that contain each address.
     addresses: HashMap<IpAddr, usize>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    service: Option<Arc<Service>>,
-    slices: Vec<Arc<EndpointSlice>>,
-    ports: Vec<Port>,
-    fronts: Vec<(Front, Arc<ServicePort>)>,
-    /// The fronts that belong to another service.
-    refused: Vec<Front>,
-    memory: Memory,
+    service: Option<Arc<CachedService>>,
+    slices: Vec<Arc<CachedSlice>>,
+    ports: Box<[Port]>,
+    fronts: Box<[Front]>,
 }
 
 impl ServiceTable {
@@ -70,12 +62,12 @@ impl ServiceTable {
 
     /// Whether it has no services.
     pub fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.slices.is_empty() && self.addresses.is_empty()
+        self.services.is_empty() && self.refused.is_empty() && self.addresses.is_empty()
     }
 
     /// The port that is served at a front.
     pub fn find(&self, front: &Front) -> Option<&Arc<ServicePort>> {
-        self.fronts.get(front).map(|(_, port)| port)
+        self.fronts.get(front)
     }
 
     /// A service's port, by number or name.
@@ -91,23 +83,18 @@ impl ServiceTable {
 
     /// The host name of an `ExternalName` service, and the number of its port.
     pub fn alias(&self, service: &ObjectKey, port: &PortRef) -> Option<(String, u16)> {
-        let spec = self.services.get(service)?.service.as_ref()?.spec.as_ref()?;
-        let name = spec.external_name.clone().filter(|_| spec.type_.as_deref() == Some("ExternalName"))?;
-        let named = |wanted: &str| {
-            let mut ports = spec.ports.iter().flatten();
-            let found = ports.find(|port| port.name.as_deref().unwrap_or_default() == wanted)?;
-            u16::try_from(found.port).ok()
-        };
+        let service = self.services.get(service)?.service.as_ref()?;
+        let name = service.options().external_name.clone()?;
         let number = match port {
             PortRef::Number(number) => *number,
-            PortRef::Name(wanted) => named(wanted)?,
+            PortRef::Name(wanted) => service.ports.iter().find(|port| *port.name == **wanted)?.number,
         };
         Some((name, number))
     }
 
     /// All fronts that have endpoints.
     pub fn fronts(&self) -> impl Iterator<Item = (&Front, &Arc<ServicePort>)> {
-        self.fronts.iter().map(|(front, (_, port))| (front, port))
+        self.fronts.iter()
     }
 
     /// This node's zone has changed.
@@ -122,7 +109,7 @@ impl ServiceTable {
     }
 
     /// Adds or replaces a service.
-    pub fn put_service(&mut self, service: Arc<Service>) -> Changes {
+    pub fn put_service(&mut self, service: Arc<CachedService>) -> Changes {
         let key = ObjectKey::of(service.as_ref());
         self.services.entry(key.clone()).or_default().service = Some(service);
         self.rebuild(&key)
@@ -136,49 +123,36 @@ impl ServiceTable {
         self.rebuild(key)
     }
 
-    /// Adds or replaces an endpoint slice.
-    pub fn put_slice(&mut self, slice: Arc<EndpointSlice>) -> Changes {
-        let name = ObjectKey::of(slice.as_ref());
-        let labels = slice.metadata.labels.as_ref();
-        let Some(service) = labels.and_then(|labels| labels.get(SERVICE_NAME)) else {
-            return self.remove_slice(&name);
-        };
-        let service = ObjectKey::new(name.namespace.clone(), service.as_str());
-        let mut changes = match self.slices.get(&name) {
-            Some(other) if *other != service => self.remove_slice(&name),
-            _ => Changes::default(),
-        };
-        self.count(&slice, true);
-        self.slices.insert(name.clone(), service.clone());
-        let entry = self.services.entry(service.clone()).or_default();
-        let old = entry.slices.iter().position(|held| ObjectKey::of(held.as_ref()) == name);
-        let old = old.map(|at| entry.slices.swap_remove(at));
-        entry.slices.reserve_exact(1);
-        entry.slices.push(slice);
-        if let Some(old) = old {
-            changes.gone.extend(self.count(&old, false));
-        }
-        merge(&mut changes, self.rebuild(&service));
-        changes
+    /// Adds or replaces an endpoint slice. If it was another service's before, that version must have been removed.
+    pub fn put_slice(&mut self, slice: Arc<CachedSlice>) -> Changes {
+        self.replace_slice(&slice.clone(), Some(slice))
     }
 
     /// An endpoint slice was deleted.
-    pub fn remove_slice(&mut self, name: &ObjectKey) -> Changes {
-        let Some(service) = self.slices.remove(name) else { return Changes::default() };
-        let Some(entry) = self.services.get_mut(&service) else { return Changes::default() };
-        let at = entry.slices.iter().position(|held| ObjectKey::of(held.as_ref()) == *name);
-        let old = at.map(|at| entry.slices.swap_remove(at));
+    pub fn remove_slice(&mut self, slice: &CachedSlice) -> Changes {
+        self.replace_slice(slice, None)
+    }
+
+    fn replace_slice(&mut self, slice: &CachedSlice, new: Option<Arc<CachedSlice>>) -> Changes {
+        let Some(service) = slice.service.as_deref() else { return Changes::default() };
+        let service = ObjectKey::new(slice.metadata.namespace.clone().unwrap_or_default(), service);
+        let slices = &mut self.services.entry(service.clone()).or_default().slices;
+        let old = slices.iter().position(|held| held.metadata.name == slice.metadata.name);
+        let old = old.map(|at| slices.swap_remove(at));
+        if let Some(new) = new {
+            slices.reserve_exact(1);
+            slices.push(new);
+            self.count(slice, true);
+        }
         let gone = old.map(|old| self.count(&old, false)).unwrap_or_default();
-        let mut changes = self.rebuild(&service);
-        changes.gone = gone;
-        changes
+        Changes { gone, ..self.rebuild(&service) }
     }
 
     /// Adds or removes a slice's addresses in the count; returns those that are in no slice any more.
-    fn count(&mut self, slice: &EndpointSlice, comes: bool) -> Vec<IpAddr> {
+    fn count(&mut self, slice: &CachedSlice, comes: bool) -> Vec<IpAddr> {
         let mut gone = Vec::new();
         let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
-        for address in addresses.filter_map(|address| address.parse().ok()) {
+        for &address in addresses {
             match self.addresses.entry(address) {
                 Slot::Occupied(mut held) if comes => *held.get_mut() += 1,
                 Slot::Occupied(mut held) if *held.get() > 1 => *held.get_mut() -= 1,
@@ -200,41 +174,43 @@ impl ServiceTable {
             Some(service) => {
                 let (node, zone) = (&self.node, self.zone.as_deref());
                 let known = Known { key, service, slices: &entry.slices, node, zone };
-                let ports = known.ports(&mut entry.memory);
+                let ports = known.ports(&entry.ports);
                 let fronts = known.fronts(&ports);
                 (ports, fronts)
             }
-            None => (Vec::new(), Vec::new()),
+            None => Default::default(),
         };
         entry.ports = ports;
-        entry.ports.shrink_to_fit();
-        let old = std::mem::replace(&mut entry.fronts, fronts.clone());
+        let old = std::mem::replace(&mut entry.fronts, fronts.iter().map(|(front, _)| *front).collect());
         if entry.service.is_none() && entry.slices.is_empty() {
             self.services.remove(key);
         }
         let mut changes = Changes::default();
-        for (front, _) in &old {
+        let is_own =
+            |port: &ServicePort| port.name.namespace == key.namespace && port.name.service == key.name;
+        let told: Vec<_> =
+            self.refused.extract_if(.., |(_, port)| is_own(port)).map(|(front, _)| front).collect();
+        for front in &old {
             let stays = fronts.iter().any(|(other, _)| other == front);
-            if !stays && self.fronts.get(front).is_some_and(|(owner, _)| owner == key) {
+            if !stays && self.fronts.get(front).is_some_and(|port| is_own(port)) {
                 self.fronts.remove(front);
-                match self.heir(front) {
+                match self.refused.iter().position(|(wanted, _)| wanted == front) {
                     Some(heir) => {
-                        self.fronts.insert(*front, heir);
+                        self.fronts.insert(*front, self.refused.remove(heir).1);
                         changes.altered.push(*front);
                     }
                     None => changes.closed.push(*front),
                 }
             }
         }
-        let mut refused = Vec::new();
         for (front, port) in fronts {
             match self.fronts.entry(front) {
                 Slot::Vacant(free) => {
-                    free.insert((key.clone(), port));
+                    free.insert(port);
                     changes.opened.push(front);
                 }
-                Slot::Occupied(mut held) if held.get().0 == *key => {
-                    let before = std::mem::replace(&mut held.get_mut().1, port.clone());
+                Slot::Occupied(mut held) if is_own(held.get()) => {
+                    let before = held.insert(port.clone());
                     if before.all != port.all
                         || before.inside != port.inside
                         || before.outside != port.outside
@@ -245,24 +221,13 @@ impl ServiceTable {
                         changes.altered.push(front);
                     }
                 }
-                Slot::Occupied(_) => refused.push((port.name.clone(), front)),
+                Slot::Occupied(_) => {
+                    changes.refused.extend((!told.contains(&front)).then(|| (port.name.clone(), front)));
+                    self.refused.push((front, port));
+                }
             }
         }
-        if let Some(entry) = self.services.get_mut(key) {
-            let fronts = refused.iter().map(|(_, front)| *front).collect();
-            let told = std::mem::replace(&mut entry.refused, fronts);
-            changes.refused = refused.into_iter().filter(|(_, front)| !told.contains(front)).collect();
-        }
         changes
-    }
-
-    /// Another service that waits for a front which became free; only addresses that users choose can conflict.
-    fn heir(&self, front: &Front) -> Option<(ObjectKey, Arc<ServicePort>)> {
-        let (At::External(_) | At::Balancer(_)) = front.at else { return None };
-        self.services.iter().find_map(|(key, entry)| {
-            let (_, port) = entry.fronts.iter().find(|(other, _)| other == front)?;
-            Some((key.clone(), port.clone()))
-        })
     }
 }
 

@@ -43,12 +43,20 @@ fn slice(table: &mut ServiceTable, service: &str, endpoints: &[(&str, &str, &str
 }
 
 fn ports_slice(table: &mut ServiceTable, service: &str, endpoints: Value, ports: Value) -> Changes {
+    table.put_slice(slice_of(service, endpoints, ports))
+}
+
+fn remove_slice(table: &mut ServiceTable, service: &str) -> Changes {
+    table.remove_slice(&slice_of(service, json!([]), json!([])))
+}
+
+fn slice_of(service: &str, endpoints: Value, ports: Value) -> Arc<super::CachedSlice> {
     let object = json!({
         "metadata": {"name": format!("{service}-1"), "namespace": "default",
                      "labels": {"kubernetes.io/service-name": service}},
         "addressType": "IPv4", "endpoints": endpoints, "ports": ports,
     });
-    table.put_slice(Arc::new(serde_json::from_value(object).unwrap()))
+    Arc::new(serde_json::from_value(object).unwrap())
 }
 
 fn texts(fronts: &[Front]) -> Vec<String> {
@@ -116,7 +124,7 @@ fn a_front_opens_with_its_first_endpoint_and_closes_with_its_last() {
     assert_eq!(closed.gone, ["10.42.0.1".parse::<IpAddr>().unwrap()]);
     slice(&mut table, "web", &[("10.42.0.2", "a", "rs")]);
     assert_eq!(table.remove_service(&key("web")).closed, [front(CLUSTER)]);
-    assert_eq!(table.remove_slice(&key("web-1")).gone, ["10.42.0.2".parse::<IpAddr>().unwrap()]);
+    assert_eq!(remove_slice(&mut table, "web").gone, ["10.42.0.2".parse::<IpAddr>().unwrap()]);
     assert!(table.is_empty(), "{table:?}");
 }
 
@@ -126,7 +134,7 @@ fn a_slice_may_come_before_its_service_and_an_address_may_be_in_several() {
     assert!(slice(&mut table, "web", &[("10.42.0.1", "a", "rs")]).is_empty());
     slice(&mut table, "other", &[("10.42.0.1", "a", "rs")]);
     assert_eq!(service(&mut table, "web", json!({})).opened, [front(CLUSTER)]);
-    assert!(table.remove_slice(&key("other-1")).gone.is_empty());
+    assert!(remove_slice(&mut table, "other").gone.is_empty());
 }
 
 #[test]

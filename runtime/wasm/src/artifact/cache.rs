@@ -91,8 +91,8 @@ impl ArtifactCache {
     /// # Errors
     /// When the directory cannot be used.
     pub fn open(directory: &Path, engines: Engines, compiler: Compiler) -> Result<Self, ArtifactError> {
-        // Code compiled for one engine class loads into the other (a test of the engine checks it).
-        let engine = engine_name(engines.get(EngineClass::Command));
+        // The engines differ in one fixed setting, so one's name stands for all.
+        let engine = engine_name(engines.get(EngineClass::Handler));
         let entries = Entries::open(directory, engine)
             .map_err(ArtifactError::cache("opening the cache of compiled code"))?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -161,7 +161,12 @@ impl Inner {
         let (inner, digest, flavor) = (self.clone(), module.digest, module.flavor);
         blocking("reading compiled code", move || {
             let Some(verified) = inner.entries.find(&digest)? else { return Ok(None) };
-            match verified.load(inner.engines.get(flavor.engine_class()), flavor) {
+            let loaded = verified.load(inner.engines.get(flavor.engine_class()), flavor).or_else(|error| match flavor {
+// The compiler may have found asynchronous functions in it.
+Flavor::HttpP2 => verified.load(inner.engines.get(EngineClass::AsyncHandler), flavor),
+_ => Err(error),
+});
+match loaded {
                 Ok(kind) => Ok(Some(kind)),
                 Err(error) => {
                     tracing::warn!(module = %digest, error = %format!("{error:#}"), "compiled code does not load");

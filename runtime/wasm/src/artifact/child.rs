@@ -15,7 +15,7 @@ use wasmtime::Engine;
 
 use super::count;
 use super::digest::Digest;
-use crate::engine::{self, EngineClass};
+use crate::engine;
 
 /// Exit code: the module cannot be compiled.
 pub(super) const REFUSED: u8 = 65;
@@ -90,8 +90,8 @@ fn apply_limits(memory: u64) -> io::Result<()> {
 /// # Errors
 /// A text for the user: what is wrong with it.
 pub(super) fn compile(module: &[u8]) -> Result<Vec<u8>, String> {
-    // Code compiled for one engine class loads into the other; this class needs no pool.
-    let engine = Engine::new(&engine::config(EngineClass::Command)).map_err(|error| format!("{error:#}"))?;
+    let engine =
+        Engine::new(&engine::config(super::engine_class(module))).map_err(|error| format!("{error:#}"))?;
     let compiled = if wasmparser::Parser::is_component(module) {
         engine.precompile_component(module)
     } else {

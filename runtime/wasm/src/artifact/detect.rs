@@ -3,6 +3,7 @@
 use wasmparser::{ComponentExternalKind, Encoding, ExternalKind, Parser, Payload, Validator, WasmFeatures};
 
 use super::Flavor;
+use crate::engine::EngineClass;
 
 /// The module of preview 1's functions.
 const PREVIEW_1: &str = "wasi_snapshot_preview1";
@@ -75,6 +76,27 @@ pub fn detect(bytes: &[u8]) -> Result<Flavor, Unrunnable> {
     outline.flavor()
 }
 
+/// The engine for a module. A handler of WASI 0.2 may have asynchronous functions too.
+#[must_use]
+pub fn engine_class(bytes: &[u8]) -> EngineClass {
+    let outline = Outline::read(bytes).unwrap_or_default();
+    let is_synchronous = || {
+        let mut validator = Validator::new_with_features(FEATURES.difference(WasmFeatures::CM_ASYNC));
+        // The host defines whole interfaces, whichever of their functions a guest imports.
+        let is_plain = |name: &String| {
+            (name.starts_with("wasi:") && !name.contains("@0.3")) || name.starts_with("fermyon:")
+        };
+        outline.interfaces.iter().all(is_plain)
+            && Parser::new(0)
+                .parse_all(bytes)
+                .all(|payload| payload.is_ok_and(|payload| validator.payload(&payload).is_ok()))
+    };
+    match outline.flavor() {
+        Ok(Flavor::HttpP2) if !is_synchronous() => EngineClass::AsyncHandler,
+        flavor => flavor.map_or(EngineClass::Command, Flavor::engine_class),
+    }
+}
+
 /// Recognises files that are often mistaken for a module.
 fn recognise(bytes: &[u8]) -> Result<(), Unrunnable> {
     let text = bytes.trim_ascii_start();
@@ -121,6 +143,8 @@ struct Outline {
     others: Vec<String>,
     /// A core module's imports: module and name.
     imports: Vec<(String, String)>,
+    /// A component's imports.
+    interfaces: Vec<String>,
 }
 
 impl Outline {
@@ -144,6 +168,11 @@ impl Outline {
                     for export in exports {
                         let export = export?;
                         outline.export(export.name.name, export.kind == ComponentExternalKind::Instance);
+                    }
+                }
+                Payload::ComponentImportSection(imports) if depth == 0 => {
+                    for import in imports {
+                        outline.interfaces.push(import?.name.name.to_owned());
                     }
                 }
                 Payload::ImportSection(imports) if depth == 0 => {
@@ -283,6 +312,31 @@ mod tests {
             Some("wide arithmetic"),
         ),
     ];
+
+    #[tokio::test]
+    async fn handlers_are_compiled_for_asynchronous_functions_only_if_they_need_them() {
+        use crate::artifact::{ArtifactCache, ArtifactKind, Compiler, Digest, ModuleBytes, ModuleSource};
+        let (directory, engines) = (tempfile::tempdir().unwrap(), crate::engine::Engines::new().unwrap());
+        let cache = ArtifactCache::open(directory.path(), engines, Compiler::InProcess).unwrap();
+        for (part, is_async) in [
+            (r#"(import "wasi:clocks/types@0.2.3" (instance))"#, false),
+            (r#"(import "wasi:clocks/types@0.3.0" (instance))"#, true),
+            (r#"(import "sampan:lifecycle/shutdown@0.1.0" (instance))"#, true),
+            ("(type (stream u8))", true),
+        ] {
+            let export = r#"(export "wasi:http/incoming-handler@0.2.0" (instance $i))"#;
+            let bytes = wat::parse_str(format!("(component {part} (instance $i) {export})")).unwrap();
+            let module = ModuleSource {
+                digest: Digest::of(&bytes),
+                flavor: Flavor::HttpP2,
+                bytes: ModuleBytes::Memory(bytes.into()),
+            };
+            let ArtifactKind::Component(loaded) = cache.load(&module).await.unwrap() else {
+                panic!("{part}")
+            };
+            assert_eq!(loaded.engine().get_concurrency_support(), is_async, "{part}");
+        }
+    }
 
     #[test]
     fn supported_features_are_accepted_and_others_refused_by_name() {

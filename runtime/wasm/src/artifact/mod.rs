@@ -19,7 +19,7 @@ mod types;
 pub use self::cache::{ArtifactCache, ModuleBytes, ModuleSource};
 pub use self::child::{compile_child, compile_child_main};
 pub use self::compiler::{Compiler, CompilerProcess};
-pub use self::detect::{Unrunnable, detect};
+pub use self::detect::{Unrunnable, detect, engine_class};
 pub(crate) use self::digest::Hashing;
 pub use self::digest::{Digest, DigestError};
 pub use self::error::ArtifactError;

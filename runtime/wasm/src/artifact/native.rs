@@ -27,7 +27,7 @@ impl Verified {
         unsafe_code,
         reason = "mapped code cannot be checked by the engine; the caller has vouched for it"
     )]
-    pub(super) fn load(self, engine: &Engine, flavor: Flavor) -> wasmtime::Result<ArtifactKind> {
+    pub(super) fn load(&self, engine: &Engine, flavor: Flavor) -> wasmtime::Result<ArtifactKind> {
         // Components can only be mapped by path. This path refers to the descriptor that was
         // checked, even if the file in the cache has been replaced since.
         let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
@@ -36,7 +36,7 @@ impl Verified {
         unsafe {
             match flavor {
                 Flavor::CoreP1 => {
-                    Module::deserialize_open_file(engine, self.0).map(ArtifactKind::CoreCommand)
+                    Module::deserialize_open_file(engine, self.0.try_clone()?).map(ArtifactKind::CoreCommand)
                 }
                 Flavor::HttpP2 | Flavor::HttpP3 | Flavor::CommandP2 | Flavor::CommandP3 => {
                     Component::deserialize_file(engine, path).map(ArtifactKind::Component)

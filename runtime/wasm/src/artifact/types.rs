@@ -21,11 +21,12 @@ pub enum Flavor {
 }
 
 impl Flavor {
-    /// The engine that runs it.
+    /// The engine that usually runs it; see [`super::engine_class`].
     #[must_use]
     pub fn engine_class(self) -> EngineClass {
         match self {
-            Self::HttpP2 | Self::HttpP3 => EngineClass::Handler,
+            Self::HttpP2 => EngineClass::Handler,
+            Self::HttpP3 => EngineClass::AsyncHandler,
             Self::CommandP2 | Self::CommandP3 | Self::CoreP1 => EngineClass::Command,
         }
     }

@@ -3,13 +3,17 @@
 //!
 //! - [`serve`] accepts connections and speaks HTTP, [`socket`] closes them;
 //! - [`addresses`] finds the handler of an address, for connections that the service proxy has accepted;
-//! - [`queue`] passes requests to idle instances, starts new ones up to a limit, and queues
+//! - [`direct`] takes requests from this process without a connection;
+//! - [`serial`] runs guests without asynchronous functions;
+//! - for the others, [`queue`] passes requests to idle instances, starts new ones up to a limit, and queues
 //!   all other requests;
 //! - [`worker`] is one instance: it serves requests until it has been idle for
 //!   a while.
 
 mod addresses;
+mod direct;
 mod queue;
+mod serial;
 mod serve;
 mod socket;
 mod worker;
@@ -31,6 +35,7 @@ use wasmtime_wasi_http::WasiBody;
 use wasmtime_wasi_http::handler::{ExpirationError, Proxy, ProxyPre};
 
 pub(crate) use self::addresses::HandlerAddresses;
+pub use self::direct::HandlerCall;
 use self::queue::Queue;
 pub(crate) use self::serve::listen;
 use crate::command::fuel;
@@ -75,10 +80,12 @@ impl Default for HandlerSettings {
 /// The annotation with a container's own request timeout.
 const TIMEOUT_ANNOTATION: &str = "sampan.dev/request-timeout";
 
+type Reply = oneshot::Sender<wasmtime::Result<Response<WasiBody>>>;
+
 /// A request for an instance.
 struct Job {
     request: Request<WasiBody>,
-    reply: oneshot::Sender<wasmtime::Result<Response<WasiBody>>>,
+    reply: Reply,
     deadline: Instant,
     answered: Arc<AtomicBool>,
     /// Whether this is a probe of the kubelet. A probe says nothing about future requests, so no instance
@@ -106,6 +113,7 @@ pub(crate) struct Handler {
     timeout: Duration,
     slots: Arc<Semaphore>,
     queue: Mutex<Queue>,
+    serial: serial::Instances,
     next_worker: AtomicU64,
     /// The tasks of its connections.
     connections: TaskTracker,
@@ -137,6 +145,7 @@ impl Handler {
             },
         };
         Ok(Self {
+            serial: serial::Instances::new(settings.max_instances),
             container,
             program,
             records,
@@ -168,7 +177,12 @@ impl Handler {
             self.container.requests.add();
         }
         let job = Job { request, reply, deadline, answered: answered.clone(), is_probe };
-        self.submit(job)?;
+        match &self.program.run {
+            Run::Handler(ProxyPre::P2(pre)) if !pre.engine().get_concurrency_support() => {
+                self.submit_serial(job)?
+            }
+            _ => self.submit(job)?,
+        }
         let answer = answer.await;
         answered.store(true, Relaxed);
         match answer {
@@ -235,6 +249,11 @@ impl Handler {
         if self.container.memory.exceeded() {
             self.out_of_memory.cancel();
         }
+    }
+
+    /// Whether the container takes no new clients.
+    fn is_ending(&self) -> bool {
+        self.container.stop.is_cancelled() || self.container.kill.is_cancelled()
     }
 
     /// Whether idle instances should end because the node's pool is nearly full.

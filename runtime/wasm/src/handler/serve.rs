@@ -187,7 +187,7 @@ impl Handler {
         stream: std::net::TcpStream,
         remote: SocketAddr,
     ) -> Result<(), std::net::TcpStream> {
-        if self.container.stop.is_cancelled() || self.container.kill.is_cancelled() {
+        if self.is_ending() {
             return Err(stream);
         }
         match adopt(stream) {
@@ -218,6 +218,7 @@ impl Handler {
         let (handler, shared) = (self.clone(), activity.clone());
         let service = service_fn(move |request: Request<Incoming>| {
             let (handler, activity) = (handler.clone(), shared.clone());
+            let request = request.map(|body| body.map_err(wasmtime_wasi_http::Error::from).boxed_unsync());
             async move {
                 let old = request.version() < Version::HTTP_2;
                 activity.begin(old);
@@ -260,7 +261,7 @@ impl Handler {
         }
     }
 
-    async fn respond(self: &Arc<Self>, request: Request<Incoming>) -> Response<WasiBody> {
+    pub(super) async fn respond(self: &Arc<Self>, request: Request<WasiBody>) -> Response<WasiBody> {
         let request = match self.normalise(request) {
             Ok(request) => request,
             Err(why) => return plain(StatusCode::BAD_REQUEST, why),
@@ -278,7 +279,7 @@ impl Handler {
     }
 
     /// Changes a request to the form that `wasi:http` needs: with an authority.
-    fn normalise(&self, request: Request<Incoming>) -> Result<Request<WasiBody>, &'static str> {
+    fn normalise(&self, request: Request<WasiBody>) -> Result<Request<WasiBody>, &'static str> {
         let (mut parts, body) = request.into_parts();
         let host = match (parts.uri.authority(), parts.headers.get(HOST)) {
             (Some(_), _) => None,
@@ -299,7 +300,6 @@ impl Handler {
             let uri = uri.authority.is_some().then(|| Uri::from_parts(uri).ok()).flatten();
             parts.uri = uri.ok_or("bad Host header or path\n")?;
         }
-        let body = body.map_err(wasmtime_wasi_http::Error::from).boxed_unsync();
         Ok(Request::from_parts(parts, body))
     }
 }

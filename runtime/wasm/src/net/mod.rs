@@ -7,6 +7,7 @@
 //! kernel chooses the source, because responses could not reach a pod's address. A service's address is replaced by
 //! that of one of its pods. Guests of host-network pods are not restricted.
 
+mod exchanges;
 mod names;
 mod namespace;
 mod p2;
@@ -16,6 +17,7 @@ mod resolve;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use sampan_cri::{DnsConfig, PodRef, SandboxConfig};
@@ -90,6 +92,7 @@ pub(crate) struct PodNet {
     network: Arc<dyn PodConnectivity>,
     /// The network namespace of the pod's Linux containers, if the guest runs beside some.
     namespace: Option<namespace::Namespace>,
+    exchanges: exchanges::Exchanges,
 }
 
 impl PodNet {
@@ -105,6 +108,7 @@ impl PodNet {
             dns: config.dns.clone(),
             network,
             namespace: None,
+            exchanges: exchanges::Exchanges::default(),
         }
     }
 
@@ -205,9 +209,15 @@ impl PodNet {
             SocketAddrUse::TcpBind | SocketAddrUse::UdpBind => own || is_any(address),
             SocketAddrUse::TcpListen => own,
             SocketAddrUse::TcpConnect => own || self.network.may_connect(&self.pod, address, Transport::Tcp),
-            SocketAddrUse::UdpSend => own || self.network.may_connect(&self.pod, address, Transport::Udp),
-            SocketAddrUse::TcpAccept | SocketAddrUse::UdpReceive => {
-                own || self.network.may_accept(&self.pod, address)
+            SocketAddrUse::TcpAccept => own || self.network.may_accept(&self.pod, address),
+            SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive if own => true,
+            SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => {
+                let sender =
+                    if matches!(use_, SocketAddrUse::UdpSend) { MadeBy::Pod } else { MadeBy::Remote };
+                self.exchanges.permits(address, sender, Instant::now(), |by| match by {
+                    MadeBy::Pod => self.network.may_connect(&self.pod, address, Transport::Udp),
+                    MadeBy::Remote => self.network.may_accept(&self.pod, address),
+                })
             }
         }
     }
@@ -274,7 +284,9 @@ pub(crate) fn add_to_linker(
 ) -> wasmtime::Result<()> {
     linker.allow_shadowing(true);
     p2::add_to_linker(linker)?;
-    p3::add_to_linker(linker)?;
+    if linker.engine().get_concurrency_support() {
+        p3::add_to_linker(linker)?;
+    }
     namespace::add_to_linker(linker)?;
     linker.allow_shadowing(false);
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use http_body_util::{BodyExt as _, Full};
 use sampan_cri::{ContainerConfig, ContainerPort, ContainerResources, ContainerRuntime as _, RuntimeError};
 use sampan_wasm::artifact::Flavor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -291,4 +292,50 @@ async fn handlers_of_the_third_preview_answer_fail_and_are_reused() {
     status("127.42.8.11:18081").await;
     node.logs(&id, |line| line.starts_with("error: request failed: ")).await;
     assert_eq!(status("127.42.8.11:18081").await, 201);
+}
+
+#[tokio::test]
+async fn a_request_of_this_process_needs_no_connection_and_delays_the_stop() {
+    let node = Node::new();
+    let pod = node.pod("127.42.8.15").await;
+    let id = pod.start(serving(&node.guest("hello-http.wasm"), &[18_081])).await;
+    let (address, sent) = ("127.42.8.15:18081".parse().unwrap(), bytes::Bytes::from(vec![7; 5 << 20]));
+    let call = node.runtime.handler(address).unwrap();
+    let echo = async {
+        while node.runtime.handler(address).is_some() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let body = Full::new(sent.clone()).map_err(|never| match never {}).boxed_unsync();
+        let response =
+            call.send(http::Request::post("/echo").header("host", "pod").body(body).unwrap()).await;
+        response.unwrap().collect().await.unwrap().to_bytes()
+    };
+    let (stopped, echoed) = tokio::join!(node.runtime.stop_container(&id, TEST_TIMEOUT), echo);
+    stopped.unwrap();
+    assert!(echoed == sent);
+    assert_eq!(node.ended(&id).await.code, 143);
+}
+
+#[tokio::test]
+async fn requests_beyond_the_queue_are_refused() {
+    let node = Node::with(|config| (config.handlers.max_instances, config.handlers.max_waiting) = (1, 1));
+    let pod = node.pod("127.42.8.16").await;
+    pod.start(serving(&node.image(Flavor::HttpP2, &text::handler("(loop (br 0))")), &[18_081])).await;
+    let requests = [(); 3].map(|()| Box::pin(status("127.42.8.16:18081")));
+    assert_eq!(futures::future::select_all(requests).await.0, 503);
+}
+
+#[tokio::test]
+async fn short_requests_are_held_to_the_cpu_limit() {
+    let node = Node::new();
+    let pod = node.pod("127.42.8.17").await;
+    let mut config = serving(&node.image(Flavor::HttpP2, &text::handler(COUNTS)), &[18_081]);
+    config.resources.cpu_limit_millis = Some(10);
+    let id = pod.start(config).await;
+    let (begun, mut used) = (std::time::Instant::now(), 0);
+    while used < 15_000_000 {
+        used = node.runtime.container_stats(&id).await.unwrap().cpu_nanos;
+        status("127.42.8.17:18081").await;
+    }
+    assert!(begun.elapsed() >= 90 * Duration::from_nanos(used), "{used} ns in {:?}", begun.elapsed());
 }

@@ -90,7 +90,7 @@ impl Node {
     }
 
     fn compile(&self, flavor: Flavor, bytes: &[u8]) -> String {
-        let engine = self.runtime.engines().get(flavor.engine_class());
+        let engine = self.runtime.engines().get(sampan_wasm::artifact::engine_class(bytes));
         let kind = match flavor {
             Flavor::CoreP1 => ArtifactKind::CoreCommand(Module::new(engine, bytes).unwrap()),
             _ => ArtifactKind::Component(Component::new(engine, bytes).unwrap()),

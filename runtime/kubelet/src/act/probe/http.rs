@@ -1,6 +1,7 @@
 //! HTTP requests of probes and lifecycle hooks: a new connection for each, any certificate is accepted, redirects
-//! are followed within the same host.
+//! are followed within the same host. A handler in this process needs no connection.
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use futures::future::{Either, select};
 use http::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
-use hyper::body::Incoming;
+use hyper::body::Body;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
@@ -83,7 +84,7 @@ async fn follow(first: Get<'_>) -> Result<Response, String> {
     let mut url = first.url.clone();
     let mut host = headers.get(HOST).cloned();
     for _ in 0..=MAX_REDIRECTS {
-        let response = send(&url, &headers, host.as_ref()).await?;
+        let response = send(first.context, &url, &headers, host.as_ref()).await?;
         let followed = matches!(response.status.as_u16(), 301 | 302 | 303 | 307 | 308);
         let Some(location) = response.location.as_deref().filter(|_| followed) else { return Ok(response) };
         let next = url.join(location).map_err(|error| {
@@ -104,7 +105,7 @@ async fn follow(first: Get<'_>) -> Result<Response, String> {
 /// Sends a request without following redirects; the error says why there is no response.
 pub(in crate::act) async fn get(get: Get<'_>) -> Result<Response, String> {
     let headers = headers(&get);
-    send(&get.url, &headers, headers.get(HOST)).await
+    send(get.context, &get.url, &headers, headers.get(HOST)).await
 }
 
 fn headers(get: &Get<'_>) -> HeaderMap {
@@ -136,7 +137,12 @@ fn headers(get: &Get<'_>) -> HeaderMap {
     headers
 }
 
-async fn send(url: &Url, headers: &HeaderMap, host: Option<&HeaderValue>) -> Result<Response, String> {
+async fn send(
+    context: &Context,
+    url: &Url,
+    headers: &HeaderMap,
+    host: Option<&HeaderValue>,
+) -> Result<Response, String> {
     let failed = |why: String| format!("Get \"{url}\": {why}");
     let name = url.host_str().unwrap_or_default().trim_start_matches('[').trim_end_matches(']');
     let port = url.port_or_known_default().unwrap_or(80);
@@ -150,14 +156,32 @@ async fn send(url: &Url, headers: &HeaderMap, host: Option<&HeaderValue>) -> Res
     if let Some(host) = host.cloned().or(default) {
         request.headers_mut().insert(HOST, host);
     }
-    let stream = target::dial(name, port).await.map_err(failed)?;
-    let response = if url.scheme() == "https" {
-        let stream = tls::connect(name, stream).await.map_err(failed)?;
+    let handler = || context.config.local_pods.as_ref()?.handler(SocketAddr::new(name.parse().ok()?, port));
+    if url.scheme() == "http"
+        && let Some(handler) = handler()
+    {
+        let request = request.map(|body| body.map_err(|never| match never {}).boxed_unsync());
+        let response = async { read(handler(request).await?).await };
+        return response.await.map_err(|error| failed(error.to_string()));
+    }
+    // Boxed, so that probes of handlers do not carry the state of a TLS connection.
+    Box::pin(connect_and_send(url.scheme(), name, port, request)).await.map_err(failed)
+}
+
+async fn connect_and_send(
+    scheme: &str,
+    name: &str,
+    port: u16,
+    request: Request<Empty<Bytes>>,
+) -> Result<Response, String> {
+    let stream = target::dial(name, port).await?;
+    let response = if scheme == "https" {
+        let stream = tls::connect(name, stream).await?;
         exchange(stream, request).await
     } else {
         exchange(stream, request).await
     };
-    response.map_err(|error| failed(sampan_util::error::chain(&error)))
+    response.map_err(|error| sampan_util::error::chain(&error))
 }
 
 /// Sends one request on a stream and reads its response, without spawning a task.
@@ -166,22 +190,17 @@ async fn exchange(
     request: Request<Empty<Bytes>>,
 ) -> Result<Response, hyper::Error> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let response = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-        let location = location.map(str::to_owned);
-        let body = read(response.into_body()).await?;
-        Ok(Response { status, location, body })
-    };
+    let response = async { read(sender.send_request(request).await?).await };
     match select(pin!(response), pin!(connection)).await {
         Either::Left((response, _)) => response,
         Either::Right((_, response)) => response.await,
     }
 }
 
-/// Reads the beginning of a body; the rest is not awaited.
-async fn read(mut body: Incoming) -> Result<Vec<u8>, hyper::Error> {
+/// Reads a response with the beginning of its body; the rest is not awaited.
+async fn read<B: Body<Data = Bytes> + Unpin>(response: http::Response<B>) -> Result<Response, B::Error> {
+    let (head, mut body) = response.into_parts();
+    let location = head.headers.get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let mut read = Vec::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
@@ -192,5 +211,5 @@ async fn read(mut body: Incoming) -> Result<Vec<u8>, hyper::Error> {
             }
         }
     }
-    Ok(read)
+    Ok(Response { status: head.status, location, body: read })
 }

@@ -84,7 +84,9 @@ async fn run_handler(context: &Context, target: Target<'_>, probe: &Probe) -> Pr
         }
     } else if let Some(action) = &probe.grpc {
         match u16::try_from(action.port) {
-            Ok(port) => grpc::run(address, port, action.service.as_deref().unwrap_or(""), limit).await,
+            Ok(port) => {
+                Box::pin(grpc::run(address, port, action.service.as_deref().unwrap_or(""), limit)).await
+            }
             Err(_) => ProbeResult::Unknown(format!("invalid port number: {}", action.port)),
         }
     } else {

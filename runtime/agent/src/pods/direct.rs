@@ -1,0 +1,103 @@
+//! Streams to the pods of another node over a connection to its own machine, so that they pass no server. Where that
+//! connection cannot be opened, or is slow to respond, the servers are asked as well.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use parking_lot::Mutex;
+use sampan_transport::{Connection, Role, Stream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Ask, Fault, Kind};
+use crate::packets::Packets;
+
+/// How long a stream waits for the machine before the servers are asked too.
+const HEAD_START: Duration = Duration::from_millis(500);
+/// The pause before a machine is tried again after a failure.
+const RETRY: Duration = Duration::from_secs(10);
+/// After this time without a new stream, a connection ends with its last one.
+const UNUSED: Duration = Duration::from_secs(90);
+
+/// The connections, by the names of their nodes. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Direct(Arc<Mutex<HashMap<String, Link>>>);
+
+struct Link {
+    state: watch::Receiver<State>,
+    used: Instant,
+}
+
+enum State {
+    /// The first attempt is under way. Streams do not wait for later ones.
+    Connecting,
+    Connected(Connection),
+    Failed,
+}
+
+impl Direct {
+    /// Opens a stream to `node`. `relayed` does the same by way of the servers; it is only polled if needed.
+    pub(crate) async fn open(
+        &self,
+        packets: &Packets,
+        node: &str,
+        ask: &Ask,
+        relayed: impl Future<Output = Result<Stream, Fault>>,
+    ) -> Result<Stream, Fault> {
+        let mut state = self.state(packets, node);
+        let mut direct = pin!(async {
+            let connection = match &*state.wait_for(|state| !matches!(state, State::Connecting)).await.ok()? {
+                State::Connected(connection) => connection.clone(),
+                State::Connecting | State::Failed => return None,
+            };
+            let opened = super::ask(&connection, ask).await;
+            Some(opened).filter(|opened| !matches!(opened, Err(Fault { kind: Kind::NotHere, .. })))
+        });
+        match timeout(HEAD_START, &mut direct).await {
+            Ok(Some(opened)) => opened,
+            Ok(None) => relayed.await,
+            Err(_) => match select(direct, pin!(relayed)).await {
+                Either::Left((Some(opened), _)) | Either::Right((opened @ Ok(_), _)) => opened,
+                Either::Left((None, relayed)) => relayed.await,
+                // The servers may be away. If the node is, the client must soon get another endpoint.
+                Either::Right((failed, direct)) => {
+                    timeout(2 * HEAD_START, direct).await.ok().flatten().unwrap_or(failed)
+                }
+            },
+        }
+    }
+
+    fn state(&self, packets: &Packets, node: &str) -> watch::Receiver<State> {
+        let mut links = self.0.lock();
+        let link = links.entry(node.to_owned()).or_insert_with(|| {
+            let (sender, state) = watch::channel(State::Connecting);
+            tokio::spawn(self.clone().keep(packets.clone(), node.to_owned(), sender));
+            Link { state, used: Instant::now() }
+        });
+        link.used = Instant::now();
+        link.state.clone()
+    }
+
+    /// Keeps a connection to a node while it is used.
+    async fn keep(self, packets: Packets, node: String, state: watch::Sender<State>) {
+        let is_used = || self.0.lock().get(&node).is_some_and(|link| link.used.elapsed() < UNUSED);
+        while is_used() {
+            match packets.connect(&node).await {
+                Ok(connection) => {
+                    state.send_replace(State::Connected(connection.clone()));
+                    let stays_open = connection.peer().role == Role::Server;
+                    while timeout(UNUSED, connection.closed()).await.is_err() && (stays_open || is_used()) {}
+                }
+                Err(fault) => tracing::debug!(node, %fault, "connections to the node's pods pass a server"),
+            }
+            state.send_replace(State::Failed);
+            if is_used() {
+                sleep(RETRY).await;
+            }
+        }
+        self.0.lock().remove(&node);
+    }
+}

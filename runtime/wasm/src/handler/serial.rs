@@ -1,0 +1,165 @@
+//! Instances that serve one request at a time and do nothing in between, as those of WASI 0.2 do. They need no task:
+//! a request borrows an idle one and runs it in the connection's own task. Only a guest that waits, or uses up its
+//! turn, continues in another task.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use futures::FutureExt as _;
+use http::Request;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+use wasmtime::{Store, format_err};
+use wasmtime_wasi_http::handler::{ExpirationError, Proxy};
+use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
+use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
+
+use super::{Failure, Handler, Job, Reply};
+use crate::cpu::Metered;
+use crate::guest::Guest;
+
+/// The instances of one container.
+pub(super) struct Instances {
+    idle: Mutex<Idle>,
+    /// A permit for each instance that may run.
+    running: Semaphore,
+    /// The requests that run or wait.
+    requests: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Idle {
+    /// The last one is used next, so that surplus ones expire.
+    instances: Vec<Instance>,
+    /// Whether a task drops them when they expire.
+    is_swept: bool,
+}
+
+struct Instance {
+    store: Store<Guest>,
+    proxy: Proxy,
+    served: usize,
+    /// `None` until it has served a request that is no probe.
+    expires: Option<Instant>,
+}
+
+/// Counts as a request of the handler until it is dropped.
+struct Counted(Arc<Handler>);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.serial.requests.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Instances {
+    pub(super) fn new(most: usize) -> Self {
+        Self { idle: Mutex::default(), running: Semaphore::new(most), requests: AtomicUsize::new(0) }
+    }
+}
+
+impl Instance {
+    /// Calls the guest. After an error, the instance must be dropped.
+    async fn handle(&mut self, request: Request<WasiBody>, reply: Reply) -> wasmtime::Result<()> {
+        let Proxy::P2(proxy) = &self.proxy else {
+            return Err(format_err!("the handler is not for WASI 0.2"));
+        };
+        let reply = Arc::new(Mutex::new(Some(reply)));
+        let (mut http, guests) = (self.store.data_mut().http(), reply.clone());
+        let request = http.new_incoming_request(Scheme::Http, request)?;
+        let out = http.new_response_outparam_from_callback(move |response| {
+            if let Some(reply) = guests.lock().take() {
+                drop(reply.send(response.map_err(Into::into)));
+            }
+        })?;
+        proxy.wasi_http_incoming_handler().call_handle(&mut self.store, request, out).await?;
+        if let Some(reply) = reply.lock().take() {
+            drop(reply.send(Err(format_err!("the handler returned without a response"))));
+        }
+        self.served += 1;
+        Ok(())
+    }
+}
+
+impl Handler {
+    /// Runs the guest for a request as far as it gets without waiting, and leaves the rest to a new task.
+    pub(super) fn submit_serial(self: &Arc<Self>, job: Job) -> Result<(), Failure> {
+        let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), Counted(self.clone()));
+        if others >= self.settings.max_instances + self.settings.max_waiting {
+            return Err(Failure::Busy);
+        }
+        let (deadline, answered) = (job.deadline, job.answered.clone());
+        let mut work = Metered::new(counted.serve(job), self.container.cpu.clone());
+        if (&mut work).now_or_never().is_some() {
+            return Ok(());
+        }
+        let handler = self.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = handler.gone.cancelled() => {}
+                // A response's body may take any time.
+                false = sleep_until(deadline).map(|()| answered.load(Relaxed)) => {
+                    handler.failed(&ExpirationError.into());
+                }
+                () = work => {}
+            }
+        });
+        Ok(())
+    }
+
+    /// Keeps an instance for further requests, if it is worth its memory.
+    fn keep(self: &Arc<Self>, instance: Instance) {
+        if instance.expires.is_none() || instance.served >= self.settings.max_reuse || self.is_pool_full() {
+            return;
+        }
+        let mut idle = self.serial.idle.lock();
+        idle.instances.push(instance);
+        if !std::mem::replace(&mut idle.is_swept, true) {
+            tokio::spawn(self.clone().sweep());
+        }
+    }
+
+    /// Drops idle instances when they expire or the container ends, until there is none.
+    async fn sweep(self: Arc<Self>) {
+        loop {
+            let next = {
+                let (mut idle, now) = (self.serial.idle.lock(), Instant::now());
+                idle.instances.retain(|instance| instance.expires > Some(now) && !self.gone.is_cancelled());
+                idle.is_swept = !idle.instances.is_empty();
+                idle.instances.iter().filter_map(|instance| instance.expires).min()
+            };
+            let Some(next) = next else { return };
+            self.gone.run_until_cancelled(sleep_until(next)).await;
+        }
+    }
+}
+
+impl Counted {
+    /// Serves the request with an idle instance or a new one.
+    async fn serve(self, job: Job) {
+        let handler = &self.0;
+        // The semaphore is never closed.
+        let _running = handler.serial.running.acquire().await;
+        // A short request never reaches a point at which its guest could be throttled.
+        if let Some(debt) = handler.container.cpu.debt() {
+            tokio::time::sleep(debt).await;
+        }
+        let idle = handler.serial.idle.lock().instances.pop();
+        let mut instance = match idle {
+            Some(instance) => instance,
+            None => match Box::pin(handler.instantiate(job.deadline)).await {
+                Ok((store, proxy)) => Instance { store, proxy, served: 0, expires: None },
+                Err(error) => return handler.failed(&error),
+            },
+        };
+        if let Err(error) = instance.handle(job.request, job.reply).await {
+            return handler.failed(&error);
+        }
+        if !job.is_probe {
+            instance.expires = Some(Instant::now() + handler.settings.idle_timeout);
+        }
+        handler.keep(instance);
+    }
+}
