@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 use http::header::HOST;
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -19,6 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf};
 use tower::ServiceExt;
+use tower::util::BoxCloneService;
 
 use crate::body::Body;
 
@@ -27,16 +29,28 @@ const HEADERS: Duration = Duration::from_secs(30);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// Streams, bodies and services are boxed: hyper would be compiled again for each combination of them.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
 /// Sends a request; the answer's body may stream, and ends when the stream does.
 ///
 /// # Errors
 /// When the stream breaks before the answer, or what comes is no HTTP.
-pub async fn send<S, B>(stream: S, mut request: Request<B>) -> Result<Response<Body>, hyper::Error>
+pub async fn send<S, B>(stream: S, request: Request<B>) -> Result<Response<Body>, hyper::Error>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
+    send_boxed(Box::new(stream), request.map(Body::new)).await
+}
+
+async fn send_boxed(
+    stream: Box<dyn Stream>,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, hyper::Error> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // Ends with the answer's body, or with the stream.
     tokio::spawn(async move {
@@ -56,6 +70,13 @@ where
     T: tower::Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
     T::Future: Send,
 {
+    serve_boxed(Box::new(stream), BoxCloneService::new(service)).await;
+}
+
+fn serve_boxed(
+    stream: Box<dyn Stream>,
+    service: BoxCloneService<Request<Body>, Response<Body>, Infallible>,
+) -> BoxFuture<'static, ()> {
     let service = tower::service_fn(move |request: Request<Incoming>| {
         let upgrade = request.extensions().get::<OnUpgrade>().cloned();
         service.clone().oneshot(request.map(Body::new)).inspect_ok(|response| {
@@ -67,9 +88,11 @@ where
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADERS).keep_alive(false);
     let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
-    if let Err(error) = connection.with_upgrades().await {
-        tracing::trace!(%error, "a request's stream broke");
-    }
+    Box::pin(
+        connection
+            .with_upgrades()
+            .unwrap_or_else(|error| tracing::trace!(%error, "a request's stream broke")),
+    )
 }
 
 /// Ends the stream of a refused upgrade. hyper hands it over as after an accepted one; if it were dropped, it would

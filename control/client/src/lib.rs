@@ -19,3 +19,12 @@ pub use link::ApiLink;
 pub use pod::CachedPod;
 pub use shared::SharedInformers;
 pub use workqueue::WorkQueue;
+
+/// An API object from its JSON. By way of text, as answers of the API are: `serde_json::from_value` would compile a
+/// second deserialiser of the kind, half a megabyte for a pod.
+///
+/// # Errors
+/// The JSON is no such object.
+pub fn from_json<K: serde::de::DeserializeOwned>(json: &serde_json::Value) -> serde_json::Result<K> {
+    serde_json::from_str(&json.to_string())
+}

@@ -246,7 +246,7 @@ where
     K: kube::Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
     K: Clone + std::fmt::Debug + DeserializeOwned + serde::Serialize,
 {
-    let object: K = serde_json::from_value(object).map_err(kube::Error::SerdeError)?;
+    let object: K = sampan_client::from_json(&object).map_err(kube::Error::SerdeError)?;
     let api = Api::<K>::namespaced(client.clone(), NAMESPACE);
     crate::settled(api.create(&PostParams::default(), &object).await)
 }

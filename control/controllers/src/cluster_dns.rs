@@ -35,7 +35,7 @@ pub fn plan(held: Option<&Service>, address: IpAddr) -> Option<Service> {
         "spec": {"clusterIP": address, "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]},
     });
     // It is written above, and the test reads it.
-    serde_json::from_value(service).ok()
+    sampan_client::from_json(&service).ok()
 }
 
 /// Adds the controller's handlers; the future is the controller.

@@ -34,7 +34,7 @@ pub(crate) fn data(template: &PodTemplateSpec) -> Value {
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
-    serde_json::from_value(template).ok()
+    sampan_client::from_json(&template).ok()
 }
 
 /// The hash in a revision's name.

@@ -168,7 +168,7 @@ fn pod(path: &Path, manifest: &Manifest) -> Result<StaticPod, Vec<String>> {
     for warning in &local.warnings {
         tracing::warn!(file = %path.display(), "static pod: {warning}");
     }
-    let typed = |pod: Value| serde_json::from_value::<Pod>(pod).map_err(|error| vec![error.to_string()]);
+    let typed = |pod: Value| sampan_client::from_json::<Pod>(&pod).map_err(|error| vec![error.to_string()]);
     Ok(StaticPod { file: path.to_owned(), written: typed(local.written)?, complete: typed(local.complete)? })
 }
 

@@ -23,7 +23,7 @@ fn plan(classes: &[Arc<IngressClass>]) -> Option<IngressClass> {
         "spec": {"controller": CONTROLLER},
     });
     // It is written above, and the test reads it.
-    serde_json::from_value(class).ok()
+    sampan_client::from_json(&class).ok()
 }
 
 /// Makes the class if it is missing.

@@ -29,7 +29,7 @@ fn plan(classes: &[std::sync::Arc<StorageClass>]) -> Option<StorageClass> {
         "allowVolumeExpansion": true,
     });
     // It is written above, and the test reads it.
-    serde_json::from_value(class).ok()
+    sampan_client::from_json(&class).ok()
 }
 
 /// Makes the class if it is missing.
