@@ -168,11 +168,9 @@ async fn join(caches: &Caches, joining: Joining) {
 /// An object from the store; one that cannot be read is reported and left out, so that it does not
 /// take the whole server down.
 fn object(cacher: &Cacher, key: &str, value: &[u8], revision: u64) -> Option<Object> {
-    if let Some(object) = cacher.pending.take(key, value) {
-        return Some(object.at(revision));
-    }
-    match Object::from_stored(cacher.strategy(), key, value, revision) {
-        Ok(object) => Some(object),
+    let written_here = cacher.pending.take(key, value).map(|object| Ok(object.at(revision)));
+    match written_here.unwrap_or_else(|| Object::from_stored(cacher.strategy(), key, value, revision)) {
+        Ok(object) => Some(object.packed(&mut cacher.base.lock())),
         Err(error) => {
             tracing::error!(
                 key,

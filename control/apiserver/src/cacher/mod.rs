@@ -7,6 +7,7 @@
 
 mod feed;
 mod object;
+mod packed;
 mod pending;
 mod replay;
 mod selection;

@@ -1,8 +1,11 @@
 //! One cached object: the bytes that clients get, and what selectors ask for.
 
+use std::sync::Arc;
+
 use sampan_api::meta::ObjectMeta;
 use serde_json::Value;
 
+use super::packed::Packed;
 use crate::strategy::Strategy;
 use crate::validation::view::member;
 
@@ -16,7 +19,7 @@ use crate::validation::view::member;
 pub(crate) struct Object {
     key: Box<str>,
     revision: u64,
-    tail: Box<[u8]>,
+    tail: Packed,
     /// Where the metadata ends in `tail`.
     metadata_end: usize,
     labels: Box<[(Box<str>, Box<str>)]>,
@@ -58,10 +61,18 @@ impl Object {
         Self { revision, ..self }
     }
 
+    /// See [`Packed::pack`].
+    pub(super) fn packed(mut self, base: &mut Arc<[u8]>) -> Self {
+        self.tail.pack(base);
+        self
+    }
+
     /// The bytes for the store: everything but the resourceVersion, which the store knows.
     pub(crate) fn to_stored(&self, TypeMeta { api_version, kind }: TypeMeta<'_>) -> Vec<u8> {
         let head = format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","metadata":{{"#);
-        [head.as_bytes(), &self.tail].concat()
+        let mut out = head.into_bytes();
+        self.tail.write(&mut out, self.tail.len());
+        out
     }
 
     /// Where the object lies among those of its kind: `namespace/name`, or the name alone.
@@ -120,14 +131,14 @@ impl Object {
     pub(crate) fn write(&self, out: &mut Vec<u8>, of: Option<TypeMeta<'_>>, revision: u64) {
         out.reserve(self.tail.len() + 128);
         self.write_head(out, of, revision);
-        out.extend_from_slice(&self.tail);
+        self.tail.write(out, self.tail.len());
     }
 
     /// Appends its metadata alone, as a `PartialObjectMetadata` of this version of `meta.k8s.io`.
     pub(crate) fn write_partial(&self, out: &mut Vec<u8>, version: &str, revision: u64) {
         let of = TypeMeta { api_version: &format!("meta.k8s.io/{version}"), kind: "PartialObjectMetadata" };
         self.write_head(out, Some(of), revision);
-        out.extend_from_slice(self.tail.get(..self.metadata_end).unwrap_or_default());
+        self.tail.write(out, self.metadata_end);
         out.push(b'}');
     }
 
@@ -143,7 +154,7 @@ impl Object {
         out.extend_from_slice(b"\"metadata\":{\"resourceVersion\":\"");
         out.extend_from_slice(revision.to_string().as_bytes());
         out.extend_from_slice(b"\"");
-        if self.tail.first() != Some(&b'}') {
+        if self.metadata_end > 1 {
             out.push(b',');
         }
     }
@@ -168,13 +179,12 @@ pub(crate) struct TypeMeta<'a> {
 
 /// The JSON after `{"metadata":{"resourceVersion":"N",`: the rest of the metadata first, then the
 /// other members without the type. Also returns where the metadata ends.
-fn tail(value: &Value) -> (Box<[u8]>, usize) {
+fn tail(value: &Value) -> (Packed, usize) {
     let mut out = Vec::with_capacity(4096);
     write_members(&mut out, member(value, "metadata"), &["resourceVersion"]);
     let metadata_end = out.len();
     write_members(&mut out, value, &["apiVersion", "kind", "metadata"]);
-    // A copy of the exact size: shrinking in place would leave a gap behind each object.
-    (out.as_slice().into(), metadata_end)
+    (Packed::Whole(out.into()), metadata_end)
 }
 
 /// Appends the members of an object and its closing brace.

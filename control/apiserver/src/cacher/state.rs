@@ -40,6 +40,8 @@ pub(crate) struct Cacher {
     strategy: Arc<dyn Strategy>,
     state: Mutex<State>,
     pub(crate) pending: Pending,
+    /// The bytes against which the next object is packed.
+    pub(super) base: Mutex<Arc<[u8]>>,
     progress: watch::Receiver<u64>,
 }
 
@@ -80,7 +82,13 @@ pub(crate) struct Listing {
 
 impl Cacher {
     pub(super) fn new(strategy: Arc<dyn Strategy>, progress: watch::Receiver<u64>) -> Self {
-        Self { strategy, state: Mutex::default(), pending: Pending::default(), progress }
+        Self {
+            strategy,
+            state: Mutex::default(),
+            pending: Pending::default(),
+            base: Mutex::default(),
+            progress,
+        }
     }
 
     /// The strategy of the kind.
