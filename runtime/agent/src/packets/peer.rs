@@ -129,6 +129,10 @@ impl Peer {
             Message::Packets(packets) => {
                 let was_quiet = self.sent.elapsed() >= BUSY;
                 self.sent = Instant::now();
+                if was_quiet && !self.is_lost {
+                    // No probes were sent meanwhile, so the links' silence means nothing.
+                    self.asking = None;
+                }
                 if was_quiet || self.ways.is_empty() {
                     self.make_ways();
                 }
