@@ -2,10 +2,10 @@
 
 import signal
 
-from checks import check, equal, eventually
-from linux.images import BOTH, PRIVATE
+from checks import check, equal, eventually, refused
+from linux.images import BOTH, BUSYBOX, NGINX, PRIVATE
 from linux.programs import start_nginx_with_sidecar
-from linux.tools import container, create, get, gone, has, kubectl, lines, sh, start, until, waits
+from linux.tools import container, create, get, gone, has, kubectl, lines, sh, start, template, until, waits
 
 
 def first(pod):
@@ -34,7 +34,11 @@ def choice(test):
         name, spec = handler or "default", {"runtimeClassName": handler} if handler else {}
         lines(test, name, container(BOTH, imagePullPolicy="Always"), node="first", **spec)
         equal(first(test.kind("v1", "Pod").get(name))["containerID"].split(":")[0], scheme)
-    create(test, "shared", container("sampan/hello", "a"), container(), shareProcessNamespace=True, node="first")
+    mixed = template("p", container("sampan/hello", "a"), container(NGINX), shareProcessNamespace=True)
+    mixed["metadata"]["name"], pods = "p", test.kind("v1", "Pod")
+    eventually(lambda: refused(422, lambda: pods.create(mixed, dryRun="All"), "spec.shareProcessNamespace"), "the refusal")
+    # How busybox runs depends on the node.
+    create(test, "shared", container("sampan/hello", "a"), container(BUSYBOX), shareProcessNamespace=True, node="first")
     assert "spec.shareProcessNamespace" in waits(test, "shared", "CreateContainerConfigError")
 
 

@@ -42,6 +42,7 @@ pub mod validation;
 mod warnings;
 mod webhook;
 
+pub use admission::IsWasm;
 pub use auth::{
     Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, UserInfo, revoked,
 };

@@ -24,6 +24,7 @@ mod role_escalation;
 mod runtime_class;
 mod service_account;
 mod service_ranges;
+mod shared_processes;
 mod storage_protection;
 mod webhooks;
 mod write;
@@ -45,6 +46,7 @@ use crate::webhook::WebhookClient;
 use policies::{ParamRights, Policies};
 use webhooks::Webhooks;
 
+pub use shared_processes::IsWasm;
 pub(crate) use write::{Author, Manager, Write};
 
 /// The operation on the object.
@@ -132,9 +134,16 @@ pub(crate) trait Plugin: Send + Sync {
     }
 }
 
-/// The plugins, in their order.
+/// The plugins, in their order. The default has none and admits everything: it is for the objects that a server writes
+/// while it starts, when the pods of webhooks may not run yet.
+#[derive(Default)]
 pub(crate) struct Admission {
     plugins: Vec<Box<dyn Plugin>>,
+    configured: Option<Configured>,
+}
+
+/// The admission that users configure with objects.
+struct Configured {
     /// Admission policies, which run after the plugins and before the webhooks.
     policies: Policies,
     /// Asked after the plugins that complete or refuse objects, and before what counts them.
@@ -151,11 +160,14 @@ impl Admission {
         authorizer: &Arc<dyn Authorizer>,
         client: &WebhookClient,
         ranges: &ServiceRanges,
+        is_wasm: Option<IsWasm>,
     ) -> Self {
         Self {
-            policies: Policies::new(objects.clone(), Arc::clone(authorizer)),
-            webhooks: Webhooks::new(objects.clone(), client.clone(), Arc::clone(authorizer)),
-            quota: resource_quota::ResourceQuota::new(objects.clone(), Arc::clone(storage)),
+            configured: Some(Configured {
+                policies: Policies::new(objects.clone(), Arc::clone(authorizer)),
+                webhooks: Webhooks::new(objects.clone(), client.clone(), Arc::clone(authorizer)),
+                quota: resource_quota::ResourceQuota::new(objects.clone(), Arc::clone(storage)),
+            }),
             plugins: vec![
                 Box::new(namespace_lifecycle::NamespaceLifecycle::new(objects.clone())),
                 Box::new(service_account::ServiceAccount::new(objects.clone())),
@@ -170,6 +182,7 @@ impl Admission {
                 Box::new(node_restriction::NodeRestriction::new(objects.clone())),
                 Box::new(certificate_request::CertificateRequest::new(Arc::clone(roles))),
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
+                Box::new(shared_processes::SharedProcesses(is_wasm)),
                 Box::new(role_escalation::RoleEscalation::new(Arc::clone(roles), objects.clone())),
                 Box::new(service_ranges::UsedRanges::new(objects.clone(), ranges.clone())),
                 Box::new(ParamRights::new(objects.clone(), Arc::clone(authorizer))),
@@ -182,8 +195,9 @@ impl Admission {
     /// `reinvocationPolicy` asks for it.
     pub(crate) async fn admit(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
         self.complete(review, object).await?;
-        let mut by_policies = self.policies.mutate(review, object).await?;
-        let mut by_webhooks = self.webhooks.mutate(review, object).await?;
+        let Some(Configured { policies, webhooks, .. }) = &self.configured else { return Ok(()) };
+        let mut by_policies = policies.mutate(review, object).await?;
+        let mut by_webhooks = webhooks.mutate(review, object).await?;
         if !by_policies.changed && !by_webhooks.changed {
             return Ok(());
         }
@@ -193,10 +207,10 @@ impl Admission {
         if completed || by_webhooks.changed {
             by_policies.changed_since();
         }
-        if self.policies.mutate_again(by_policies, review, object).await? || completed {
+        if policies.mutate_again(by_policies, review, object).await? || completed {
             by_webhooks.changed_since();
         }
-        self.webhooks.mutate_again(by_webhooks, review, object).await
+        webhooks.mutate_again(by_webhooks, review, object).await
     }
 
     async fn complete(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
@@ -227,16 +241,19 @@ impl Admission {
         mut options: Value,
     ) -> Result<(), Status> {
         let review = Review::new(write, Operation::Connect, name, None);
+        let Some(Configured { policies, webhooks, .. }) = &self.configured else { return Ok(()) };
         // Changes that mutating webhooks make to the options have no effect on the connection.
-        self.webhooks.mutate(&review, &mut options).await?;
-        self.policies.validate(&review, Some(&options)).await?;
-        self.webhooks.validate(&review, Some(&options)).await
+        webhooks.mutate(&review, &mut options).await?;
+        policies.validate(&review, Some(&options)).await?;
+        webhooks.validate(&review, Some(&options)).await
     }
 
     /// Reviews a deletion. Policies and webhooks do not see one that an eviction causes: they saw the eviction.
     pub(crate) async fn deletion(&self, review: &Review<'_>) -> Result<(), Status> {
-        if review.subresource.is_empty() {
-            self.webhooks.before_deletion(review).await?;
+        if let Some(Configured { webhooks, .. }) = &self.configured
+            && review.subresource.is_empty()
+        {
+            webhooks.before_deletion(review).await?;
             return self.validate(review, None).await;
         }
         for plugin in &self.plugins {
@@ -250,8 +267,9 @@ impl Admission {
         for plugin in &self.plugins {
             plugin.validate(review, object).await?;
         }
-        self.policies.validate(review, object).await?;
-        self.webhooks.validate(review, object).await?;
-        self.quota.validate(review, object).await
+        let Some(Configured { policies, webhooks, quota }) = &self.configured else { return Ok(()) };
+        policies.validate(review, object).await?;
+        webhooks.validate(review, object).await?;
+        quota.validate(review, object).await
     }
 }

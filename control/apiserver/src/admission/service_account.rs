@@ -1,6 +1,8 @@
 //! ServiceAccount: every pod runs as an account that exists, and finds its token, the cluster's CA
 //! and its namespace in a volume.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use sampan_api::field::go_quote;
 use sampan_api::meta::{self, ObjectMeta};
@@ -15,6 +17,9 @@ const VOLUME_PREFIX: &str = "kube-api-access-";
 /// An odd number of seconds, by which a token that was made here is known.
 const TOKEN_SECONDS: i64 = 3607;
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// How often, and at which interval, the account `default` is looked for again.
+const RETRIES: u32 = 40;
+const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct ServiceAccount {
     objects: ObjectReader,
@@ -23,6 +28,19 @@ pub(super) struct ServiceAccount {
 impl ServiceAccount {
     pub(super) fn new(objects: ObjectReader) -> Self {
         Self { objects }
+    }
+
+    /// Waits a moment for `default`: a controller creates it after the namespace, and a pod may follow that at once.
+    async fn find(&self, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
+        let mut left = if name == "default" { RETRIES } else { 0 };
+        loop {
+            let found = self.objects.core("serviceaccounts", namespace, name).await?;
+            if found.is_some() || left == 0 {
+                return Ok(found);
+            }
+            left -= 1;
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 
@@ -48,7 +66,7 @@ impl Plugin for ServiceAccount {
         spec.insert("serviceAccount".into(), account.as_str().into());
 
         let namespace = review.namespace;
-        let Some(found) = self.objects.core("serviceaccounts", namespace, &account).await? else {
+        let Some(found) = self.find(namespace, &account).await? else {
             return Err(review.forbid(&format!(
                 "error looking up service account {namespace}/{account}: serviceaccount {} not found",
                 go_quote(&account)

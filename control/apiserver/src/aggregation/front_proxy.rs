@@ -12,7 +12,7 @@ use sampan_api::status::Status;
 use sampan_pki::{FrontProxy, Identity, Pki};
 use serde_json::{Value, json};
 
-use crate::admission::Author;
+use crate::admission::{Admission, Author};
 use crate::remotes::{AUTHORITY, authentication, says};
 use crate::state::ServerState;
 use crate::strategy::Part;
@@ -20,8 +20,6 @@ use crate::validation::view::{member, set, text};
 
 const NAMESPACE: &str = "kube-system";
 const TOLD: &str = "extension-apiserver-authentication";
-/// The role that lets aggregated API servers read the ConfigMap.
-const READERS: &str = "extension-apiserver-authentication-reader";
 
 /// The pause between two attempts while the store does not accept writes.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
@@ -44,7 +42,7 @@ pub(crate) async fn publish(state: &Arc<ServerState>, pki: &Pki) {
     });
 }
 
-/// Writes the ConfigMap and its role; tries again until the store accepts the writes.
+/// Writes the ConfigMap; tries again until the store accepts the writes.
 async fn tell_all(state: &ServerState, clients: &str) {
     while let Err(status) = write_config_map(state, clients).await {
         tracing::debug!(%status, "the front proxy's authority is published later");
@@ -65,11 +63,7 @@ async fn write_config_map(state: &ServerState, clients: &str) -> Result<(), Stat
         set(&mut object, &["data"], data.clone());
         Ok(object)
     };
-    put(state, ("", "configmaps"), TOLD, &wanted).await?;
-    let role = json!({"metadata": {"name": READERS, "namespace": NAMESPACE}, "rules": [{"apiGroups": [""],
-        "resources": ["configmaps"], "resourceNames": [TOLD], "verbs": ["get", "list", "watch"]}]});
-    let wanted = |current: Option<&Value>| Ok(current.cloned().unwrap_or_else(|| role.clone()));
-    put(state, ("rbac.authorization.k8s.io", "roles"), READERS, &wanted).await
+    put(state, "configmaps", TOLD, &wanted).await
 }
 
 /// The certificate of the front proxy's CA. The CA is created if it does not exist.
@@ -86,22 +80,22 @@ async fn authority(state: &ServerState) -> Result<String, Status> {
             "data": {"tls.crt": STANDARD.encode(certificate_pem), "tls.key": STANDARD.encode(key_pem)}});
         // If another server has created the CA in the meantime, that one is kept.
         let wanted = |current: Option<&Value>| Ok(current.cloned().unwrap_or_else(|| object.clone()));
-        put(state, ("", "secrets"), AUTHORITY, &wanted).await?;
+        put(state, "secrets", AUTHORITY, &wanted).await?;
     }
 }
 
 /// Updates an object, or creates it if it does not exist.
 async fn put(
     state: &ServerState,
-    (group, plural): (&str, &str),
+    plural: &str,
     name: &str,
     wanted: &(dyn Fn(Option<&Value>) -> Result<Value, Status> + Send + Sync),
 ) -> Result<(), Status> {
-    let resource = scheme::by_gvr(group, "v1", plural).ok_or_else(Status::no_such_resource)?;
+    let resource = scheme::by_gvr("", "v1", plural).ok_or_else(Status::no_such_resource)?;
     let catalog = state.catalog();
     let registry = catalog.registry(resource).ok_or_else(Status::no_such_resource)?;
-    let author = Author::new("UpdateOptions");
-    let mut write = author.write(&state.admission, resource, Part::Main);
+    let (author, admission) = (Author::new("UpdateOptions"), Admission::default());
+    let mut write = author.write(&admission, resource, Part::Main);
     write.namespace = NAMESPACE;
     match registry.update(&write, name, wanted).await {
         Err(status) if status.code == 404 => registry.create(&write, wanted(None)?).await.map(drop),

@@ -24,6 +24,8 @@ enum Check {
     Store,
     /// The watch cache keeps up with the store.
     WatchCache,
+    /// The KMS plugins answer; only where there are some.
+    Kms,
     /// The server is not shutting down.
     Shutdown,
 }
@@ -34,6 +36,7 @@ impl Check {
             Self::Ping => "ping",
             Self::Store => "store",
             Self::WatchCache => "watch-cache",
+            Self::Kms => "kms-providers",
             Self::Shutdown => "shutdown",
         }
     }
@@ -48,7 +51,7 @@ impl Check {
         match endpoint {
             "livez" => &[Self::Ping, Self::Store],
             "readyz" => &[Self::Ping, Self::Store, Self::WatchCache, Self::Shutdown],
-            _ => &[Self::Ping, Self::Store, Self::WatchCache],
+            _ => &[Self::Ping, Self::Store, Self::WatchCache, Self::Kms],
         }
     }
 
@@ -67,7 +70,8 @@ impl Check {
                 }
                 Self::WatchCache => state.caches.wait_current().await.map(drop).map_err(|_| withheld()),
                 Self::Shutdown if state.shutdown.is_cancelled() => Err(withheld()),
-                Self::Shutdown => Ok(()),
+                Self::Kms if state.storage.kms_health() == Some(false) => Err(withheld()),
+                Self::Shutdown | Self::Kms => Ok(()),
             }
         };
         tokio::time::timeout(DEADLINE, work).await.unwrap_or_else(|_| Err(withheld()))
@@ -76,7 +80,8 @@ impl Check {
 
 /// Answers a health endpoint, or one check of it.
 pub(super) async fn serve(call: &Call, endpoint: &str, rest: &[&str]) -> Result<Response<Body>, Status> {
-    let all = Check::of(endpoint);
+    let mut all = Check::of(endpoint).to_vec();
+    all.retain(|check| *check != Check::Kms || call.state.storage.kms_health().is_some());
     let checks: Vec<Check> = match rest {
         [] => {
             let excluded: Vec<&str> = call.query.all("exclude").collect();

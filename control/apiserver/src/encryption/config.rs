@@ -1,13 +1,20 @@
 //! Reads an `EncryptionConfiguration`. Errors name the field and never show a secret.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sampan_api::codec::yaml;
 use serde_json::Value;
 
 use super::cipher;
+use super::kms::Kms;
 use super::rules::{Key, MARK, Rule, Rules};
 use crate::validation::view::{list, text};
+
+/// How long a call of a KMS plugin may take, unless the file says otherwise.
+const KMS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The rules in the text of a file, YAML or JSON.
 pub(super) fn parse(file: &str) -> Result<Rules, String> {
@@ -17,11 +24,12 @@ pub(super) fn parse(file: &str) -> Result<Rules, String> {
         ("apiserver.config.k8s.io/v1", "EncryptionConfiguration") | ("v1", "EncryptionConfig") => {}
         _ => return Err("it must be an EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned()),
     }
-    let mut named = Vec::new();
+    let (mut named, mut plugins) = (Vec::new(), Vec::new());
     each(&config, "resources", |rule| {
         let resources =
             each(rule, "resources", |name| resource(name.as_str().unwrap_or_default(), &mut named))?;
-        Ok(Rule { resources, keys: each(rule, "providers", provider)?.into_iter().flatten().collect() })
+        let keys = each(rule, "providers", |entry| provider(entry, &mut plugins))?;
+        Ok(Rule { resources, keys: keys.into_iter().flatten().collect() })
     })
     .map(Rules)
 }
@@ -67,16 +75,18 @@ fn resource(name: &str, earlier: &mut Vec<(String, String)>) -> Result<(String, 
     Ok(resource)
 }
 
-fn provider(entry: &Value) -> Result<Vec<Key>, String> {
+/// `plugins` has the names of the earlier `kms` providers.
+fn provider(entry: &Value, plugins: &mut Vec<String>) -> Result<Vec<Key>, String> {
     let only =
         entry.as_object().filter(|members| members.len() == 1).and_then(|members| members.iter().next());
     let (provider, settings) = only.ok_or("must name exactly one provider")?;
     match provider.as_str() {
         "identity" => Ok(vec![Key::Identity]),
         "aescbc" | "aesgcm" | "secretbox" => each(settings, "keys", |entry| key(provider, entry)),
-        other => {
-            Err(format!("{other} is not supported; the providers are secretbox, aesgcm, aescbc and identity"))
-        }
+        "kms" => Ok(vec![kms(settings, plugins)?]),
+        other => Err(format!(
+            "{other} is not supported; the providers are kms, secretbox, aesgcm, aescbc and identity"
+        )),
     }
 }
 
@@ -87,4 +97,28 @@ fn key(provider: &str, entry: &Value) -> Result<Key, String> {
     let cipher = cipher::new(provider, &secret)
         .ok_or_else(|| format!("secret: has {} bytes, and {provider} needs {lengths}", secret.len()))?;
     Ok(Key::Secret { prefix: format!("{MARK}{provider}:v1:{name}:"), cipher })
+}
+
+fn kms(settings: &Value, earlier: &mut Vec<String>) -> Result<Key, String> {
+    if text(settings, "apiVersion") != "v2" {
+        return Err("apiVersion: must be v2; KMS v1 is not supported".to_owned());
+    }
+    if settings.get("cachesize").is_some() {
+        return Err("cachesize: is not supported in v2".to_owned());
+    }
+    let name = text(settings, "name").to_owned();
+    if name.is_empty() || name.contains(':') || earlier.contains(&name) {
+        return Err("name: a text without ':' is required that no other kms provider has".to_owned());
+    }
+    let timeout = settings.get("timeout").map_or(Some(KMS_TIMEOUT), |given| {
+        Duration::try_from(sampan_api::cel::duration(given.as_str()?)?).ok().filter(|time| !time.is_zero())
+    });
+    let kms = Kms::new(
+        text(settings, "endpoint"),
+        timeout.ok_or("timeout: must be a positive duration such as 3s")?,
+    )
+    .ok_or("endpoint: must be like unix:///run/kms.sock")?;
+    let prefix = format!("{MARK}kms:v2:{name}:");
+    earlier.push(name);
+    Ok(Key::Kms { prefix, kms: Arc::new(kms) })
 }

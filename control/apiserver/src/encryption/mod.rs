@@ -1,10 +1,11 @@
 //! Encryption of stored objects with the administrator's keys, as an `EncryptionConfiguration` says.
 //!
-//! `config` reads the file into `rules`, which pick a `cipher` for each value; `storage` applies them to everything
-//! that the API server reads and writes. This file loads the configuration and follows its changes.
+//! `config` reads the file into `rules`, which pick a `cipher` or a `kms` plugin for each value; `storage` applies them
+//! to all that the API server reads and writes. This file loads the configuration and follows its changes.
 
 mod cipher;
 mod config;
+mod kms;
 mod rules;
 mod storage;
 #[cfg(test)]
@@ -12,7 +13,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use metrics::counter;
 use sampan_store::Storage;
@@ -23,6 +24,9 @@ pub(crate) use storage::EncryptedStorage;
 
 /// After so many checks, a file that was refused is tried again although it has not changed.
 const RETRY_EVERY: u64 = 12;
+/// How long a starting server waits for its KMS plugins, which may be starting too.
+const PLUGIN_START: Duration = Duration::from_secs(60);
+const PLUGIN_RETRY: Duration = Duration::from_secs(2);
 
 /// Where the `EncryptionConfiguration` is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +46,7 @@ pub struct EncryptionError {
 }
 
 /// Puts encryption in front of a store; without settings nothing is encrypted.
-pub(crate) fn start(
+pub(crate) async fn start(
     inner: Arc<dyn Storage>,
     settings: Option<EncryptionSettings>,
     shutdown: CancellationToken,
@@ -52,7 +56,16 @@ pub(crate) fn start(
     };
     let unusable = |why| EncryptionError { file: file.clone(), why };
     let text = read(&file).map_err(unusable)?;
-    let storage = Arc::new(EncryptedStorage::new(inner, config::parse(&text).map_err(unusable)?));
+    let rules = config::parse(&text).map_err(unusable)?;
+    let begun = Instant::now();
+    while let Err(why) = rules.connect().await {
+        if begun.elapsed() > PLUGIN_START {
+            return Err(unusable(why));
+        }
+        tracing::warn!("{why}; trying again");
+        tokio::time::sleep(PLUGIN_RETRY).await;
+    }
+    let storage = Arc::new(EncryptedStorage::new(inner, rules));
     if let Some(interval) = reload {
         tokio::spawn(shutdown.run_until_cancelled_owned(follow(Arc::clone(&storage), file, text, interval)));
     }
@@ -76,7 +89,9 @@ async fn follow(storage: Arc<EncryptedStorage>, file: PathBuf, mut in_use: Strin
         }
         let loaded = async {
             let text = text.clone()?;
-            storage.replace(config::parse(&text)?).await.map(|()| text).map_err(|error| error.to_string())
+            let rules = config::parse(&text)?;
+            rules.connect().await?;
+            storage.replace(rules).await.map(|()| text).map_err(|error| error.to_string())
         };
         let status = match loaded.await {
             Ok(text) => {

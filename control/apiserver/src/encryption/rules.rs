@@ -1,10 +1,14 @@
 //! Which resources are encrypted with which keys, and the form of their values in the store:
-//! `k8s:enc:PROVIDER:v1:KEY-NAME:` followed by the cipher's output, as in Kubernetes.
+//! `k8s:enc:PROVIDER:VERSION:KEY-NAME:` followed by the cipher's output, as in Kubernetes.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use sampan_store::StorageError;
 
 use super::cipher::Cipher;
+use super::kms::Kms;
 use crate::stored::ROOT;
 
 /// What every encrypted value begins with.
@@ -26,16 +30,34 @@ pub(super) enum Key {
     Identity,
     /// A cipher, and the prefix of the values that it has encrypted.
     Secret { prefix: String, cipher: Box<dyn Cipher> },
+    /// A KMS plugin, and the prefix of its values.
+    Kms { prefix: String, kms: Arc<Kms> },
 }
 
 impl Key {
-    fn decrypt(&self, place: &[u8], stored: &Bytes) -> Option<Bytes> {
+    fn cipher(&self) -> Option<(&str, &dyn Cipher)> {
         match self {
-            Self::Identity => (!stored.starts_with(MARK.as_bytes())).then(|| stored.clone()),
-            Self::Secret { prefix, cipher } => {
-                cipher.decrypt(place, stored.strip_prefix(prefix.as_bytes())?).map(Bytes::from)
-            }
+            Self::Identity => None,
+            Self::Secret { prefix, cipher } => Some((prefix, &**cipher)),
+            Self::Kms { prefix, kms } => Some((prefix, &**kms)),
         }
+    }
+
+    fn plugin(&self) -> Option<&Arc<Kms>> {
+        if let Self::Kms { kms, .. } = self { Some(kms) } else { None }
+    }
+
+    /// The plugin and the value without its prefix, if this key is the KMS plugin of a stored value.
+    fn envelope<'a>(&self, stored: &'a [u8]) -> Option<(&Kms, &'a [u8])> {
+        let Self::Kms { prefix, kms } = self else { return None };
+        Some((kms, stored.strip_prefix(prefix.as_bytes())?))
+    }
+
+    fn decrypt(&self, place: &[u8], stored: &Bytes) -> Option<Bytes> {
+        let Some((prefix, cipher)) = self.cipher() else {
+            return (!stored.starts_with(MARK.as_bytes())).then(|| stored.clone());
+        };
+        cipher.decrypt(place, stored.strip_prefix(prefix.as_bytes())?).map(Bytes::from)
     }
 }
 
@@ -54,20 +76,50 @@ impl Rules {
 
     /// The value as it is stored.
     pub(super) fn encrypt(&self, place: &[u8], plain: &Bytes) -> Result<Bytes, StorageError> {
-        let Some(Key::Secret { prefix, cipher }) = self.keys(place).first() else { return Ok(plain.clone()) };
+        let Some((prefix, cipher)) = self.keys(place).first().and_then(Key::cipher) else {
+            return Ok(plain.clone());
+        };
         let failed = || StorageError::Invalid { why: "the object cannot be encrypted".to_owned() };
         Ok([prefix.as_bytes(), &cipher.encrypt(place, plain).ok_or_else(failed)?].concat().into())
     }
 
     /// The object in a stored value; the error names the key that is missing.
-    pub(super) fn decrypt(&self, place: &[u8], stored: &Bytes) -> Result<Bytes, StorageError> {
-        let plain = self.keys(place).iter().find_map(|key| key.decrypt(place, stored));
+    pub(super) async fn decrypt(&self, place: &[u8], stored: &Bytes) -> Result<Bytes, StorageError> {
+        let keys = self.keys(place);
+        if let Some((kms, envelope)) = keys.iter().find_map(|key| key.envelope(stored)) {
+            kms.load_seed(envelope).boxed().await.map_err(|why| StorageError::Unavailable { why })?;
+        }
+        let plain = keys.iter().find_map(|key| key.decrypt(place, stored));
         plain.ok_or_else(|| StorageError::Corrupt { what: unreadable(place, stored) })
     }
 
     /// Whether a stored value was written with the key that writes now.
     pub(super) fn is_current(&self, place: &[u8], stored: &Bytes) -> bool {
-        self.keys(place).first().is_some_and(|key| key.decrypt(place, stored).is_some())
+        self.keys(place).first().is_some_and(|key| match key.envelope(stored) {
+            Some((kms, envelope)) => kms.is_current(envelope),
+            None => key.decrypt(place, stored).is_some(),
+        })
+    }
+
+    /// All KMS plugins.
+    pub(super) fn plugins(&self) -> impl Iterator<Item = &Arc<Kms>> {
+        self.0.iter().flat_map(|rule| &rule.keys).filter_map(Key::plugin)
+    }
+
+    /// Connects to the KMS plugins. Those that write must work; the others are needed only if a value names them.
+    pub(super) async fn connect(&self) -> Result<(), String> {
+        for rule in &self.0 {
+            for (at, key) in rule.keys.iter().enumerate() {
+                let Some(kms) = key.plugin() else { continue };
+                match kms.refresh().await {
+                    Err(why) if at == 0 => return Err(why),
+                    Err(why) => tracing::warn!("{why}"),
+                    Ok(()) => {}
+                }
+            }
+        }
+        self.plugins().for_each(Kms::follow);
+        Ok(())
     }
 }
 
@@ -78,8 +130,9 @@ fn unreadable(place: &[u8], stored: &[u8]) -> String {
     };
     let mut parts = rest.split(|byte| *byte == b':').map(String::from_utf8_lossy);
     let (provider, name) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
+    let source = if provider == "kms" { "plugin" } else { "secret" };
     format!(
         "{place} is encrypted with the {provider} key {name:?}: --encryption-provider-config must have that key, with \
-         the same secret"
+         the same {source}"
     )
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::TryStreamExt;
 use parking_lot::RwLock;
 use sampan_store::{
     KeyValue, Op, OpResult, RangeRequest, RangeResponse, Revision, Storage, StorageError, Txn, TxnResponse,
@@ -12,7 +12,7 @@ use sampan_store::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::rules::Rules;
+use super::rules::{Key, Rules};
 use crate::stored::ROOT;
 
 /// How many objects are read at a time to check new rules.
@@ -21,12 +21,21 @@ const PAGE: usize = 1_000;
 /// A store with encryption. Transactions cannot compare encrypted values; snapshots keep them encrypted.
 pub(crate) struct EncryptedStorage {
     inner: Arc<dyn Storage>,
-    rules: Arc<RwLock<Rules>>,
+    rules: Arc<RwLock<Arc<Rules>>>,
 }
 
 impl EncryptedStorage {
     pub(super) fn new(inner: Arc<dyn Storage>, rules: Rules) -> Self {
-        Self { inner, rules: Arc::new(RwLock::new(rules)) }
+        Self { inner, rules: Arc::new(RwLock::new(Arc::new(rules))) }
+    }
+
+    pub(super) fn rules(&self) -> Arc<Rules> {
+        Arc::clone(&self.rules.read())
+    }
+
+    /// Whether all KMS plugins are healthy; `None` if there are none.
+    pub(crate) fn kms_health(&self) -> Option<bool> {
+        self.rules().plugins().map(|kms| kms.is_healthy()).reduce(|all, one| all && one)
     }
 
     /// Uses other rules from now on, unless they cannot decrypt some stored object.
@@ -34,17 +43,17 @@ impl EncryptedStorage {
         let mut request = RangeRequest::prefix(ROOT).limit(PAGE);
         loop {
             let mut page = self.inner.range(request.clone()).await?;
-            decrypt(&rules, &mut page.kvs)?;
+            decrypt(&rules, &mut page.kvs).await?;
             let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
             request.start = [&*last.key, &[0]].concat().into();
         }
-        *self.rules.write() = rules;
+        *self.rules.write() = Arc::new(rules);
         Ok(())
     }
 
     /// Whether an object is stored with another key than the one that writes now.
     pub(crate) async fn is_stale(&self, key: Bytes) -> Result<bool, StorageError> {
-        if self.rules.read().keys(&key).len() < 2 {
+        if matches!(self.rules.read().keys(&key), [Key::Identity | Key::Secret { .. }]) {
             return Ok(false);
         }
         let found = self.inner.range(RangeRequest::key(key)).await?;
@@ -64,20 +73,25 @@ impl Storage for EncryptedStorage {
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
         let mut found = self.inner.range(request).await?;
-        decrypt(&self.rules.read(), &mut found.kvs)?;
+        decrypt(&self.rules(), &mut found.kvs).await?;
         Ok(found)
     }
 
     async fn txn(&self, mut txn: Txn) -> Result<TxnResponse, StorageError> {
         encrypt(&self.rules.read(), &mut txn)?;
         let mut done = self.inner.txn(txn).await?;
-        decrypt_results(&self.rules.read(), &mut done.results)?;
+        decrypt_results(&self.rules(), &mut done.results).await?;
         Ok(done)
     }
 
     async fn watch(&self, request: WatchRequest) -> Result<WatchStream, StorageError> {
         let rules = Arc::clone(&self.rules);
-        Ok(Box::pin(self.inner.watch(request).await?.map(move |batch| decrypt_events(&rules.read(), batch?))))
+        Ok(Box::pin(
+            self.inner
+                .watch(request)
+                .await?
+                .and_then(move |batch| decrypt_events(Arc::clone(&rules.read()), batch)),
+        ))
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), StorageError> {
@@ -106,33 +120,38 @@ fn encrypt(rules: &Rules, txn: &mut Txn) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn decrypt(rules: &Rules, found: &mut [KeyValue]) -> Result<(), StorageError> {
+async fn decrypt(rules: &Rules, found: &mut [KeyValue]) -> Result<(), StorageError> {
     // Values are empty where only keys were asked for.
     for kv in found.iter_mut().filter(|kv| !kv.value.is_empty()) {
-        kv.value = rules.decrypt(&kv.key, &kv.value)?;
+        kv.value = rules.decrypt(&kv.key, &kv.value).await?;
     }
     Ok(())
 }
 
-fn decrypt_results(rules: &Rules, results: &mut [OpResult]) -> Result<(), StorageError> {
-    results.iter_mut().try_for_each(|result| match result {
-        OpResult::Put { previous: kv } | OpResult::Got { kv } => decrypt(rules, kv.as_mut_slice()),
-        OpResult::Deleted { previous: kvs } | OpResult::Range(RangeResponse { kvs, .. }) => {
-            decrypt(rules, kvs)
+async fn decrypt_results(rules: &Rules, results: &mut [OpResult]) -> Result<(), StorageError> {
+    for result in results {
+        match result {
+            OpResult::Put { previous: kv } | OpResult::Got { kv } => {
+                decrypt(rules, kv.as_mut_slice()).await?
+            }
+            OpResult::Deleted { previous: kvs } | OpResult::Range(RangeResponse { kvs, .. }) => {
+                decrypt(rules, kvs).await?;
+            }
+            OpResult::Txn { results, .. } => Box::pin(decrypt_results(rules, results)).await?,
+            OpResult::Attached { .. } | OpResult::Refused(_) => {}
         }
-        OpResult::Txn { results, .. } => decrypt_results(rules, results),
-        OpResult::Attached { .. } | OpResult::Refused(_) => Ok(()),
-    })
+    }
+    Ok(())
 }
 
-fn decrypt_events(rules: &Rules, mut batch: WatchBatch) -> Result<WatchBatch, StorageError> {
+async fn decrypt_events(rules: Arc<Rules>, mut batch: WatchBatch) -> Result<WatchBatch, StorageError> {
     for event in &mut batch.events {
         if let WatchEvent::Put { kv, .. } = event {
-            decrypt(rules, std::slice::from_mut(kv))?;
+            decrypt(&rules, std::slice::from_mut(kv)).await?;
         }
         let (WatchEvent::Put { previous, .. } | WatchEvent::Delete { previous, .. }) = event;
         // Its key may have been retired since: then the earlier state is no longer known.
-        if decrypt(rules, previous.as_mut_slice()).is_err() {
+        if decrypt(&rules, previous.as_mut_slice()).await.is_err() {
             *previous = None;
         }
     }

@@ -32,7 +32,7 @@ fn provider(name: &str, secret: &str) -> String {
     format!("{{{name}: {{keys: [{{name: one, secret: {}}}]}}}}", STANDARD.encode(secret))
 }
 
-fn rules(entries: &[(&str, &str)]) -> Result<Rules, String> {
+pub(super) fn rules(entries: &[(&str, &str)]) -> Result<Rules, String> {
     let entries = entries
         .iter()
         .map(|(names, providers)| format!("- {{resources: [{names}], providers: [{providers}]}}\n"));
@@ -40,26 +40,26 @@ fn rules(entries: &[(&str, &str)]) -> Result<Rules, String> {
     parse(&format!("{head}{}", entries.collect::<String>()))
 }
 
-#[test]
-fn values_have_the_form_that_kubernetes_writes() {
+#[tokio::test]
+async fn values_have_the_form_that_kubernetes_writes() {
     for (name, stored) in FROM_KUBERNETES {
         let (place, stored) =
             (format!("/registry/e.io/{name}/a").into_bytes(), STANDARD.decode(stored).unwrap().into());
         let [right, wrong] =
             ["1", "2"].map(|byte| rules(&[("'*.e.io'", &provider(name, &byte.repeat(32)))]).unwrap());
-        let plain = right.decrypt(&place, &stored).unwrap();
+        let plain = right.decrypt(&place, &stored).await.unwrap();
         assert!(plain.starts_with(br#"{"apiVersion":"e.io/v1""#), "{name}");
         let again = right.encrypt(&place, &plain).unwrap();
         assert!(again.len() == stored.len() && again != right.encrypt(&place, &plain).unwrap(), "{name}");
-        assert_eq!(right.decrypt(&place, &again).unwrap(), plain);
-        let refusal = wrong.decrypt(&place, &stored).unwrap_err().to_string();
+        assert_eq!(right.decrypt(&place, &again).await.unwrap(), plain);
+        let refusal = wrong.decrypt(&place, &stored).await.unwrap_err().to_string();
         assert!(refusal.contains(&format!("with the {name} key \"one\"")), "{refusal}");
-        assert!(right.decrypt(&place, &stored.slice(..30)).is_err());
+        assert!(right.decrypt(&place, &stored.slice(..30)).await.is_err());
     }
 }
 
-#[test]
-fn the_first_entry_that_names_a_resource_counts() {
+#[tokio::test]
+async fn the_first_entry_that_names_a_resource_counts() {
     let key = provider("aesgcm", &"1".repeat(24));
     let rules = rules(&[("events", "{identity: {}}"), ("'*.', deployments.apps", &key)]).unwrap();
     let plain = Bytes::from_static(b"{}");
@@ -71,7 +71,7 @@ fn the_first_entry_that_names_a_resource_counts() {
         ("/sampan/core/secrets/a", false),
     ] {
         assert_eq!(rules.encrypt(place.as_bytes(), &plain).unwrap() != plain, encrypted, "{place}");
-        assert_eq!(rules.decrypt(place.as_bytes(), &plain).is_err(), encrypted, "{place}");
+        assert_eq!(rules.decrypt(place.as_bytes(), &plain).await.is_err(), encrypted, "{place}");
     }
 }
 
@@ -81,7 +81,11 @@ fn errors_name_their_field() {
         ("secrets", "", "providers: at least one is required"),
         ("Secrets", "{identity: {}}", "resources[0]: \"Secrets\" must be like secrets"),
         ("'*.*', pods", "{identity: {}}", "resources[1]: \"pods\" is masked"),
-        ("pods", "{kms: {}}", "providers[0]: kms is not supported"),
+        ("pods", "{kms: {}}", "providers[0]: apiVersion: must be v2"),
+        ("pods", "{kms: {apiVersion: v2, name: 'a:b'}}", "providers[0]: name: "),
+        ("pods", "{kms: {apiVersion: v2, name: a, timeout: 3}}", "providers[0]: timeout: "),
+        ("pods", "{kms: {apiVersion: v2, name: a, endpoint: /kms.sock}}", "providers[0]: endpoint: "),
+        ("pods", "{vault: {}}", "providers[0]: vault is not supported"),
         ("pods", "{identity: {}, aescbc: {}}", "providers[0]: must name exactly one"),
         (
             "pods",

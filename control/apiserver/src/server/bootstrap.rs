@@ -8,12 +8,13 @@ use sampan_api::scheme;
 use sampan_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::Author;
+use crate::admission::{Admission, Author};
 use crate::auth::rbac::defaults;
 use crate::kinds::priority_class::SYSTEM;
 use crate::kinds::{self, api_service, flow_control, service_range};
 use crate::state::ServerState;
 use crate::strategy::Part;
+use crate::validation::view::set;
 
 /// Between two tries while the store does not take writes.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
@@ -37,21 +38,43 @@ pub(super) async fn run(state: &ServerState, services: &[IpNet]) -> Result<(), S
         make(state, RBAC, "clusterroles", defaults::cluster_roles()),
         make(state, RBAC, "clusterrolebindings", defaults::cluster_role_bindings()),
     )?;
+    // These need their namespace.
+    tokio::try_join!(
+        make(state, RBAC, "roles", defaults::system_roles()),
+        make(state, RBAC, "rolebindings", defaults::system_role_bindings()),
+    )?;
     Ok(())
 }
 
 /// Makes those of these objects of one kind that are missing, all at once: they share their way to the disk.
+/// Roles and bindings that exist get what they lack. Objects of a namespace are in `kube-system`.
 async fn make(state: &ServerState, group: &str, plural: &str, objects: Vec<Value>) -> Result<(), Status> {
     let catalog = state.catalog();
     let resource = scheme::by_gvr(group, "v1", plural).ok_or_else(Status::no_such_resource)?;
     let registry = catalog.registry(resource).ok_or_else(Status::no_such_resource)?;
-    let author = Author::new("CreateOptions");
-    let write = author.write(&state.admission, resource, Part::Main);
-    let missing =
-        objects.into_iter().filter(|object| registry.cacher().get(ObjectMeta::of(object).name()).is_none());
-    let made = missing.map(|mut object| {
+    let (author, admission) = (Author::new("CreateOptions"), Admission::default());
+    let mut write = author.write(&admission, resource, Part::Main);
+    write.namespace = if resource.namespaced { "kube-system" } else { "" };
+    let made = objects.into_iter().map(|mut object| {
         let write = &write;
         async move {
+            let name = ObjectMeta::of(&object).name().to_owned();
+            let mut key = name.clone();
+            if resource.namespaced {
+                set(&mut object, &["metadata", "namespace"], write.namespace.into());
+                key = format!("{}/{name}", write.namespace);
+            }
+            if let Some(stored) = registry.cacher().get(&key) {
+                let reconciled = |stored: &Value| defaults::reconcile(stored, &object);
+                let change = |stored: &Value| Ok(reconciled(stored).unwrap_or_else(|| stored.clone()));
+                if group == RBAC
+                    && reconciled(&stored.to_value(None, stored.revision())).is_some()
+                    && let Err(status) = registry.modify(write, &name, &change).await
+                {
+                    tracing::warn!(%status, "{plural}/{name} lacks defaults until the next start");
+                }
+                return Ok(());
+            }
             kinds::complete(resource, &mut object);
             loop {
                 match registry.create(write, object.clone()).await {

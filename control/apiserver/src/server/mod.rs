@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::Admission;
+use crate::admission::{Admission, IsWasm};
 use crate::aggregation;
 use crate::audit::{AuditLog, Policy};
 use crate::auth::rbac::{RbacAuthorizer, Roles};
@@ -111,6 +111,8 @@ pub struct Config {
     pub oidc: Option<OidcSettings>,
     /// How nodes are reached, for logs.
     pub nodes: Option<Arc<dyn NodeConnector>>,
+    /// Looks up the platforms of images, to refuse pods whose containers cannot run together.
+    pub is_wasm: Option<IsWasm>,
     /// `host:port` by which clients reach us.
     pub advertise: String,
     /// The `iss` of service account tokens, and the audience that means this server.
@@ -150,6 +152,7 @@ impl Config {
             encryption: None,
             oidc: None,
             nodes: None,
+            is_wasm: None,
             advertise: advertise.into(),
             issuer: DEFAULT_ISSUER.to_owned(),
             authorizer: Arc::new(BuiltInAuthorizer),
@@ -189,7 +192,7 @@ impl ApiServer {
         let (extension, handover, mode) = (config.extension, config.handover, config.mode);
         let (leading, revocations) = (config.leading, config.revocations);
         let shutdown = CancellationToken::new();
-        let encrypted = encryption::start(storage, config.encryption, shutdown.clone())?;
+        let encrypted = encryption::start(storage, config.encryption, shutdown.clone()).await?;
         let storage = Arc::clone(&encrypted) as Arc<dyn Storage>;
         let (private, public) = pki.token_key();
         let tokens = TokenAuthority::new(&private, &public, &issuer, vec![issuer.clone()])
@@ -210,7 +213,15 @@ impl ApiServer {
         let state = Arc::new(ServerState {
             catalog: RwLock::new(Arc::new(Catalog::built_in(&encrypted, &caches, strategies, &webhooks))),
             defined: watch::channel(u64::MAX).0,
-            admission: Admission::new(&objects, &storage, &roles, &authorizer, &webhooks, &ranges),
+            admission: Admission::new(
+                &objects,
+                &storage,
+                &roles,
+                &authorizer,
+                &webhooks,
+                &ranges,
+                config.is_wasm,
+            ),
             storage: encrypted,
             flows: Flows::new(Arc::clone(&caches)),
             caches,

@@ -204,3 +204,41 @@ async fn a_cluster_begins_with_the_usual_roles() {
     c.post(&format!("{RBAC}/clusterrolebindings"), &binding).await.expect(201);
     c.acting_as(UserInfo::new("joe", [])).get("/api/v1/secrets").await.expect(200);
 }
+
+#[tokio::test]
+async fn a_start_restores_default_roles_even_if_a_webhook_for_them_is_down() {
+    let c = cluster().await;
+    let path = |rest: &str| format!("/apis/rbac.authorization.k8s.io/v1/{rest}");
+    let [role, fixed, binding, lock] = [
+        "clusterroles/system:certificates.k8s.io:kubelet-serving-approver",
+        "clusterroles/system:kube-dns",
+        "clusterrolebindings/system:node-proxier",
+        "namespaces/kube-system/rolebindings/system::leader-locking-kube-scheduler",
+    ]
+    .map(path);
+    let own = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
+    let no_update = json!({"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}});
+    for (path, patch) in [
+        (&role, json!({"rules": [own]})),
+        (&fixed, json!({"rules": [own], "metadata": no_update})),
+        (&binding, json!({"subjects": null})),
+    ] {
+        c.patch(path, "merge-patch", &patch).await.expect(200);
+    }
+    c.delete(&lock, &json!({})).await.expect(200);
+    let hook = json!({"metadata": {"name": "down"}, "webhooks": [{"name": "down.example.com", "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "clientConfig": {"service": {"namespace": "default", "name": "none"}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["*"]}]}]});
+    c.post("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", &hook).await.expect(201);
+    c.server.shutdown();
+
+    let c = cluster_over(c.storage, None).await;
+    let rules = &c.get(&role).await.expect(200)["rules"];
+    assert_eq!((&rules[0], &rules[1]["resourceNames"]), (&own, &json!(["kubernetes.io/kubelet-serving"])));
+    assert_eq!(c.get(&fixed).await.expect(200)["rules"], json!([own]));
+    assert_eq!(c.get(&binding).await.expect(200)["subjects"][0]["name"], "system:kube-proxy");
+    c.get(&lock).await.expect(200);
+    c.server.shutdown();
+    let revision = c.storage.revision();
+    assert_eq!(cluster_over(c.storage, None).await.storage.revision(), revision, "nothing is left to write");
+}

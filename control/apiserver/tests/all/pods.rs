@@ -1,8 +1,11 @@
 //! Pods: admission, binding, graceful deletion, status, logs.
 
+use std::sync::Arc;
+
+use sampan_store::MemoryStore;
 use serde_json::{Value, json};
 
-use crate::harness::{cluster, pod};
+use crate::harness::{cluster, cluster_with, pod};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -182,4 +185,43 @@ async fn logs_come_from_the_pods_node() {
     c.get(&format!("{path}?tailLines=-1")).await.refusal(422, "Invalid");
     c.get(&format!("{path}?container=x")).await.refusal(400, "BadRequest");
     c.get(&format!("{PODS}/none/log")).await.refusal(404, "NotFound");
+}
+
+#[tokio::test]
+async fn linux_and_webassembly_containers_cannot_share_processes() {
+    let is_wasm: sampan_apiserver::IsWasm =
+        Arc::new(|image| Box::pin(async move { (image != "private").then(|| image.starts_with("wasm")) }));
+    let c = cluster_with(Arc::new(MemoryStore::new()), |config| config.is_wasm = Some(is_wasm)).await;
+    c.service_account().await;
+    let mixed = json!({"name": "b", "image": "nginx", "restartPolicy": "Always"});
+    let with = |field: &str, value: Value| {
+        let mut changed = mixed.clone();
+        changed[field] = value;
+        changed
+    };
+    for (shared, other, refused) in [
+        (true, mixed.clone(), true),
+        (false, mixed.clone(), false),
+        (true, with("image", json!("wasm2")), false),
+        (true, with("image", json!("private")), false),
+        (true, with("image", json!("busybox")), false),
+        (true, with("imagePullPolicy", json!("Never")), false),
+        (true, with("restartPolicy", Value::Null), false),
+    ] {
+        let pod = json!({"metadata": {"generateName": "p"}, "spec": {"shareProcessNamespace": shared,
+            "initContainers": [other], "containers": [{"name": "a", "image": "wasm"}]}});
+        let answer = c.post(PODS, &pod).await.expect(if refused { 422 } else { 201 });
+        assert_eq!(answer["details"]["causes"][0]["field"] == "spec.shareProcessNamespace", refused, "{pod}");
+    }
+}
+
+#[tokio::test]
+async fn a_pod_in_a_new_namespace_waits_for_the_default_account() {
+    let c = cluster().await;
+    let late = async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        c.service_account().await
+    };
+    let (pod, _) = tokio::join!(Box::pin(c.pod("p")), Box::pin(late));
+    assert_eq!(pod["spec"]["serviceAccountName"], "default");
 }

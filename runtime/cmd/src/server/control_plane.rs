@@ -59,6 +59,10 @@ impl ControlPlane {
         config.pages = settings.ui.then(crate::ui::pages);
         config.audit_policy.clone_from(&settings.audit_policy);
         config.encryption.clone_from(&settings.encryption);
+        config.is_wasm = Some(
+            look_up::Images::new(settings.node.data_dir.join("images"), &settings.node.registries)
+                .for_admission(),
+        );
         config.oidc.clone_from(&settings.oidc);
         config.leading = Some(leading.clone());
         config.service_ranges = setup.facts.service_cidr.iter().collect();

@@ -1,5 +1,5 @@
-//! Reads the platforms of images from registries for the scheduler, with the settings that this machine's node uses
-//! for pulls.
+//! Reads the platforms of images from registries for the scheduler and the API server, with the settings that this
+//! machine's node uses for pulls.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +24,13 @@ impl Images {
     /// Uses the images in `directory` and the registries of the given file.
     pub(super) fn new(directory: PathBuf, registries: &RegistriesFile) -> Self {
         Self { directory, registry: Arc::new(registries.client()) }
+    }
+
+    /// The look-up as the API server uses it: without the credentials of pods.
+    pub(super) fn for_admission(self) -> sampan_apiserver::IsWasm {
+        Arc::new(move |image| {
+            self.platform(image, Vec::new()).map(|found| Some(found? == Platform::Wasm)).boxed()
+        })
     }
 }
 

@@ -2,11 +2,20 @@
 
 use serde_json::{Value, json};
 
+use super::add_ons;
+use super::policy::{Rule, beyond};
+use crate::validation::view::{list, map, member, set, walk};
+
+const GROUP: &str = "rbac.authorization.k8s.io";
+/// The annotation that, if `false`, keeps a default role or binding as an administrator has changed it.
+const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+
 pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
-const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
+pub(super) const ALL: &[&str] =
+    &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// Verbs, API group, resources.
+/// Verbs, API group, resources. `leases=a` is only the lease named `a`.
 pub(super) type Grant = (&'static [&'static str], &'static str, &'static [&'static str]);
 
 /// What old manifests have in the group `extensions`.
@@ -172,13 +181,14 @@ const PLAIN: &[PlainRole] = &[
             (READ, "", &["nodes"]),
             (&["proxy"], "", &["nodes"]),
             (&["*"], "", &["nodes/log", "nodes/metrics", "nodes/proxy", "nodes/stats"]),
+            (&["*"], "", &["nodes/configz", "nodes/healthz", "nodes/pods"]),
         ],
         &[],
     ),
     (
         "system:monitoring",
         None,
-        &[],
+        &[(&["get"], "", &["nodes/metrics"])],
         &[
             "/healthz",
             "/healthz/*",
@@ -204,21 +214,67 @@ const PLAIN: &[PlainRole] = &[
 const AGGREGATED: &[(&str, &str, Option<&str>)] =
     &[("admin", "admin", None), ("edit", "edit", Some("admin")), ("view", "view", Some("edit"))];
 
-/// Role, and the groups to which it is bound under the same name.
-const BINDINGS: &[(&str, &[&str])] = &[
-    ("cluster-admin", &["system:masters"]),
-    ("system:basic-user", &["system:authenticated"]),
-    ("system:discovery", &["system:authenticated"]),
-    ("system:monitoring", &["system:monitoring"]),
-    ("system:public-info-viewer", &["system:authenticated", "system:unauthenticated"]),
-    ("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
+#[derive(Clone, Copy)]
+enum Subject {
+    Group(&'static str),
+    User(&'static str),
+    /// A service account in `kube-system`.
+    Account(&'static str),
+}
+
+const MANAGER: Subject = Subject::User("system:kube-controller-manager");
+const SCHEDULER: Subject = Subject::User("system:kube-scheduler");
+const AUTHENTICATED: Subject = Subject::Group("system:authenticated");
+
+/// Cluster role, and the subjects to which it is bound under the same name.
+const BINDINGS: &[(&str, &[Subject])] = &[
+    ("cluster-admin", &[Subject::Group("system:masters")]),
+    ("system:basic-user", &[AUTHENTICATED]),
+    ("system:discovery", &[AUTHENTICATED]),
+    ("system:kube-controller-manager", &[MANAGER]),
+    ("system:kube-dns", &[Subject::Account("kube-dns")]),
+    ("system:kube-scheduler", &[SCHEDULER]),
+    ("system:monitoring", &[Subject::Group("system:monitoring")]),
+    // Nodes get their permissions from the node authorizer.
+    ("system:node", &[]),
+    ("system:node-proxier", &[Subject::User("system:kube-proxy")]),
+    ("system:public-info-viewer", &[AUTHENTICATED, Subject::Group("system:unauthenticated")]),
+    ("system:service-account-issuer-discovery", &[Subject::Group("system:serviceaccounts")]),
+    ("system:volume-scheduler", &[SCHEDULER]),
 ];
+
+const ELECTION: &[Grant] =
+    &[(&["create", "get", "list", "update", "watch"], "coordination.k8s.io", &["leasecandidates", "leases"])];
+
+/// The roles in `kube-system`, and their subjects.
+const SYSTEM_ROLES: &[(&str, &[Grant], &[Subject])] = &[
+    (
+        "extension-apiserver-authentication-reader",
+        &[(READ, "", &["configmaps=extension-apiserver-authentication"])],
+        &[MANAGER, SCHEDULER],
+    ),
+    (
+        "system::leader-locking-kube-controller-manager",
+        ELECTION,
+        &[MANAGER, Subject::Account("kube-controller-manager")],
+    ),
+    ("system::leader-locking-kube-scheduler", ELECTION, &[SCHEDULER, Subject::Account("kube-scheduler")]),
+];
+
+fn rule((verbs, group, resources): &Grant) -> Value {
+    match resources.first().and_then(|only| only.split_once('=')) {
+        Some((resource, name)) => {
+            json!({"verbs": verbs, "apiGroups": [group], "resources": [resource], "resourceNames": [name]})
+        }
+        None => json!({"verbs": verbs, "apiGroups": [group], "resources": resources}),
+    }
+}
 
 fn metadata(name: &str, aggregate_to: Option<&str>) -> Value {
     let mut metadata = json!({
         "name": name,
         "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
-        "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
+        "annotations": {AUTOUPDATE: "true"},
     });
     if let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) {
         let label = |role| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
@@ -228,7 +284,7 @@ fn metadata(name: &str, aggregate_to: Option<&str>) -> Value {
 }
 
 fn role(metadata: &Value, rules: &Value) -> Value {
-    json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata, "rules": rules})
+    json!({"metadata": metadata, "rules": rules})
 }
 
 /// The cluster roles.
@@ -238,13 +294,9 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
         {"nonResourceURLs": ["*"], "verbs": ["*"]},
     ]);
     let mut roles = vec![role(&metadata("cluster-admin", None), &everything)];
-    let add_ons =
-        super::add_ons::ROLES.iter().map(|(name, grants)| -> PlainRole { (name, None, grants, &[]) });
+    let add_ons = add_ons::ROLES.iter().map(|(name, grants)| -> PlainRole { (name, None, grants, &[]) });
     for (name, aggregate_to, grants, paths) in PLAIN.iter().copied().chain(add_ons) {
-        let mut rules: Vec<Value> = grants
-            .iter()
-            .map(|(verbs, group, resources)| json!({"verbs": verbs, "apiGroups": [group], "resources": resources}))
-            .collect();
+        let mut rules: Vec<Value> = grants.iter().map(rule).collect();
         if !paths.is_empty() {
             rules.push(json!({"verbs": ["get"], "nonResourceURLs": paths}));
         }
@@ -262,17 +314,58 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
 
 /// The bindings of cluster roles.
 pub(crate) fn cluster_role_bindings() -> Vec<Value> {
-    let subject =
-        |group: &&str| json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": group});
-    let binding = |(name, groups): &(&str, &[&str])| {
-        json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
-            "metadata": metadata(name, None),
-            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
-            "subjects": groups.iter().map(subject).collect::<Vec<_>>(),
-        })
-    };
-    BINDINGS.iter().map(binding).collect()
+    BINDINGS.iter().map(|(name, subjects)| binding(name, "ClusterRole", name, subjects)).collect()
+}
+
+/// The roles in `kube-system`.
+pub(crate) fn system_roles() -> Vec<Value> {
+    let all = SYSTEM_ROLES.iter();
+    all.map(|(name, grants, _)| role(&metadata(name, None), &grants.iter().map(rule).collect())).collect()
+}
+
+/// The bindings in `kube-system`.
+pub(crate) fn system_role_bindings() -> Vec<Value> {
+    let name = |role: &str| format!("system::{}", role.trim_start_matches("system::"));
+    SYSTEM_ROLES.iter().map(|(role, _, subjects)| binding(&name(role), "Role", role, subjects)).collect()
+}
+
+fn binding(name: &str, kind: &str, role: &str, subjects: &[Subject]) -> Value {
+    let subjects = subjects.iter().map(|subject| match subject {
+        Subject::Group(name) => json!({"apiGroup": GROUP, "kind": "Group", "name": name}),
+        Subject::User(name) => json!({"apiGroup": GROUP, "kind": "User", "name": name}),
+        Subject::Account(name) => json!({"kind": "ServiceAccount", "name": name, "namespace": "kube-system"}),
+    });
+    json!({
+        "metadata": metadata(name, None),
+        "roleRef": {"apiGroup": GROUP, "kind": kind, "name": role},
+        "subjects": subjects.collect::<Value>(),
+    })
+}
+
+/// A stored role or binding with the rules, subjects and labels that it lacks of its `default`. `None` if it lacks
+/// nothing, or is not to be updated.
+pub(crate) fn reconcile(stored: &Value, default: &Value) -> Option<Value> {
+    if walk(stored, &["metadata", "annotations", AUTOUPDATE]) != "true"
+        || stored.get("roleRef") != default.get("roleRef")
+    {
+        return None;
+    }
+    let (held, subjects) = (Rule::of(stored), list(stored, "subjects"));
+    let lacks = |rule: &&Rule| !held.contains(rule) && !beyond(&held, std::slice::from_ref(rule)).is_empty();
+    let rules: Vec<Value> = Rule::of(default).iter().filter(lacks).map(Rule::to_value).collect();
+    let subjects = list(default, "subjects").iter().filter(|one| !subjects.contains(one)).cloned().collect();
+    let mut object = stored.clone();
+    for (field, missing) in [("rules", rules), ("subjects", subjects)] {
+        if !missing.is_empty() {
+            set(&mut object, &[field], [list(stored, field), &missing].concat().into());
+        }
+    }
+    for (label, value) in map(member(default, "metadata"), "labels") {
+        if walk(stored, &["metadata", "labels", label]).is_null() {
+            set(&mut object, &["metadata", "labels", label], value.clone());
+        }
+    }
+    (object != *stored).then_some(object)
 }
 
 #[cfg(test)]
