@@ -5,6 +5,7 @@
 //! [`Budget`] of steps: an expression cannot take long, whatever it says. Types are looked at when a program runs,
 //! and not before; unknown functions are found by [`Program::unknown_function`].
 
+mod cost;
 mod eval;
 mod functions;
 mod lex;
@@ -18,6 +19,7 @@ mod value;
 
 use parse::Expr;
 
+pub(crate) use cost::Size;
 pub use eval::Fault;
 pub use functions::duration;
 pub use rights::{Answer, Question, Rights};
@@ -68,6 +70,11 @@ impl Program {
         let mut check = types::Check::new(variables);
         let ty = check.ty(&self.root);
         (ty, check.complaints)
+    }
+
+    /// What it costs with the largest values of its variables.
+    pub(crate) fn estimate(&self, variables: Vec<(&str, Size)>) -> u64 {
+        cost::estimate(&self.root, variables)
     }
 
     /// The name of the type, such as `Object`, if the expression constructs an object.

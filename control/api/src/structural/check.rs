@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::read::texts;
+use super::read::{flag, texts};
 use super::{Schema, Type, patterns, validate};
 use crate::cel::Program;
 use crate::field::{FieldError, FieldPath};
@@ -30,6 +30,7 @@ pub fn check(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     match schema.get("type").and_then(Value::as_str) {
         Some("object") => {}
+        None | Some("") if flag(schema, "x-kubernetes-preserve-unknown-fields") => {}
         None | Some("") => {
             errors.push(FieldError::required(&path.child("type"), "must not be empty at the root"));
         }

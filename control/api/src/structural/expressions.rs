@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use serde_json::Value;
 
 use super::validate::{by_identity, identity, name_of};
-use super::{List, Schema};
+use super::{Additional, List, Schema};
 use crate::cel::{Budget, Fault, Program, Val};
 use crate::field::{FieldError, FieldPath};
 
@@ -83,6 +83,9 @@ impl Expression {
         if programs.is_transition && old.is_none() && !self.optional_old {
             return Ok(None);
         }
+        if !programs.is_transition && old == Some(value) {
+            return Ok(None);
+        }
         let variables = || {
             let old = old.map(|old| Val::of(old, Some(schema)));
             let old = if self.optional_old { Some(Val::Maybe(old.map(Into::into))) } else { old };
@@ -150,6 +153,15 @@ impl Expression {
     }
 }
 
+/// Whether a schema, or one within it, has a rule about changes. Such a rule also judges a value that stays the same.
+fn has_transition(schema: &Schema) -> bool {
+    let each = if let Additional::Each(each) = &schema.additional { Some(&**each) } else { None };
+    let mut nested =
+        schema.properties.iter().map(|(_, field)| field).chain(each).chain(schema.items.as_deref());
+    schema.rules.iter().flat_map(|rules| &rules.expressions).any(|rule| rule.programs().is_transition)
+        || nested.any(has_transition)
+}
+
 /// Applies the rules of a schema and of all within it; whether more may be spent.
 pub(super) fn judge(
     schema: &Schema,
@@ -159,7 +171,7 @@ pub(super) fn judge(
     budget: &mut Budget,
     out: &mut Vec<FieldError>,
 ) -> bool {
-    if old == Some(value) || value.is_null() {
+    if value.is_null() || (old == Some(value) && !has_transition(schema)) {
         return true;
     }
     for expression in schema.rules.iter().flat_map(|rules| &rules.expressions) {
@@ -179,6 +191,9 @@ pub(super) fn judge(
         }),
         Value::Array(elements) => {
             let Some(items) = &schema.items else { return true };
+            if old == Some(value) && !matches!(schema.list, List::Map(_)) {
+                return true;
+            }
             // Only elements with keys are the same ones as before.
             let old = old.filter(|_| matches!(schema.list, List::Map(_)));
             let before = by_identity(&schema.list, old);
@@ -243,6 +258,9 @@ mod tests {
             complaints(rule, json!({"min": 1}), Some(json!({"min": 2}))),
             [r#"spec: Invalid value: "object": cannot shrink"#]
         );
+        let unchanged =
+            |rule| complaints(json!({"rule": rule}), json!({"min": 1}), Some(json!({"min": 1}))).len();
+        assert_eq!([unchanged("self.min > oldSelf.min"), unchanged("self.min > 1")], [1, 0]);
         let optional = json!({"rule": "!oldSelf.hasValue() || self.min >= oldSelf.value().min", "optionalOldSelf": true});
         assert_eq!(complaints(optional.clone(), json!({"min": 1}), None), none);
         assert_eq!(complaints(optional, json!({"min": 1}), Some(json!({"min": 2}))).len(), 1);

@@ -8,20 +8,23 @@
 mod check;
 mod conform;
 mod expressions;
+mod extensions;
 pub(crate) mod formats;
 mod go_regex;
 mod node;
 pub(crate) mod patterns;
 mod read;
+mod rule_costs;
 mod rule_types;
 mod validate;
 
 use serde_json::Value;
 
+use crate::field::{FieldError, FieldPath};
+
 pub use check::{check, unenforced};
 pub use conform::{complete, conform};
 pub use expressions::Expression;
-pub use rule_types::check_rule_types;
 pub use validate::validate;
 
 pub(crate) use node::message;
@@ -177,6 +180,15 @@ impl Schema {
             Additional::None | Additional::Any => None,
         })
     }
+}
+
+/// What is wrong with a new or changed schema of a whole object, beyond what [`check`] finds: its extensions, and the
+/// types and costs of its rules. A stored schema with such errors is still served.
+pub fn check_new(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
+    [extensions::check, rule_types::check, rule_costs::check]
+        .iter()
+        .flat_map(|check| check(schema, path))
+        .collect()
 }
 
 /// Whether a field belongs to every object that stands alone, whatever its schema says.

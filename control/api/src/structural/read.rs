@@ -83,3 +83,13 @@ fn rules(schema: &Value) -> Rules {
 pub(super) fn texts<'a>(schema: &'a Value, name: &str) -> impl Iterator<Item = &'a str> {
     schema.get(name).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
 }
+
+/// A text; empty if it is missing.
+pub(super) fn text<'a>(schema: &'a Value, name: &str) -> &'a str {
+    schema.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Whether a keyword is `true`.
+pub(super) fn flag(schema: &Value, name: &str) -> bool {
+    schema.get(name) == Some(&Value::Bool(true))
+}

@@ -5,19 +5,16 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
+use super::read::flag;
 use crate::cel::{Program, Ty};
 use crate::field::{FieldError, FieldPath};
 
 /// The type errors in all rules of a whole object's schema.
-pub fn check_rule_types(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
+pub(super) fn check(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let own = with_metadata(ty(schema, path, &mut errors));
     rules(schema, &own, path, &mut errors);
     errors
-}
-
-fn flag(value: &Value, name: &str) -> bool {
-    value.get(name) == Some(&Value::Bool(true))
 }
 
 /// The type of a nested schema, whose rules are checked.
@@ -75,7 +72,12 @@ fn rules(schema: &Value, own: &Ty, path: &FieldPath, out: &mut Vec<FieldError>) 
             let text = rule.get(field).and_then(Value::as_str).unwrap_or_default();
             // Errors of syntax are reported with the structure.
             let Ok(program) = Program::compile(text) else { continue };
-            let (found, errors) = program.check(vec![("self", own.clone()), ("oldSelf", old.clone())]);
+            let (found, mut errors) = program.check(vec![("self", own.clone()), ("oldSelf", old.clone())]);
+            // The prefix of an unknown function looks like a variable; such a rule gets a warning.
+            let unknown = program
+                .unknown_variable(&["self", "oldSelf"])
+                .filter(|_| program.unknown_function().is_none());
+            errors.extend(unknown.map(|name| format!("undeclared reference to '{name}'")));
             let why = match errors.first() {
                 Some(error) => format!("compilation failed: {error}"),
                 None if found == Ty::Any || found == Ty::Plain(wanted) => continue,
@@ -106,13 +108,14 @@ mod tests {
                 "self.name > 1",
                 Some("compilation failed: found no matching overload for '_>_' applied to '(string, int)'"),
             ),
+            ("slf.name == ''", Some("compilation failed: undeclared reference to 'slf'")),
             ("self.name", Some("cel expression must evaluate to a bool")),
         ] {
             let schema = json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {
                 "name": {"type": "string"},
                 "sizes": {"type": "object", "additionalProperties": {"type": "integer"}},
             }});
-            let errors = check_rule_types(&schema, &FieldPath::root());
+            let errors = check(&schema, &FieldPath::root());
             assert_eq!(errors.first().map(|error| error.detail.as_str()), expected, "{rule}");
         }
     }

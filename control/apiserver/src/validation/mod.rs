@@ -16,3 +16,4 @@ pub(crate) mod testing;
 pub mod token;
 pub(crate) mod view;
 pub(crate) mod volumes;
+pub(crate) mod webhook;

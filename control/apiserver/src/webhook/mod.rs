@@ -64,7 +64,7 @@ impl Place {
             return Ok(Self {
                 host: format!("{name}.{namespace}.svc"),
                 port: int(service, "port").and_then(|port| port.try_into().ok()).unwrap_or(HTTPS),
-                path: opt_text(service, "path").unwrap_or("/").to_owned(),
+                path: opt_text(service, "path").filter(|path| !path.is_empty()).unwrap_or("/").to_owned(),
                 service: Some((namespace.to_owned(), name.to_owned())),
             });
         }
@@ -178,6 +178,10 @@ mod tests {
             Ok(Place { host: host.to_owned(), port, path: path.to_owned(), service })
         };
         for (client, expected) in [
+            (
+                json!({"service": {"namespace": "n", "name": "s", "path": ""}}),
+                place("s.n.svc", 443, "/", Some(("n", "s"))),
+            ),
             (
                 json!({"service": {"namespace": "n", "name": "s", "path": "/p", "port": 8443}}),
                 place("s.n.svc", 8443, "/p", Some(("n", "s"))),

@@ -74,7 +74,9 @@ fn schema(version: &mut Value, open: bool) -> Option<String> {
             remove(metadata, OPEN);
         }
     }
-    let structural = structural::check(&schema, &FieldPath::root()).is_empty();
+    let structural = [structural::check, structural::check_new]
+        .iter()
+        .all(|check| check(&schema, &FieldPath::root()).is_empty());
     if !structural {
         schema = json!({"type": "object", OPEN: true});
     }

@@ -28,7 +28,7 @@ impl Strategy for Definitions {
     }
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {
-        [validation::validate(object), each_schema(object, structural::check_rule_types)].concat()
+        [validation::validate(object), each_schema(object, structural::check_new)].concat()
     }
 
     fn warnings(&self, _cx: &Context, object: &Value) -> Vec<String> {
@@ -47,10 +47,11 @@ impl Strategy for Definitions {
             return validation::stored_versions(object);
         }
         let mut errors = validation::validate_update(object, old);
-        // A stored definition whose rules have type errors can still be labelled and deleted.
-        if object.pointer("/spec/versions") != old.pointer("/spec/versions") {
-            errors.extend(each_schema(object, structural::check_rule_types));
-        }
+        // Stored schemas may be older than these checks; their definitions can still be changed and deleted.
+        let stored = each_schema(old, |schema, _| vec![schema]);
+        errors.extend(each_schema(object, |schema, path| {
+            if stored.contains(&schema) { Vec::new() } else { structural::check_new(schema, path) }
+        }));
         errors
     }
 
@@ -114,7 +115,7 @@ fn warnings(object: &Value) -> Vec<String> {
 }
 
 /// What `find` finds in the schemas of all versions.
-fn each_schema<T>(object: &Value, find: fn(&Value, &FieldPath) -> Vec<T>) -> Vec<T> {
+fn each_schema<'a, T>(object: &'a Value, find: impl Fn(&'a Value, &FieldPath) -> Vec<T>) -> Vec<T> {
     let versions = list(member(object, "spec"), "versions").iter().enumerate();
     let found = versions.flat_map(|(index, version)| {
         let path = FieldPath::new("spec.versions").index(index).child("schema.openAPIV3Schema");

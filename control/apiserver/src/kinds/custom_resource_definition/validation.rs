@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::validation::checks::{Errors, each, immutable, one_of, required, required_one_of, subdomain};
 use crate::validation::view::{int, is_set, list, member, part, text, texts, walk};
+use crate::validation::webhook;
 
 const SCOPES: &[&str] = &["Cluster", "Namespaced"];
 const STRATEGIES: &[&str] = &["None", "Webhook"];
@@ -135,16 +136,7 @@ fn conversion(conversion: &Value, path: &FieldPath, out: &mut Errors) {
         ("Webhook", None) => {
             out.push(FieldError::required(&at, "required when strategy is set to Webhook"));
         }
-        ("Webhook", Some(webhook)) => {
-            if list(webhook, "conversionReviewVersions").is_empty() {
-                out.push(FieldError::required(&at.child("conversionReviewVersions"), ""));
-            }
-            let client = member(webhook, "clientConfig");
-            if part(client, "url").is_some() == part(client, "service").is_some() {
-                let why = "exactly one of url or service is required";
-                out.push(FieldError::required(&at.child("clientConfig"), why));
-            }
-        }
+        ("Webhook", Some(found)) => webhook::check(found, "conversionReviewVersions", &at, out),
         (_, Some(_)) => {
             out.push(FieldError::forbidden(&at, "should not be set when strategy is not set to Webhook"));
         }

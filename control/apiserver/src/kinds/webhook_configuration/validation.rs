@@ -2,21 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use http::Uri;
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::selector::labels;
 use serde_json::Value;
 
 use crate::kinds::old::Version;
-use crate::validation::admission;
-use crate::validation::checks::{Errors, each, in_range, one_of, required_one_of};
-use crate::validation::view::{int, list, opt_text, part, text, texts};
+use crate::validation::checks::{Errors, each, one_of, required_one_of};
+use crate::validation::view::{int, list, opt_text, part, text};
+use crate::validation::{admission, webhook};
 
 /// The variables that the match conditions of webhooks may use.
 const VARIABLES: &[&str] = &["object", "oldObject", "request", "authorizer"];
-
-/// Versions of reviews that are sent.
-const REVIEWS: &[&str] = &["v1", "v1beta1"];
 
 /// Checks the webhooks of a configuration of either kind.
 pub(super) fn validate(object: &Value, version: Version) -> Errors {
@@ -63,14 +59,7 @@ fn check(webhook: &Value, path: &FieldPath, out: &mut Errors) {
             out.extend(labels::validate(selector, &path.child(field)));
         }
     }
-    let versions = path.child("admissionReviewVersions");
-    if list(webhook, "admissionReviewVersions").is_empty() {
-        out.push(FieldError::required(&versions, "must specify one of v1, v1beta1"));
-    } else if !texts(webhook, "admissionReviewVersions").any(|version| REVIEWS.contains(&version)) {
-        let given = Value::from(list(webhook, "admissionReviewVersions").to_vec());
-        out.push(FieldError::invalid(&versions, given, "must include at least one of v1, v1beta1"));
-    }
-    check_client(part(webhook, "clientConfig").unwrap_or(&Value::Null), &path.child("clientConfig"), out);
+    webhook::check(webhook, "admissionReviewVersions", path, out);
 }
 
 /// A webhook's name is a domain of three labels or more.
@@ -88,52 +77,6 @@ fn full_name(name: &str, path: &FieldPath, out: &mut Errors) {
             name,
             "should be a domain with at least three segments separated by dots",
         ));
-    }
-}
-
-fn check_client(client: &Value, path: &FieldPath, out: &mut Errors) {
-    match (opt_text(client, "url"), part(client, "service")) {
-        (Some(url), None) => check_url(url, &path.child("url"), out),
-        (None, Some(service)) => check_service(service, &path.child("service"), out),
-        _ => out.push(FieldError::required(&path.child("url"), "exactly one of url or service is required")),
-    }
-}
-
-fn check_url(url: &str, path: &FieldPath, out: &mut Errors) {
-    let form = "; desired format: https://host[/path]";
-    let mut refuse = |why: String| out.push(FieldError::invalid(path, url, format!("{why}{form}")));
-    let Ok(parsed) = url.parse::<Uri>() else { return refuse("url must be a valid URL".to_owned()) };
-    if parsed.scheme_str() != Some("https") {
-        refuse("'https' is the only allowed URL scheme".to_owned());
-    }
-    if parsed.host().is_none_or(str::is_empty) {
-        refuse("host must be specified".to_owned());
-    }
-    if parsed.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-        refuse("user information is not permitted in the URL".to_owned());
-    }
-    if parsed.query().is_some() {
-        refuse("query parameters are not permitted in the URL".to_owned());
-    }
-    if url.contains('#') {
-        refuse("fragments are not permitted in the URL".to_owned());
-    }
-}
-
-fn check_service(service: &Value, path: &FieldPath, out: &mut Errors) {
-    for field in ["name", "namespace"] {
-        if text(service, field).is_empty() {
-            out.push(FieldError::required(&path.child(field), format!("service {field} is required")));
-        }
-    }
-    if let Some(port) = int(service, "port") {
-        in_range(port, 1, 65535, &path.child("port"), out);
-    }
-    if let Some(at) = opt_text(service, "path")
-        && !at.starts_with('/')
-    {
-        let why = "must start with a '/'";
-        out.push(FieldError::invalid(&path.child("path"), at, why));
     }
 }
 
