@@ -47,6 +47,9 @@ def hook(name, request):
         response.update(patchType="JSONPatch", patch=base64.b64encode(json.dumps(patch).encode()).decode())
     if name == "convert":
         objects = [{**one, "apiVersion": request["desiredAPIVersion"], "converted": True} for one in request["objects"]]
+        for one in objects:
+            # The field `v1` is called `v2` in that version.
+            one[one["apiVersion"][-2:]] = one.pop("v1", None) or one.pop("v2", None)
         return {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": objects}
     return response
 

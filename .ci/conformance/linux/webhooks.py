@@ -74,3 +74,28 @@ def extensions(test):
     register(test, "apiregistration.k8s.io/v1", "APIService", {"metadata": {"name": f"v1.other.{group}"}, "spec": spec})
     reader = test.client.acting_as("reader", ["system:masters"])
     becomes(lambda: reader.get(f"/apis/other.{group}/v1/boats")["user"], "reader")
+
+
+@check("custom objects are listed, watched and deleted by the fields of a version that a webhook converts to", alone=True)
+def selectable_fields(test):
+    config, group = deploy(test)("convert"), f"{test.unique}.example.com"
+    value = definition(group, "boats", "Boat", ("v1", "v2"), "Namespaced")
+    value["spec"]["conversion"] = {"strategy": "Webhook", "webhook": {"clientConfig": config, "conversionReviewVersions": ["v1"]}}
+    for version in value["spec"]["versions"]:
+        schema = {"type": "object", "properties": {version["name"]: {"type": "string"}}}
+        version.update(schema={"openAPIV3Schema": schema}, selectableFields=[{"jsonPath": "." + version["name"]}])
+    register(test, "apiextensions.k8s.io/v1", "CustomResourceDefinition", value)
+    old, new = (eventually(lambda: test.kind(f"{group}/{version}", "Boat"), "the kind") for version in ("v1", "v2"))
+    watch = new.watch(new.list()["metadata"]["resourceVersion"], fields="v2=red")
+    test.after.append(watch.close)
+    for name, colour in ("a", "red"), ("b", "blue"), ("c", "red"):
+        eventually(lambda: new.create({"metadata": {"name": name}, "v2": colour}), "an object")
+    for found in old.items(fields="v1=red"), new.items(fields="v2=red"):
+        equal([one["metadata"]["name"] for one in found], ["a", "c"])
+    refused(400, lambda: old.items(fields="v2=red"))
+    new.patch("a", {"v2": "blue"})
+    old.patch("b", {"v1": "red"})
+    new.delete_collection(fields="v2=red")
+    events = [watch.next() for _ in range(6)]
+    equal([f"{one['type']} {one['object']['metadata']['name']}" for one in events], ["ADDED a", "ADDED c", "DELETED a", "ADDED b", "DELETED b", "DELETED c"])
+    equal(len(old.items()), 1)

@@ -1,6 +1,6 @@
 //! What a list or watch asks for: a namespace, labels, fields.
 
-use sampan_api::selector::fields::FieldSelector;
+use sampan_api::selector::fields::{FieldSelector, Operator};
 use sampan_api::selector::labels::LabelSelector;
 
 use super::object::Object;
@@ -15,6 +15,9 @@ pub(crate) struct Selection {
     pub(crate) labels: LabelSelector,
     /// Only objects with such fields, in the spelling of the stored shape.
     pub(crate) fields: FieldSelector,
+    /// Only objects with such fields in the requested version of a custom resource. The cache does not know these:
+    /// [`Selection::matches_converted`] is asked after the conversion.
+    pub(crate) converted_fields: FieldSelector,
 }
 
 impl Selection {
@@ -25,9 +28,21 @@ impl Selection {
             && self.fields.matches(|label| object.field(strategy, label))
     }
 
+    /// Whether an object that [`Selection::matches`] is still wanted in the requested version.
+    pub(crate) fn matches_converted(&self, strategy: &dyn Strategy, object: &Object) -> bool {
+        if self.converted_fields.is_everything() {
+            return true;
+        }
+        let value = object.to_value(None, object.revision());
+        self.converted_fields.requirements().iter().all(|wanted| {
+            (strategy.field_value(&value, &wanted.field) == wanted.value)
+                == (wanted.operator == Operator::Equals)
+        })
+    }
+
     /// Whether labels or fields restrict it.
     pub(crate) fn is_filtered(&self) -> bool {
-        !self.labels.is_everything() || !self.fields.is_everything()
+        !self.labels.is_everything() || !self.fields.is_everything() || !self.converted_fields.is_everything()
     }
 
     /// What the keys of all wanted objects begin with.

@@ -52,13 +52,15 @@ pub(crate) struct Delivery {
     pub(crate) kind: DeliveryKind,
     /// The object; for deletions its last state that the watcher could see.
     pub(crate) object: Arc<Object>,
+    /// The state before a modification, if the selection has fields that are known only after a conversion.
+    pub(crate) before: Option<Arc<Object>>,
     /// The revision of the event.
     pub(crate) revision: u64,
 }
 
 impl Delivery {
     pub(super) fn added(object: Arc<Object>) -> Self {
-        Self { kind: DeliveryKind::Added, revision: object.revision(), object }
+        Self { kind: DeliveryKind::Added, revision: object.revision(), object, before: None }
     }
 
     /// The event as a selection sees it, if it concerns the selection.
@@ -72,7 +74,21 @@ impl Delivery {
             (Some(before), None) => (DeliveryKind::Deleted, before),
             (None, None) => return None,
         };
-        Some(Self { kind, object, revision: event.revision })
+        let needed = kind == DeliveryKind::Modified && !selection.converted_fields.is_everything();
+        let before = event.before.as_ref().filter(|_| needed).cloned();
+        Some(Self { kind, object, before, revision: event.revision })
+    }
+
+    /// The event as a selection sees it once its objects are converted.
+    pub(crate) fn after_conversion(self, selection: &Selection, strategy: &dyn Strategy) -> Option<Self> {
+        let wanted = |object: &Object| selection.matches_converted(strategy, object);
+        let (kind, object) = match (self.before, wanted(&self.object)) {
+            (Some(before), true) if !wanted(&before) => (DeliveryKind::Added, self.object),
+            (Some(before), false) if wanted(&before) => (DeliveryKind::Deleted, before),
+            (_, true) => (self.kind, self.object),
+            (_, false) => return None,
+        };
+        Some(Self { kind, object, before: None, revision: self.revision })
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
         Some(from) if status.reason == "Expired" => ContinueToken::expired(from, call.now),
         _ => status,
     })?;
-    listing.objects = target.registry.converted(target.resource, listing.objects).await?;
+    listing.objects = target.registry.selected(target.resource, &request.selection, listing.objects).await?;
     let mut writer = ListWriter::new(&renderer, listing);
     if renderer.output.format == Format::Yaml {
         let json: Vec<u8> = std::iter::from_fn(|| writer.next(&renderer)).flatten().collect();
@@ -62,17 +62,22 @@ pub(super) fn selection(call: &Call, target: Target<'_>, options: &ListOptions) 
         }
         fields = FieldSelector::equals("metadata.name", name);
     }
-    let known = target.registry.strategy().field_labels();
-    let unknown = fields.requirements().iter().find(|r| {
-        !known.contains(&r.field.as_str())
-            && !matches!(r.field.as_str(), "metadata.name" | "metadata.namespace")
-    });
-    if let Some(requirement) = unknown {
-        return Err(Status::bad_request(format!("field label not supported: {}", requirement.field)));
+    let cached = target.registry.strategy().field_labels();
+    let known = target.resource.custom.as_ref().map_or(cached, |custom| custom.selectable);
+    let labels = fields.requirements().iter().map(|requirement| requirement.field.as_str());
+    let mut own = labels.filter(|label| !matches!(*label, "metadata.name" | "metadata.namespace"));
+    if let Some(label) = own.clone().find(|label| !known.contains(label)) {
+        return Err(Status::bad_request(format!("field label not supported: {label}")));
     }
+    let after_conversion = own.any(|label| target.registry.converts() || !cached.contains(&label));
     Ok(Selection {
         namespace: call.namespace(target.resource).to_owned(),
         labels: options.labels.clone(),
+        converted_fields: if after_conversion {
+            std::mem::take(&mut fields)
+        } else {
+            FieldSelector::everything()
+        },
         fields,
     })
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::list::selection;
 use crate::body::Body;
-use crate::cacher::{Delivery, Start, Subscription};
+use crate::cacher::{Delivery, Selection, Start, Subscription};
 use crate::call::{Call, Target};
 use crate::request::negotiate::{Form, Output};
 use crate::request::options::{ListOptions, WatchStart};
@@ -41,6 +41,8 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
     let options = ListOptions::parse(&call.query)?;
     let start = options.watch_start()?;
     let selection = selection(call, target, &options)?;
+    let converts = target.registry.converts() || !selection.converted_fields.is_everything();
+    let after_conversion = converts.then(|| selection.clone());
     let output = call.renderer(target)?.output;
     let subscribed = match start {
         WatchStart::Current { at_least, .. } => {
@@ -61,9 +63,8 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         // The request was good; the changes since then were compacted. The error goes into the stream, as in Kubernetes.
         Err(status) => return Ok(refused(output, &status)),
     };
-    let converts = target.registry.converts();
-    if converts {
-        convert(call, target.resource, &mut subscription).await?;
+    if let Some(selection) = after_conversion {
+        convert(call, target.resource, selection, &mut subscription).await?;
     }
     let now = Instant::now();
     let deadline = now + options.timeout.unwrap_or_else(default_timeout).min(LONGEST);
@@ -95,16 +96,19 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
 async fn convert(
     call: &Arc<Call>,
     resource: &Arc<Resource>,
+    selection: Selection,
     subscription: &mut Subscription,
 ) -> Result<(), Status> {
     let (call, resource) = (Arc::clone(call), Arc::clone(resource));
     let initial = std::mem::take(&mut subscription.initial);
-    subscription.initial = converted(&call, &resource, initial).await?;
+    subscription.initial = converted(&call, &resource, &selection, initial).await?;
     let (converted_ones, queue) = mpsc::channel(QUEUE);
     let mut given = std::mem::replace(&mut subscription.queue, queue);
     tokio::spawn(async move {
         while let Some(delivery) = given.recv().await {
-            let Ok(deliveries) = converted(&call, &resource, vec![delivery]).await else { return };
+            let Ok(deliveries) = converted(&call, &resource, &selection, vec![delivery]).await else {
+                return;
+            };
             for delivery in deliveries {
                 if converted_ones.send(delivery).await.is_err() {
                     return;
@@ -118,14 +122,20 @@ async fn convert(
 async fn converted(
     call: &Call,
     resource: &Resource,
+    selection: &Selection,
     mut deliveries: Vec<Delivery>,
 ) -> Result<Vec<Delivery>, Status> {
     let registry = call.catalog.registry(resource).ok_or_else(Status::no_such_resource)?;
-    let objects = deliveries.iter().map(|delivery| Arc::clone(&delivery.object)).collect();
-    for (delivery, object) in deliveries.iter_mut().zip(registry.converted(resource, objects).await?) {
-        delivery.object = object;
+    let states: Vec<_> =
+        deliveries.iter_mut().flat_map(|one| one.before.iter_mut().chain([&mut one.object])).collect();
+    let objects = states.iter().map(|state| Arc::clone(state)).collect();
+    for (state, object) in states.into_iter().zip(registry.converted(resource, objects).await?) {
+        *state = object;
     }
-    Ok(deliveries)
+    Ok(deliveries
+        .into_iter()
+        .filter_map(|one| one.after_conversion(selection, registry.strategy()))
+        .collect())
 }
 
 /// Half an hour to an hour, so that clients do not all come back at once.

@@ -10,7 +10,7 @@ use sampan_api::structural;
 use serde_json::Value;
 
 use super::{Registry, Stored};
-use crate::cacher::{Object, TypeMeta};
+use crate::cacher::{Object, Selection, TypeMeta};
 
 impl Registry {
     fn conversion(&self) -> Option<&Conversion> {
@@ -49,6 +49,18 @@ impl Registry {
             self.convert(requested, std::slice::from_mut(&mut stored.value)).await?;
         }
         Ok(found)
+    }
+
+    /// Converts listed objects to the requested version, and keeps those that the selection wants in that version.
+    pub(crate) async fn selected(
+        &self,
+        requested: &Resource,
+        selection: &Selection,
+        objects: Vec<Arc<Object>>,
+    ) -> Result<Vec<Arc<Object>>, Status> {
+        let mut objects = self.converted(requested, objects).await?;
+        objects.retain(|object| selection.matches_converted(&*self.strategy, object));
+        Ok(objects)
     }
 
     /// Converts objects from the cache to the requested version.

@@ -128,8 +128,11 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Vec<Value>, Status> {
         self.caches.wait_current().await?;
-        let listing = self.cacher.list(selection, Page::default());
-        let deletions = listing.objects.into_iter().map(|object| async move {
+        let mut objects = self.cacher.list(selection, Page::default()).objects;
+        if !selection.converted_fields.is_everything() {
+            objects = self.selected(&write.cx.requested, selection, objects).await?;
+        }
+        let deletions = objects.into_iter().map(|object| async move {
             let one = Write { namespace: object.namespace(), ..write.clone() };
             match self.delete(&one, object.name(), options).await {
                 Ok(deleted) => Ok(Some(deleted.object)),
