@@ -2,7 +2,7 @@
 
 from checks import check, equal, eventually, refused
 from client import MERGE, STRATEGIC
-from parts import pod
+from parts import definition, pod
 
 
 @check("what a namespace has goes with it")
@@ -50,3 +50,62 @@ def finalizer(test):
     equal(sorted(found["spec"]["finalizers"]), [own, "kubernetes"])
     found = namespaces.change(name, lambda value: value["spec"]["finalizers"].remove(own), "finalize")
     equal(found["spec"]["finalizers"], ["kubernetes"])
+
+
+def condition(test, kind):
+    conditions = test.kind("v1", "Namespace").get(test.namespace)["status"].get("conditions", [])
+    return next((one["message"] for one in conditions if one["type"] == kind), "")
+
+
+@check("a namespace's pods are deleted before its other objects")
+def pods_first(test):
+    pods, maps, held = test.kind("v1", "Pod"), test.kind("v1", "ConfigMap"), pod("p")
+    held["metadata"]["finalizers"] = ["example.com/held"]
+    pods.create(held)
+    maps.create({"metadata": {"name": "m"}})
+    test.kind("v1", "Namespace").delete(test.namespace)
+    eventually(lambda: condition(test, "NamespaceDeletionContentFailure"), "the controller's report")
+    assert pods.get("p")["metadata"]["deletionTimestamp"] and maps.exists("m")
+    pods.patch("p", {"metadata": {"finalizers": None}})
+    eventually(lambda: not maps.exists("m"), "the map is gone")
+
+
+@check("a namespace names the deletion that is refused, and loses its other objects")
+def refused_deletion(test):
+    maps, secrets = test.kind("v1", "ConfigMap"), test.kind("v1", "Secret")
+    for kind in maps, secrets:
+        kind.create({"metadata": {"name": "a"}})
+    hooks = test.kind("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration")
+    hook = {
+        "name": "gone.example.com",
+        "clientConfig": {"service": {"namespace": test.namespace, "name": "gone", "path": ""}},
+        "rules": [{"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": test.namespace}},
+        **{"sideEffects": "None", "admissionReviewVersions": ["v1"]},
+    }
+    hooks.create({"metadata": {"name": test.unique}, "webhooks": [hook]})
+    eventually(lambda: refused(500, lambda: maps.delete("a", dryRun=["All"])), "the webhook is in use")
+    test.kind("v1", "Namespace").delete(test.namespace)
+    eventually(lambda: "gone.example.com" in condition(test, "NamespaceDeletionContentFailure"), "the cause")
+    assert not secrets.exists("a")
+    hooks.delete(test.unique)
+    eventually(lambda: not test.kind("v1", "Namespace").exists(test.namespace), "the namespace is gone")
+
+
+@check("custom objects go with their owner and their namespace in any version of their group, also in a new one")
+def other_versions(test):
+    group, definitions = f"{test.unique}.example.com", test.kind("apiextensions.k8s.io/v1", "CustomResourceDefinition")
+    for plural, kind, versions in ("boats", "Boat", ["v1"]), ("oars", "Oar", ["v1alpha2", "v1alpha1"]):
+        definitions.create(definition(group, plural, kind, versions, "Namespaced"))
+        test.after.append(lambda name=f"{plural}.{group}": definitions.delete(name))
+    maps = test.kind("v1", "ConfigMap")
+    for version in "v1alpha2", "v1alpha1":
+        oars = eventually(lambda: test.kind(f"{group}/{version}", "Oar"), "the kind")
+        uid = maps.create({"metadata": {"name": "m"}})["metadata"]["uid"]
+        oars.create({"metadata": {"name": "o", "ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": "m", "uid": uid}]}})
+        maps.delete("m")
+        eventually(lambda: not oars.exists("o"), f"the dependent in {version} is gone")
+        definitions.change(f"oars.{group}", lambda value: value["spec"]["versions"][0].update(served=False))
+    oars.create({"metadata": {"name": "o"}})
+    test.kind("v1", "Namespace").delete(test.namespace)
+    eventually(lambda: not oars.exists("o"), "it is gone with the namespace")

@@ -16,13 +16,16 @@ pub(crate) struct Served {
     pub(crate) watched: bool,
 }
 
-/// Asks the API. Each kind comes once, in the version that the API prefers.
+/// Asks the API. Each kind comes once, in its most stable version: not every kind of a group is in the group's
+/// preferred version.
 pub(crate) async fn served(client: &kube::Client) -> Result<Vec<Served>, kube::Error> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let groups = discovery.groups().filter(|group| !SECOND_GROUPS.contains(&group.name()));
-    let all = groups.flat_map(|group| group.recommended_resources());
+    let mut all: Vec<_> = groups.flat_map(|group| group.resources_by_stability()).collect();
+    all.sort_by_cached_key(|(kind, _)| qualified(kind));
     let can = |able: &ApiCapabilities, verb: &str| able.supports_operation(verb);
     Ok(all
+        .into_iter()
         .filter(|(_, able)| can(able, verbs::LIST) && can(able, verbs::DELETE))
         .map(|(kind, able)| Served {
             kind,

@@ -1,5 +1,7 @@
 //! Ending namespaces: everything in a namespace that is being deleted goes, and then the
 //! namespace's own finalizer, as Kubernetes' namespace controller does it.
+//!
+//! Pods go first, so that they keep their secrets, permissions and network policies until they have ended.
 
 use std::future::Future;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{Change, ObjectKey, SharedInformers, WorkQueue};
+use sampan_util::error::chain;
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
@@ -37,13 +40,13 @@ pub enum Action {
     /// Delete what is there of this resource.
     DeleteAll(ApiResource),
     /// Say in the status what still holds the namespace.
-    Report(Vec<(&'static str, &'static str, &'static str, String)>),
+    Report,
     /// Take the finalizer away: nothing is left.
     Finalize,
 }
 
-/// What to do about a namespace, given what is left in it.
-pub fn plan(namespace: &Namespace, remaining: &[Remaining]) -> Vec<Action> {
+/// What to do about a namespace, given what is left in it, and how many kinds could not be listed.
+pub fn plan(namespace: &Namespace, remaining: &[Remaining], unlisted: usize) -> Vec<Action> {
     let held = namespace
         .spec
         .as_ref()
@@ -52,16 +55,19 @@ pub fn plan(namespace: &Namespace, remaining: &[Remaining]) -> Vec<Action> {
     if namespace.metadata.deletion_timestamp.is_none() || !held {
         return Vec::new();
     }
-    if remaining.is_empty() {
+    if remaining.is_empty() && unlisted == 0 {
         return vec![Action::Finalize];
     }
     let mut actions: Vec<Action> = remaining.iter().map(|r| Action::DeleteAll(r.resource.clone())).collect();
-    actions.push(Action::Report(conditions(remaining)));
+    actions.push(Action::Report);
     actions
 }
 
 /// Conditions: type, status, reason, message.
-fn conditions(remaining: &[Remaining]) -> Vec<(&'static str, &'static str, &'static str, String)> {
+fn conditions(
+    remaining: &[Remaining],
+    failures: &[String],
+) -> Vec<(&'static str, &'static str, &'static str, String)> {
     let resources: Vec<String> = remaining
         .iter()
         .map(|r| format!("{} has {} resource instances", qualified(&r.resource), r.objects))
@@ -70,37 +76,35 @@ fn conditions(remaining: &[Remaining]) -> Vec<(&'static str, &'static str, &'sta
     for (name, count) in remaining.iter().flat_map(|r| &r.finalizers) {
         finalizers.push(format!("{name} in {count} resource instances"));
     }
-    let deleted = "All content successfully deleted, may be waiting on finalization";
-    let mut all = vec![
+    let found = "All resources successfully discovered";
+    let mut all =
+        vec![("NamespaceDeletionDiscoveryFailure", "False", "ResourcesDiscovered", found.to_owned())];
+    let failed = format!("Failed to delete all resource types, {} remaining", failures.len());
+    for (kind, causes, present, absent) in [
         (
-            "NamespaceDeletionDiscoveryFailure",
-            "False",
-            "ResourcesDiscovered",
-            "All resources successfully discovered".to_owned(),
+            "NamespaceDeletionContentFailure",
+            failures,
+            ("ContentDeletionFailed", failed.as_str()),
+            ("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
         ),
-        ("NamespaceDeletionContentFailure", "False", "ContentDeleted", deleted.to_owned()),
         (
             "NamespaceContentRemaining",
-            "True",
-            "SomeResourcesRemain",
-            format!("Some resources are remaining: {}", resources.join(", ")),
+            &resources,
+            ("SomeResourcesRemain", "Some resources are remaining"),
+            ("ContentRemoved", "All content successfully removed"),
         ),
-    ];
-    all.push(if finalizers.is_empty() {
         (
             "NamespaceFinalizersRemaining",
-            "False",
-            "ContentHasNoFinalizers",
-            "All content-preserving finalizers finished".to_owned(),
-        )
-    } else {
-        (
-            "NamespaceFinalizersRemaining",
-            "True",
-            "SomeFinalizersRemain",
-            format!("Some content in the namespace has finalizers remaining: {}", finalizers.join(", ")),
-        )
-    });
+            &finalizers,
+            ("SomeFinalizersRemain", "Some content in the namespace has finalizers remaining"),
+            ("ContentHasNoFinalizers", "All content-preserving finalizers finished"),
+        ),
+    ] {
+        all.push(match causes {
+            [] => (kind, "False", absent.0, absent.1.to_owned()),
+            _ => (kind, "True", present.0, format!("{}: {}", present.1, causes.join(", "))),
+        });
+    }
     all
 }
 
@@ -129,59 +133,94 @@ pub(crate) fn run(
                 let Some(namespace) = namespaces.get(&ObjectKey::new("", &name)) else {
                     return Ok(Next::Wait);
                 };
-                let remaining = observe(&client, &name).await?;
-                let actions = plan(&namespace, &remaining);
-                let again = actions.iter().any(|action| matches!(action, Action::DeleteAll(_)));
-                for action in actions {
-                    act(action, &client, &namespace, &name).await?;
-                }
-                Ok::<_, ControllerError>(if again { Next::After(RECHECK) } else { Next::Wait })
+                sync(&client, &namespace, &name).await
             }
         })
         .await;
     }
 }
 
-async fn observe(client: &kube::Client, namespace: &str) -> Result<Vec<Remaining>, ControllerError> {
-    let mut remaining = Vec::new();
-    let served = served(client).await.map_err(ControllerError::api("asking which kinds there are"))?;
-    for resource in served.into_iter().filter(|served| served.namespaced).map(|served| served.kind) {
-        let found = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource)
-            .list_metadata(&ListParams::default())
-            .await
-            .map_err(ControllerError::api(format!("listing {} of namespace {namespace}", resource.plural)))?;
-        if found.items.is_empty() {
-            continue;
-        }
-        let mut finalizers: Vec<(String, usize)> = Vec::new();
-        for object in &found.items {
-            for finalizer in object.metadata.finalizers.iter().flatten() {
-                match finalizers.iter_mut().find(|(name, _)| name == finalizer) {
-                    Some((_, count)) => *count += 1,
-                    None => finalizers.push((finalizer.clone(), 1)),
-                }
+/// One pass. A kind that cannot be listed or deleted is reported, and does not keep the others.
+async fn sync(client: &kube::Client, namespace: &Namespace, name: &str) -> Result<Next, ControllerError> {
+    let (remaining, mut failures) = observe(client, name).await?;
+    let mut next = Next::Wait;
+    for action in plan(namespace, &remaining, failures.len()) {
+        match action {
+            Action::DeleteAll(resource) => {
+                failures.extend(delete_all(client, name, &resource).await.err());
+                next = Next::After(RECHECK);
             }
+            Action::Report => {
+                let failures: Vec<String> = failures.iter().map(explain).collect();
+                report(client, namespace, name, conditions(&remaining, &failures)).await?;
+            }
+            Action::Finalize => finalize(client, namespace, name).await?,
         }
-        remaining.push(Remaining { resource, objects: found.items.len(), finalizers });
     }
-    Ok(remaining)
+    failures.pop().map_or(Ok(next), Err)
 }
 
-async fn act(
-    action: Action,
-    client: &kube::Client,
-    namespace: &Namespace,
-    name: &str,
-) -> Result<(), ControllerError> {
-    match action {
-        Action::DeleteAll(resource) => Api::<DynamicObject>::namespaced_with(client.clone(), name, &resource)
-            .delete_collection(&DeleteParams::background(), &ListParams::default())
-            .await
-            .map(drop)
-            .map_err(ControllerError::api(format!("deleting the {} of namespace {name}", resource.plural))),
-        Action::Report(conditions) => report(client, namespace, name, conditions).await,
-        Action::Finalize => finalize(client, namespace, name).await,
+fn explain(error: &ControllerError) -> String {
+    match error {
+        ControllerError::Api { source: kube::Error::Api(status), .. } => status.message.clone(),
+        other => chain(other),
     }
+}
+
+/// What is left, and the lists that failed. As long as there are pods, nothing else is looked at.
+async fn observe(
+    client: &kube::Client,
+    namespace: &str,
+) -> Result<(Vec<Remaining>, Vec<ControllerError>), ControllerError> {
+    let (mut remaining, mut failures) = (Vec::new(), Vec::new());
+    let served = served(client).await.map_err(ControllerError::api("asking which kinds there are"))?;
+    let kinds = served.into_iter().filter(|served| served.namespaced).map(|served| served.kind);
+    let (pods, others): (Vec<_>, Vec<_>) = kinds.partition(|kind| qualified(kind) == "pods");
+    for kinds in [pods, others] {
+        for resource in kinds {
+            match list(client, namespace, resource).await {
+                Ok(found) => remaining.extend((found.objects > 0).then_some(found)),
+                Err(error) => failures.push(error),
+            }
+        }
+        if !remaining.is_empty() || !failures.is_empty() {
+            break;
+        }
+    }
+    Ok((remaining, failures))
+}
+
+async fn list(
+    client: &kube::Client,
+    namespace: &str,
+    resource: ApiResource,
+) -> Result<Remaining, ControllerError> {
+    let found = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource)
+        .list_metadata(&ListParams::default())
+        .await
+        .map_err(ControllerError::api(format!("listing {} of namespace {namespace}", resource.plural)))?;
+    let mut finalizers: Vec<(String, usize)> = Vec::new();
+    for object in &found.items {
+        for finalizer in object.metadata.finalizers.iter().flatten() {
+            match finalizers.iter_mut().find(|(name, _)| name == finalizer) {
+                Some((_, count)) => *count += 1,
+                None => finalizers.push((finalizer.clone(), 1)),
+            }
+        }
+    }
+    Ok(Remaining { resource, objects: found.items.len(), finalizers })
+}
+
+async fn delete_all(
+    client: &kube::Client,
+    name: &str,
+    resource: &ApiResource,
+) -> Result<(), ControllerError> {
+    Api::<DynamicObject>::namespaced_with(client.clone(), name, resource)
+        .delete_collection(&DeleteParams::background(), &ListParams::default())
+        .await
+        .map(drop)
+        .map_err(ControllerError::api(format!("deleting the {} of namespace {name}", resource.plural)))
 }
 
 async fn report(
@@ -255,20 +294,21 @@ mod tests {
 
     #[test]
     fn a_namespace_that_stays_is_left_alone() {
-        assert_eq!(plan(&namespace(false, &["kubernetes"]), &[pods()]), []);
-        assert_eq!(plan(&namespace(true, &[]), &[pods()]), []);
+        assert_eq!(plan(&namespace(false, &["kubernetes"]), &[pods()], 0), []);
+        assert_eq!(plan(&namespace(true, &[]), &[pods()], 0), []);
     }
 
     #[test]
     fn an_empty_namespace_is_finalized() {
-        assert_eq!(plan(&namespace(true, &["kubernetes"]), &[]), [Action::Finalize]);
+        assert_eq!(plan(&namespace(true, &["kubernetes"]), &[], 0), [Action::Finalize]);
+        assert_eq!(plan(&namespace(true, &["kubernetes"]), &[], 1), [Action::Report]);
     }
 
     #[test]
     fn contents_are_deleted_and_reported() {
-        let actions = plan(&namespace(true, &["kubernetes"]), &[pods()]);
-        assert!(matches!(&actions[..], [Action::DeleteAll(r), Action::Report(_)] if r.plural == "pods"));
-        let Some(Action::Report(conditions)) = actions.last() else { unreachable!() };
+        let actions = plan(&namespace(true, &["kubernetes"]), &[pods()], 0);
+        assert!(matches!(&actions[..], [Action::DeleteAll(r), Action::Report] if r.plural == "pods"));
+        let conditions = conditions(&[pods()], &[]);
         let message = |kind| conditions.iter().find(|c| c.0 == kind).map(|c| c.3.as_str());
         assert_eq!(
             message("NamespaceContentRemaining"),

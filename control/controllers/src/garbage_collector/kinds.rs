@@ -79,7 +79,11 @@ impl Kinds {
         let mut state = self.state.lock();
         let served: Vec<_> =
             served.into_iter().map(|(kind, namespaced)| (Arc::new(kind), namespaced)).collect();
-        let places: HashSet<_> = served.iter().map(|(kind, _)| place(kind)).collect();
+        // A kind is watched anew if its version changes: the former one may no longer be served.
+        let same =
+            |kind: &ApiResource| state.served.contains_key(&(kind.api_version.clone(), kind.kind.clone()));
+        let places: HashSet<_> =
+            served.iter().filter(|(kind, _)| same(kind)).map(|(kind, _)| place(kind)).collect();
         state.watched.retain(|place, watch| {
             let gone = !places.contains(place);
             watch.stop.iter().filter(|_| gone).for_each(CancellationToken::cancel);
