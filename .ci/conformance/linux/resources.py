@@ -42,7 +42,8 @@ def classes(test):
     equal(sh(test, "free", "cat /proc/1/oom_score_adj"), "1000")
     weight = CGROUPS / ("kubepods/besteffort/cpu.weight" if V2 else "cpu/kubepods/besteffort/cpu.shares")
     equal(int(weight.read_text()), 1 if V2 else 2)
-    greedy = script("sleep 2; exec dd if=/dev/zero of=/dev/null bs=200M count=1")
+    # Version 2 also kills the shell.
+    greedy = script(f"sleep 2; {'' if V2 else 'exec'} dd if=/dev/zero of=/dev/null bs=200M count=1; sleep 600")
     resources = {"requests": {"cpu": "100m", "memory": "16Mi"}, "limits": {"cpu": "500m", "memory": "32Mi"}}
     pod = create(test, "p", greedy, container(name="d"), resources=resources, restartPolicy="Never")
     until(test, "p", lambda status: status["containerStatuses"][0]["state"]["terminated"]["exitCode"] == 137, "it is killed")

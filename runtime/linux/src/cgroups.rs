@@ -3,6 +3,7 @@
 //! The runtime creates a pod's group as the parent of its sandbox, and limits the containers. This module limits and
 //! removes the pod's group: through the kernel's files, or through systemd if the runtime uses that.
 
+use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,9 @@ use std::process::Command;
 use sampan_cri::{QosClass, SandboxConfig};
 
 use crate::convert;
+
+/// Where the groups are mounted.
+pub(crate) const ROOT: &str = "/sys/fs/cgroup";
 
 /// Who manages the control groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,14 @@ impl Driver {
         });
         Some(parts.collect())
     }
+}
+
+/// Files that the runtime writes in each container's group. With version 2, a container that runs out of memory is
+/// killed as a whole, as in Kubernetes, and does not go on without one of its processes.
+pub(crate) fn container_files(root: &Path) -> HashMap<String, String> {
+    let controllers = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
+    let memory = controllers.split_whitespace().filter(|name| *name == "memory");
+    memory.map(|_| ("memory.oom.group".to_owned(), "1".to_owned())).collect()
 }
 
 /// A page size in bytes as the kernel names it: `2MB`.
@@ -153,7 +165,8 @@ impl Cgroups {
         );
         // Below the present usage, version 1 refuses a limit, but version 2 kills programs.
         let stat = fs::read_to_string(self.folder("memory", &group).join("memory.stat")).unwrap_or_default();
-        let used = stat.lines().find_map(|line| line.strip_prefix("anon ")?.parse::<u64>().ok());
+        let bytes = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+        let used = bytes("anon ").map(|heap| heap + bytes("shmem ").unwrap_or_default());
         let fits = memory.zip(used).is_none_or(|(limit, used)| used <= limit);
         settings.extend(fits.then_some(Setting::Memory(memory)));
         self.set(&group, &settings)?;
@@ -294,13 +307,23 @@ mod tests {
         }
         let limit = || Cgroups::new(root.path(), Driver::Files).limit(&sandbox(QosClass::Burstable));
         let read = |file| fs::read_to_string(class.join(file)).unwrap();
-        fs::write(class.join("poda-b/memory.stat"), "anon 9000\n").unwrap();
+        fs::write(class.join("poda-b/memory.stat"), "anon 4096\nshmem 4904\n").unwrap();
         assert!(limit().is_err());
         assert_eq!(read("poda-b/memory.max"), "5", "a limit below the usage is not set");
         fs::write(class.join("poda-b/memory.stat"), "anon 4096\n").unwrap();
         limit().unwrap();
         for (file, content) in expected {
             assert_eq!(read(file), content, "{file}");
+        }
+    }
+
+    #[test]
+    fn containers_are_killed_as_a_whole_only_where_the_kernel_can() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(container_files(root.path()).is_empty(), "version 1");
+        for (controllers, expected) in [("cpu pids\n", false), ("cpu memory\n", true)] {
+            fs::write(root.path().join("cgroup.controllers"), controllers).unwrap();
+            assert_eq!(container_files(root.path()).contains_key("memory.oom.group"), expected);
         }
     }
 }

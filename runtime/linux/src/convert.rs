@@ -149,6 +149,7 @@ pub(crate) fn container(
             resources: Some(cri::LinuxContainerResources {
                 oom_score_adj: config.linux.oom_score,
                 hugepage_limits: huge_pages.collect(),
+                unified: cgroups::container_files(cgroups::ROOT.as_ref()),
                 ..resources(config.resources)
             }),
             security_context: Some(security),

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use sampan_cri::{RuntimeError, SandboxConfig};
 
 use crate::calls::{ANSWER, Inner, WORK};
-use crate::cgroups::Cgroups;
+use crate::cgroups::{self, Cgroups};
 use crate::client::within;
 use crate::proto::cri;
 use crate::{convert, hosts, inside, users};
 
-const CGROUPS: &str = "/sys/fs/cgroup";
 /// The name under which nodes list the runtime's default handler.
 const DEFAULT_HANDLER: &str = "linux";
 
@@ -115,8 +114,9 @@ impl Inner {
         change: fn(&Cgroups, &SandboxConfig) -> io::Result<()>,
     ) -> Result<(), RuntimeError> {
         let driver = self.driver().await?;
-        let changed =
-            tokio::task::spawn_blocking(move || change(&Cgroups::new(Path::new(CGROUPS), driver), &config));
+        let changed = tokio::task::spawn_blocking(move || {
+            change(&Cgroups::new(Path::new(cgroups::ROOT), driver), &config)
+        });
         let changed = changed.await.map_err(io::Error::other).flatten();
         changed
             .map_err(|source| RuntimeError::Io { doing: "changing the pod's control group".into(), source })
