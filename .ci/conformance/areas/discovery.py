@@ -149,3 +149,9 @@ def nowhere(test):
         equal(refusal.code, 404)
     else:
         raise AssertionError("found")
+
+
+@check("a request by HTTP/2 may have a long selector")
+def long_selector(test):
+    names = ",".join(["default", *(f"namespace-{number}" for number in range(2000))])
+    equal(test.kubectl("get", "namespaces", "-o", "name", "-l", f"kubernetes.io/metadata.name in ({names})"), "namespace/default\n")

@@ -11,7 +11,7 @@ from world import World, ready_nodes
 
 AREAS = [
     f"linux.{name}"
-    for name in ("programs", "runtime", "security", "resources", "volumes", "services", "pods", "controllers", "webhooks")
+    for name in ("programs", "runtime", "security", "resources", "volumes", "services", "pods", "updates", "controllers", "webhooks")
 ]
 ADDRESSES = {"first": "192.0.2.1", "second": "192.0.2.2"}
 ENTER = {"first": [], "second": ["nsenter", "--net=/run/netns/second"]}

@@ -12,7 +12,7 @@ use serde_json::{Map, Number, Value};
 use super::DecodeError;
 use super::wire::{Reader, Wire};
 use crate::schema::{self, Field, Kind, Message, SCHEMA_PROPS, Shape};
-use crate::time;
+use crate::{scheme, time};
 
 /// What every body begins with.
 pub const MAGIC: [u8; 4] = *b"k8s\0";
@@ -54,7 +54,7 @@ fn decode_at(body: &[u8], depth: usize) -> Result<Object, DecodeError> {
     let envelope = Envelope::read(body)?;
     let Envelope { api_version, kind, raw } = envelope;
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", &api_version));
-    let Some(message) = schema::kind(group, version, &kind) else {
+    let Some(message) = schema::kind(group, version, &kind).or_else(|| as_stable(&api_version, &kind)) else {
         return Err(DecodeError::UnknownKind { api_version, kind });
     };
     let mut members = Map::new();
@@ -62,6 +62,16 @@ fn decode_at(body: &[u8], depth: usize) -> Result<Object, DecodeError> {
     members.insert("apiVersion".to_owned(), Value::String(api_version.clone()));
     members.insert("kind".to_owned(), Value::String(kind.clone()));
     Ok(Object { api_version, kind, value: Value::Object(members) })
+}
+
+/// The message for a beta version whose fields have the numbers of the stable version.
+fn as_stable(api_version: &str, kind: &str) -> Option<&'static Message> {
+    let name = match (api_version, kind) {
+        ("policy/v1beta1", "Eviction") => "io.k8s.api.policy.v1.Eviction",
+        (_, "CustomResourceDefinition" | "Ingress" | "PodSecurityPolicy") => return None,
+        _ => &scheme::by_api_version(api_version, kind)?.schema,
+    };
+    schema::message(name)
 }
 
 /// `runtime.Unknown`: what an object travels in.

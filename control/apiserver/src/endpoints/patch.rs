@@ -99,7 +99,7 @@ fn patched(
     let mut object = current.clone();
     conversion::from_stored(resource, &mut object);
     let mut object = patch.apply(object, warnings).map_err(|why| match why {
-        decode::Refusal::Type(why) | decode::Refusal::Strict(why) => Status::invalid(
+        decode::Refusal::Fields(why) => Status::invalid(
             &Resource::default(),
             "",
             &[FieldError::invalid(&FieldPath::new("patch"), "", why)],

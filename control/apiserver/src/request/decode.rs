@@ -114,10 +114,8 @@ pub(crate) fn plain(
 
 /// Why an object does not conform.
 pub(crate) enum Refusal {
-    /// A value is of the wrong type.
-    Type(String),
-    /// Strictness was asked for, and there are unknown or duplicate fields.
-    Strict(String),
+    /// A value is of the wrong type, or strict decoding found unknown or duplicate fields.
+    Fields(String),
     /// A patch cannot be applied.
     Status(Box<Status>),
 }
@@ -129,11 +127,10 @@ impl From<PatchError> for Refusal {
 }
 
 impl Refusal {
-    /// The answer to the client; `of_type` words a wrong type.
+    /// The answer to the client; `of_type` adds the kind to what is wrong with the fields.
     pub(crate) fn status(self, of_type: impl Fn(&str) -> String) -> Status {
         match self {
-            Self::Strict(text) => Status::bad_request(text),
-            Self::Type(text) => Status::bad_request(of_type(&text)),
+            Self::Fields(text) => Status::bad_request(of_type(&text)),
             Self::Status(status) => *status,
         }
     }
@@ -151,7 +148,7 @@ pub(crate) fn conform(
     if value.get("apiVersion").and_then(Value::as_str) == Some(OLD_DEFINITIONS) {
         kinds::definition_to_stable(value).into_iter().for_each(|warning| warnings.add(warning));
     }
-    let unknown = strict::conform(message, value).map_err(|e| Refusal::Type(e.to_string()))?;
+    let unknown = strict::conform(message, value).map_err(|e| Refusal::Fields(e.to_string()))?;
     let complaints =
         || duplicates.yaml.iter().cloned().chain(strict::complaints(&duplicates.paths, &unknown));
     match validation {
@@ -160,7 +157,7 @@ pub(crate) fn conform(
         FieldValidation::Strict => {
             let complaints: Vec<String> = complaints().collect();
             if !complaints.is_empty() {
-                return Err(Refusal::Strict(strict::strict_error(&complaints)));
+                return Err(Refusal::Fields(strict::strict_error(&complaints)));
             }
         }
     }

@@ -35,6 +35,8 @@ const PING_EVERY: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// One connection of a Go client carries all its watches.
 const MAX_STREAMS: u32 = 2000;
+/// The URL and headers of a request by HTTP/2: long selectors and tokens with many groups exceed the default of 16 KiB.
+const MAX_HEADER_BYTES: u32 = 256 << 10;
 /// How long requests under way may take when the server goes down.
 const DRAIN: Duration = Duration::from_secs(10);
 /// After a failed accept (out of file descriptors), a pause.
@@ -160,6 +162,7 @@ fn builder(http2: bool) -> auto::Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT);
     if http2 { builder.http2_only() } else { builder.http1_only() }

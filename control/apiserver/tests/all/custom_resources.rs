@@ -170,7 +170,7 @@ async fn objects_are_checked_by_their_schema() {
     let unknown = widget("a", json!({"size": 1, "sise": 2}));
     assert_eq!(
         c.post(&strict, &unknown).await.refusal(400, "BadRequest"),
-        "strict decoding error: unknown field \"spec.sise\""
+        "Widget in version \"v1\" cannot be handled as a Widget: strict decoding error: unknown field \"spec.sise\""
     );
     let warned = c.post(WIDGETS, &unknown).await;
     assert_eq!(warned.warnings(), ["299 - \"unknown field \\\"spec.sise\\\"\""]);

@@ -124,7 +124,10 @@ async fn unknown_fields_are_refused_warned_about_or_ignored() {
     let c = cluster().await;
     let body = json!({"metadata": {"name": "a"}, "dada": {}});
     let text = c.post(&format!("{MAPS}?fieldValidation=Strict"), &body).await.refusal(400, "BadRequest");
-    assert_eq!(text, "strict decoding error: unknown field \"dada\"");
+    assert_eq!(
+        text,
+        "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: unknown field \"dada\""
+    );
     let warned = c.post(MAPS, &body).await;
     assert_eq!(warned.expect(201)["dada"], Value::Null);
     assert_eq!(warned.warnings(), ["299 - \"unknown field \\\"dada\\\"\""]);

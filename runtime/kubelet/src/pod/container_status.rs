@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
-    ContainerStatus, Pod, ResourceRequirements, VolumeMountStatus,
+    ContainerStatus, Pod, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -58,7 +58,7 @@ pub fn status(
         allocated_resources: given
             .and_then(|resources| resources.requests.clone())
             .filter(|_| newest.is_some()),
-        resources: has.cloned().filter(|r| *r != ResourceRequirements::default() && newest.is_some()),
+        resources: newest.map(|_| has.cloned().unwrap_or_default()),
         volume_mounts: volume_mounts(container),
         ..Default::default()
     }

@@ -254,3 +254,21 @@ fn pod_bytes() -> &'static [u8] {
         encode(pod, &populate(pod))
     })
 }
+
+#[test]
+fn beta_versions_are_read_if_their_fields_have_the_numbers_of_the_stable_version() {
+    for (version, kind, stable) in [
+        ("batch/v1beta1", "CronJob", "api.batch.v1.CronJob"),
+        ("policy/v1beta1", "Eviction", "api.policy.v1.Eviction"),
+        ("extensions/v1beta1", "Deployment", "api.apps.v1.Deployment"),
+    ] {
+        let mut value = populate(message(stable));
+        let body = envelope(version, kind, &encode(message(stable), &value));
+        (value["apiVersion"], value["kind"]) = (json!(version), json!(kind));
+        assert_eq!(decode(&body).unwrap().value, value);
+    }
+    assert!(
+        failure(&envelope("apiextensions.k8s.io/v1beta1", "CustomResourceDefinition", &[]))
+            .starts_with("no kind")
+    );
+}
