@@ -45,8 +45,9 @@ fn run(words: &[&str]) -> Outcome {
         ["spin", milliseconds] => load::spin(milliseconds.parse()?),
         ["clock", milliseconds] => load::ask_the_clock(milliseconds.parse()?),
         ["alloc", mebibytes] => load::allocate(mebibytes.parse()?),
-        ["flood", lines] => process::flood(lines.parse()?, 80),
-        ["flood", lines, width] => process::flood(lines.parse()?, width.parse()?),
+        ["flood", lines] => process::flood(lines.parse()?, 80, None),
+        ["flood", lines, width] => process::flood(lines.parse()?, width.parse()?, None),
+        ["flood", lines, width, rate] => process::flood(lines.parse()?, width.parse()?, Some(rate.parse()?)),
         // Standard streams and time.
         ["print", ref text @ ..] => process::print(&text.join(" ")),
         ["complain", ref text @ ..] => process::complain(&text.join(" ")),

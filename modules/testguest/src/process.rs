@@ -76,10 +76,24 @@ pub fn sleep(milliseconds: u64) -> Outcome {
 }
 
 /// Prints numbered lines as fast as possible.
-pub fn flood(lines: u64, width: usize) -> Outcome {
+/// `rate` limits the bytes a second.
+pub fn flood(lines: u64, width: usize, rate: Option<f64>) -> Outcome {
     let mut out = BufWriter::with_capacity(16 << 10, stdout().lock());
-    for line in 0..lines {
-        writeln!(out, "{line:0width$}")?;
+    let (begun, mut line) = (std::time::Instant::now(), ("0".repeat(width) + "\n").into_bytes());
+    for number in 1..=lines {
+        out.write_all(&line)?;
+        // Counts in the text: formatting each line would take longer than the node takes to write it.
+        match line[..line.len() - 1].iter().rposition(|digit| *digit != b'9') {
+            Some(place) => {
+                line[place] += 1;
+                line[place + 1..].iter_mut().rev().skip(1).for_each(|digit| *digit = b'0');
+            }
+            None => line = format!("{number}\n").into_bytes(),
+        }
+        if let Some(rate) = rate.filter(|_| number % 1024 == 0) {
+            let due = Duration::from_secs_f64(number as f64 * line.len() as f64 / rate);
+            std::thread::sleep(due.saturating_sub(begun.elapsed()));
+        }
     }
     Ok(out.flush()?)
 }

@@ -1,6 +1,7 @@
 //! The effect of a container that writes very much output on its neighbours: requests to an HTTP pod with and without such
 //! a container on the node.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,8 @@ use crate::report::{median, millis, percentile, row};
 const ROUNDS: usize = 5;
 /// Characters of a line of the log.
 const WIDTH: usize = 200;
+/// The bytes a second of the log beside which the neighbour is measured.
+const RATE: f64 = 100e6;
 const GUEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/testguest-core.wasm");
 
 pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
@@ -27,30 +30,39 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
     create_http_pod(&pods, "web").await?;
     let web = http_load::wait_for_address(&pods).await?;
+    measure(&pods, web, Some(RATE)).await?;
+    measure(&pods, web, None).await?;
+    node.stop()
+}
+
+/// Measures a neighbour beside a log with this many bytes a second, or with as many as the node takes.
+async fn measure(pods: &Api<Pod>, web: SocketAddr, rate: Option<f64>) -> Result<(), BenchError> {
+    let (kind, budget) = if rate.is_some() { ("paced", "1.1") } else { ("flooding", "—") };
     let (mut ratios, mut rates, mut quiet, mut noisy) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         let mut alone = http_load::one_connection(web).await?;
-        let name = format!("flood-{round}");
-        flood(&pods, &name).await?;
-        let (before, begun) = (last_line(&pods, &name).await?, Instant::now());
+        let name = format!("{kind}-{round}");
+        flood(pods, &name, rate).await?;
+        let (before, begun) = (last_line(pods, &name).await?, Instant::now());
         let mut beside = http_load::one_connection(web).await?;
-        let lines = last_line(&pods, &name).await?.saturating_sub(before);
-        rates.push((lines * WIDTH as u64) as f64 / 1e6 / begun.elapsed().as_secs_f64());
+        let lines = last_line(pods, &name).await?.saturating_sub(before);
+        rates.push((lines * (WIDTH as u64 + 1)) as f64 / 1e6 / begun.elapsed().as_secs_f64());
         pods.delete(&name, &DeleteParams::default().grace_period(0)).await?;
         let middle = |times: &mut [Duration]| percentile(times, 0.5).as_secs_f64();
         ratios.push(middle(&mut beside) / middle(&mut alone));
         quiet.extend(alone);
         noisy.extend(beside);
     }
-    row("a flooding log, written", format!("{:.0} MB/s", median(rates.into_iter())), "100 MB/s");
+    row(&format!("a {kind} log, written"), format!("{:.0} MB/s", median(rates.into_iter())), "100 MB/s");
     row("a neighbour's answer, p50, alone", millis(percentile(&mut quiet, 0.5)), "—");
     row("the same beside that log", millis(percentile(&mut noisy, 0.5)), "—");
-    row("beside / alone", format!("{:.2}", median(ratios.into_iter())), "1.1");
-    node.stop()
+    row("beside / alone", format!("{:.2}", median(ratios.into_iter())), budget);
+    Ok(())
 }
 
-async fn flood(pods: &Api<Pod>, name: &str) -> Result<(), BenchError> {
-    let arguments = ["flood".to_owned(), u64::MAX.to_string(), WIDTH.to_string()];
+async fn flood(pods: &Api<Pod>, name: &str, rate: Option<f64>) -> Result<(), BenchError> {
+    let mut arguments = vec!["flood".to_owned(), u64::MAX.to_string(), WIDTH.to_string()];
+    arguments.extend(rate.map(|rate| rate.to_string()));
     let pod = json!({
         "metadata": {"name": name},
         "spec": {

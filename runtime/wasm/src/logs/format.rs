@@ -1,6 +1,5 @@
 //! The CRI log format: `<RFC 3339 with nanoseconds> <stream> <P|F> <text>` a line.
 
-use std::io::Write as _;
 use std::time::SystemTime;
 
 use jiff::Timestamp;
@@ -47,25 +46,22 @@ impl Formatter {
             Source::Stdout => &mut self.stdout,
             Source::Stderr => &mut self.stderr,
         };
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let (mut text, whole) = match piece.split_last() {
-                Some((b'\n', text)) => (text, true),
-                _ => (piece, false),
-            };
-            let since = *unfinished.since.get_or_insert(time);
-            while unfinished.text.len() + text.len() > MAX_LINE {
-                let (head, rest) = text.split_at(MAX_LINE - unfinished.text.len());
-                line(since, source, 'P', &[&unfinished.text, head], out);
-                unfinished.text.clear();
-                text = rest;
-            }
-            if whole {
-                line(since, source, 'F', &[&unfinished.text, text], out);
-                unfinished.text.clear();
-                unfinished.since = None;
+        // Lines that begin and end in this chunk share their prefix.
+        let (mut shared, mut rest) = (None, bytes);
+        while let Some(end) = memchr::memchr(b'\n', rest) {
+            let (whole, later) = rest.split_at(end + 1);
+            if unfinished.since.is_none() && end <= MAX_LINE {
+                out.extend_from_slice(shared.get_or_insert_with(|| prefix(time, source, 'F')).as_bytes());
+                out.extend_from_slice(whole);
             } else {
-                unfinished.text.extend_from_slice(text);
+                unfinished.add(source, time, whole.split_at(end).0, out);
+                line(unfinished.since.take().unwrap_or(time), source, 'F', &[&unfinished.text], out);
+                unfinished.text.clear();
             }
+            rest = later;
+        }
+        if !rest.is_empty() {
+            unfinished.add(source, time, rest, out);
         }
     }
 
@@ -80,10 +76,27 @@ impl Formatter {
     }
 }
 
-fn line(time: SystemTime, source: Source, tag: char, parts: &[&[u8]], out: &mut Vec<u8>) {
+impl Unfinished {
+    /// Continues the line; appends its parts of the greatest length to `out`.
+    fn add(&mut self, source: Source, time: SystemTime, mut text: &[u8], out: &mut Vec<u8>) {
+        let since = *self.since.get_or_insert(time);
+        while self.text.len() + text.len() > MAX_LINE {
+            let (head, rest) = text.split_at(MAX_LINE - self.text.len());
+            line(since, source, 'P', &[&self.text, head], out);
+            self.text.clear();
+            text = rest;
+        }
+        self.text.extend_from_slice(text);
+    }
+}
+
+fn prefix(time: SystemTime, source: Source, tag: char) -> String {
     let time = Timestamp::try_from(time).unwrap_or(Timestamp::UNIX_EPOCH);
-    // Writing to a Vec cannot fail.
-    let _ = write!(out, "{time:.9} {} {tag} ", source.name());
+    format!("{time:.9} {} {tag} ", source.name())
+}
+
+fn line(time: SystemTime, source: Source, tag: char, parts: &[&[u8]], out: &mut Vec<u8>) {
+    out.extend_from_slice(prefix(time, source, tag).as_bytes());
     parts.iter().for_each(|part| out.extend_from_slice(part));
     out.push(b'\n');
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Log`] is the bounded queue between a guest and its file; a guest waits when it is full.
 //! There is no task and no open file per container: the thread that puts the first chunk into an empty
-//! queue starts a writer on the blocking threads, which ends when the queue is empty.
+//! queue starts a writer, which writes in batches and ends when the queue stays empty.
 
 mod format;
 mod rotate;
@@ -13,9 +13,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -27,7 +28,12 @@ pub use self::rotate::Rotation;
 pub(crate) use self::stream::LogStream;
 
 /// How many bytes may wait to be written; then the guest waits.
-const CAPACITY: usize = 64 << 10;
+const CAPACITY: usize = 512 << 10;
+/// How long the writer collects output after a batch, unless half of the queue fills. Waking a thread for each write of
+/// a guest would cost more than writing.
+const BATCH_TIME: Duration = Duration::from_millis(5);
+/// From how many bytes on formatted lines are written to the file.
+const WRITE_BYTES: usize = 64 << 10;
 
 /// The cost of a chunk in addition to its bytes, so that a guest that writes single bytes waits too.
 const OVERHEAD: usize = 64;
@@ -56,6 +62,8 @@ struct Writer {
 struct Shared {
     queue: Mutex<Queue>,
     writer: Mutex<Writer>,
+    /// Ends the pause between two batches.
+    urgent: Notify,
     written: Notify,
     bytes_on_disk: AtomicU64,
     lost: AtomicBool,
@@ -77,6 +85,7 @@ impl Log {
                 formatter: Formatter::default(),
                 file: LogFile::new(path, rotation),
             }),
+            urgent: Notify::new(),
             written: Notify::new(),
             bytes_on_disk: AtomicU64::new(0),
             lost: AtomicBool::new(false),
@@ -156,46 +165,58 @@ impl Log {
     }
 
     fn start_writer(&self, queue: &mut Queue) {
+        if queue.closed || queue.bytes >= CAPACITY / 2 {
+            self.0.urgent.notify_one();
+        }
         if !std::mem::replace(&mut queue.writing, true) {
-            let log = self.clone();
-            self.0.blocking.spawn_blocking(move || log.write_out());
+            self.0.blocking.spawn(self.clone().write_batches());
         }
     }
 
-    /// The writer: batches until the queue is empty. Runs on a blocking thread.
-    fn write_out(&self) {
-        let mut writer = self.0.writer.lock();
-        let mut text = Vec::new();
+    /// The writer: runs until a pause brings no output.
+    async fn write_batches(self) {
         loop {
-            let (chunks, closed) = {
-                let mut queue = self.0.queue.lock();
-                if queue.chunks.is_empty() && !queue.closed {
-                    queue.writing = false;
-                    break;
-                }
-                queue.bytes = 0;
-                queue.waiting.drain(..).for_each(Waker::wake);
-                (std::mem::take(&mut queue.chunks), queue.closed)
-            };
-            for chunk in &chunks {
-                writer.formatter.chunk(chunk.source, chunk.time, &chunk.bytes, &mut text);
+            let log = self.clone();
+            let closed = tokio::task::spawn_blocking(move || log.write_batch()).await;
+            if matches!(closed, Ok(false)) {
+                let _ = tokio::time::timeout(BATCH_TIME, self.0.urgent.notified()).await;
             }
-            let last = closed && chunks.is_empty();
-            if last {
-                writer.formatter.finish(&mut text);
-            }
-            self.append(&mut writer, &text);
-            text.clear();
-            if last {
-                let mut queue = self.0.queue.lock();
-                queue.closed = false;
+            let mut queue = self.0.queue.lock();
+            if closed.is_err() || (queue.chunks.is_empty() && !queue.closed) {
                 queue.writing = false;
-                break;
+                return self.0.written.notify_waiters();
             }
         }
+    }
+
+    /// Writes what is in the queue; returns whether that was the log's end. Blocking.
+    fn write_batch(&self) -> bool {
+        let (chunks, closed) = {
+            let mut queue = self.0.queue.lock();
+            queue.bytes = 0;
+            queue.waiting.drain(..).for_each(Waker::wake);
+            // This batch answers the requests so far.
+            self.0.urgent.notified().now_or_never();
+            (std::mem::take(&mut queue.chunks), std::mem::take(&mut queue.closed))
+        };
+        let (mut writer, mut text) = (self.0.writer.lock(), Vec::new());
+        for chunk in chunks {
+            for part in chunk.bytes.chunks(WRITE_BYTES / 4) {
+                writer.formatter.chunk(chunk.source, chunk.time, part, &mut text);
+                if text.len() >= WRITE_BYTES {
+                    self.append(&mut writer, &text);
+                    text.clear();
+                }
+            }
+        }
+        if closed {
+            writer.formatter.finish(&mut text);
+        }
+        if !text.is_empty() {
+            self.append(&mut writer, &text);
+        }
         writer.file.rest();
-        drop(writer);
-        self.0.written.notify_waiters();
+        closed
     }
 
     /// Appends to the file. If the disk is full, lines are lost and the guest continues; that is logged once until a

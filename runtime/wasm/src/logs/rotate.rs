@@ -92,7 +92,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Called when the writer ends. A file without new lines since the last call is closed, so that a
+    /// Called after each batch. A file without new lines since the last call is closed, so that a
     /// silent container has no open file.
     pub(super) fn rest(&mut self) {
         if !std::mem::take(&mut self.written_since_rest) || self.bytes < 4096 {
