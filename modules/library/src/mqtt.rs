@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 
 use sampan_guest::mqtt::{Client, Event, Message, Options, Properties, Qos, Version, WhenFull};
+use sampan_guest::net::Tls;
 
 use crate::wit::mqtt::{self as wit, Setting};
 use crate::{Library, millis};
@@ -68,6 +69,10 @@ impl wit::GuestClient for RefCell<Client> {
                 Setting::Timeout(time) => options.timeout = millis(time),
                 Setting::MaxPacketBytes(bytes) => options.max_packet_bytes = bytes,
                 Setting::OutboxBytes(bytes) => options.outbox_bytes = bytes,
+                Setting::Tls(wit::Tls { authorities, identity, alpn }) => {
+                    let identity = identity.map(|(chain, key)| (chain.into(), key.into()));
+                    options.tls = Some(Tls { authorities: authorities.map(Into::into), identity, alpn });
+                }
                 Setting::DropOldest => options.when_full = WhenFull::DropOldest,
             }
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use sampan_guest::device::serial::Settings;
 use sampan_guest::mqtt::{self, Event, Message, Options};
+use sampan_guest::net::Tls;
 use sampan_guest::{Store, config, modbus, readiness, shutdown};
 
 use crate::setting;
@@ -24,8 +25,9 @@ pub fn run() -> io::Result<()> {
         }
         address => modbus::Client::tcp(&address),
     };
-    let options =
+    let mut options =
         Options::new(setting("BROKER", "collector:1883"), setting("CLIENT_ID", "gateway"), "/data/outbox");
+    options.tls = std::env::var_os("TLS").map(|secret| Tls::from_secret(secret.as_ref())).transpose()?;
     let (mut broker, store) = (mqtt::Client::open(options)?, Store::open("gateway")?);
     readiness::set(true);
     let mut due = Instant::now();

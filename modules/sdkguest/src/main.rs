@@ -1,6 +1,7 @@
 //! Makes the call that each argument describes, and prints its result.
 
 mod devices;
+mod mqtt;
 mod others;
 
 use std::time::Duration;
@@ -47,6 +48,7 @@ fn call(words: &[&str]) -> Outcome {
         ["append", key] => {
             shown(store()?.update(key, |old| [old.unwrap_or_default(), vec![b'x']].concat())?.len())
         }
+        ["mqtts", broker, secret] => mqtt::echo(broker, secret),
         ["wasmcloud"] => others::wasmcloud(),
         ["spin", variable] => others::spin(variable),
         ["config-keys"] => others::config_keys(),

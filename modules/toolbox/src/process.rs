@@ -177,7 +177,9 @@ impl Process {
             Stream::output(sys::stdout()),
             Stream::output(sys::stderr()),
         );
-        let environment = Rc::new(sys::environment().into_iter().collect());
+        let defaults =
+            [("HOME", "/root"), ("PATH", "/bin:/usr/bin")].map(|(name, value)| (name.into(), value.into()));
+        let environment = Rc::new(defaults.into_iter().chain(sys::environment()).collect());
         let directory = path::normal(&sys::working_directory());
         furnish();
         Self { first: true, ..Self::new(&program, arguments, environment, directory, descriptors) }
@@ -213,6 +215,12 @@ impl Process {
     /// Those of the file system.
     pub fn open(&self, path: &str, how: How) -> io::Result<Stream> {
         open(&self.descriptors, &self.directory, path, how)
+    }
+
+    /// The text of a file; empty if it cannot be read.
+    pub async fn text(&self, path: &str) -> String {
+        let Ok(file) = self.open(path, How::Read) else { return String::new() };
+        String::from_utf8_lossy(&file.read_all().await.unwrap_or_default()).into_owned()
     }
 
     /// Opens a file for reading; `-` is standard input.
@@ -270,13 +278,26 @@ impl Process {
     }
 }
 
-/// Creates the directories that scripts expect (`touch /tmp/healthy`) and that images of WebAssembly programs lack.
-/// Called once, where the container may write.
+/// Creates the directories and files that scripts expect (`touch /tmp/healthy`) and that images of WebAssembly programs
+/// lack. That happens once, where the container may write.
 fn furnish() {
-    if cfg!(target_os = "wasi") && sys::make_directory("/tmp").is_ok() {
-        for path in ["/etc", "/home", "/root", "/run", "/var", "/var/log", "/var/tmp"] {
-            let _ = sys::make_directory(path);
-        }
+    if !cfg!(target_os = "wasi")
+        || (sys::make_directory("/tmp").is_err() && sys::container::own_number() != 1)
+    {
+        return;
+    }
+    // Nothing is added to volumes.
+    let mounts = sys::container::mounts();
+    let is_own = |path: &str| !mounts.iter().any(|mount| path.starts_with(&format!("{}/", mount.path)));
+    for path in ["/home", "/mnt", "/root", "/run", "/var", "/var/log", "/var/tmp"] {
+        let _ = is_own(path) && sys::make_directory(path).is_ok();
+    }
+    for (path, text) in [
+        ("/etc/passwd", "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/home:/bin/false\n"),
+        ("/etc/group", "root:x:0:\nnobody:x:65534:\n"),
+    ] {
+        let _ = is_own(path)
+            && sys::File::open(path, How::Create).and_then(|file| file.write(text.as_bytes(), 0)).is_ok();
     }
 }
 

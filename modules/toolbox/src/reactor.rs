@@ -3,12 +3,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use futures_executor::{LocalPool, LocalSpawner};
-use futures_util::future::RemoteHandle;
+use futures_util::future::{Either, RemoteHandle, select};
 use futures_util::task::{LocalSpawnExt as _, SpawnError};
 
 use crate::sys;
@@ -68,6 +70,15 @@ impl Drop for Wait {
 /// Waits for an event of the host.
 pub async fn wait(event: sys::Event) {
     Wait { event: Some(event), happened: Rc::default(), registered: false }.await;
+}
+
+/// Runs `work` for at most this time.
+pub async fn within<T>(limit: Option<Duration>, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let Some(limit) = limit else { return work.await };
+    match select(Box::pin(work), Box::pin(wait(sys::Event::after(limit)))).await {
+        Either::Left((done, _)) => done,
+        Either::Right(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
 }
 
 /// Lets other tasks run, and checks the host's events.

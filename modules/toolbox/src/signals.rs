@@ -16,8 +16,11 @@ thread_local! {
     static WAKERS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Waits for the stop request, as long as the program runs.
+/// Waits for the stop request, as long as the program runs. Commands beside the container's own program do not get it.
 pub async fn watch() {
+    if sys::container::own_number() != 1 {
+        return;
+    }
     reactor::wait(sys::stop_event()).await;
     if !TRAPPED.get() {
         sys::exit(TERMINATED);

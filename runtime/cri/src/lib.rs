@@ -5,6 +5,7 @@
 //! implementation runs WebAssembly in process; another uses a CRI socket. This
 //! crate does no I/O.
 
+mod hosts;
 mod image;
 mod linux;
 mod runtime;
@@ -13,6 +14,7 @@ mod streams;
 pub mod testing;
 mod types;
 
+pub use hosts::hosts_file;
 pub use image::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
 pub use linux::{
     HugePages, LinuxContainer, LinuxSandbox, PodCgroup, Profile, Propagation, QosClass, RecursiveReadOnly,

@@ -4,10 +4,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use sampan_cri::SandboxConfig;
-
-const LOCAL: &str = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
-    fe00::0\tip6-localnet\nff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
+use sampan_cri::{SandboxConfig, hosts_file};
 
 /// The pod's file under the runtime's directory.
 pub(crate) fn path(directory: &Path, config: &SandboxConfig) -> PathBuf {
@@ -26,7 +23,7 @@ pub(crate) fn write(directory: &Path, config: &SandboxConfig) -> io::Result<()> 
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;
     }
-    std::fs::write(&path, text(config, machine.as_deref()))?;
+    std::fs::write(&path, hosts_file(config, machine.as_deref()))?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))
 }
 
@@ -40,27 +37,6 @@ pub(crate) fn remove(directory: &Path, config: &SandboxConfig) {
     }
 }
 
-fn text(config: &SandboxConfig, machine: Option<&str>) -> String {
-    let mut text = match machine {
-        Some(machine) => format!("{}\n", machine.trim_end()),
-        None => {
-            let short = config.hostname.split('.').next().unwrap_or_default();
-            let names = config
-                .linux
-                .full_name
-                .as_ref()
-                .map_or_else(|| config.hostname.clone(), |full| format!("{full}\t{short}"));
-            let own: String =
-                config.addresses.iter().map(|address| format!("{address}\t{names}\n")).collect();
-            format!("{LOCAL}{own}")
-        }
-    };
-    for (address, names) in &config.host_aliases {
-        text.push_str(&format!("{address}\t{}\n", names.join("\t")));
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,10 +46,10 @@ mod tests {
     fn a_pod_has_its_own_names_and_one_in_the_hosts_network_the_machines() {
         let mut config = sandbox();
         config.host_aliases = vec![("192.0.2.1".parse().unwrap(), vec!["db".into(), "db.example".into()])];
-        let own = text(&config, None);
-        assert!(own.starts_with(LOCAL));
+        let own = hosts_file(&config, None);
+        assert!(own.contains("\n127.0.0.1\tlocalhost\n"));
         assert!(own.ends_with("10.42.0.7\tweb\n192.0.2.1\tdb\tdb.example\n"), "{own}");
-        let shared = text(&config, Some("127.0.0.1 localhost\n"));
+        let shared = hosts_file(&config, Some("127.0.0.1 localhost\n"));
         assert_eq!(shared, "127.0.0.1 localhost\n192.0.2.1\tdb\tdb.example\n");
     }
 }

@@ -86,7 +86,8 @@ fn component_store(
     streams: Stdio,
 ) -> wasmtime::Result<Store<Guest>> {
     let wasi = launch.wasi(&container.net, streams)?.build();
-    let guest = Guest::new(wasi, container.clone(), None);
+    let mut guest = Guest::new(wasi, container.clone(), None);
+    guest.number = launch.number;
     let mut store = Store::new(engine, guest);
     store.limiter(Guest::memory_limiter);
     fuel(&mut store)?;

@@ -12,9 +12,10 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use crate::cpu::{CpuAccount, Turns};
+use crate::exec::commands::Commands;
 use crate::exec::terminal::Terminal;
 use crate::exit::Ended;
-use crate::fs::{self, Plan};
+use crate::fs::{self, NameFiles, Plan};
 use crate::host::HostState;
 use crate::launch::{Launch, Stdio, defaults};
 use crate::logs::{Log, Source};
@@ -53,7 +54,10 @@ pub(crate) struct Container {
     /// Cancelled when it has ended.
     pub ended: CancellationToken,
     state: Mutex<ContainerState>,
+    /// The commands that run in it beside its own program.
+    pub commands: Commands,
     plan: Plan,
+    name_files: NameFiles,
     program: Mutex<Option<Arc<Program>>>,
     launch: OnceCell<Arc<Launch>>,
     default_memory: u64,
@@ -86,6 +90,8 @@ pub(crate) struct Making {
     pub program: Arc<Program>,
     /// The plan of its files.
     pub plan: Plan,
+    /// Its pod's files in `/etc`.
+    pub name_files: NameFiles,
     /// The node's scheduler of CPU turns.
     pub turns: Arc<Turns>,
     /// The memory limit in bytes if the container has none of its own.
@@ -120,6 +126,8 @@ impl Container {
             ended: CancellationToken::new(),
             state: Mutex::new(ContainerState::Created),
             plan: making.plan,
+            name_files: making.name_files,
+            commands: Commands::default(),
             program: Mutex::new(Some(making.program)),
             launch: OnceCell::new(),
             default_memory: making.default_memory,
@@ -205,11 +213,12 @@ impl Container {
     pub(crate) async fn launch(&self, records: &Records, program: &Program) -> std::io::Result<Arc<Launch>> {
         let make = async {
             let working_dir = crate::command_line::working_directory(&self.config, defaults(&program.config));
-            let (plan, own, empty) =
-                (self.plan.clone(), records.files_of(&self.record.lock().id), records.empty());
+            let (plan, own, name_files) =
+                (self.plan.clone(), records.files_of(&self.record.lock().id), self.name_files.clone());
             let image = program.config.files.clone();
             let files = tokio::task::spawn_blocking(move || {
-                fs::materialise(&plan, &working_dir, &own, &empty, image.as_deref())
+                let files = fs::materialise(&plan, &working_dir, &own, image.as_deref())?;
+                name_files.write(&plan, &files, &own).map(|()| files)
             });
             let files = files.await.map_err(std::io::Error::other)??;
             Ok(Arc::new(Launch::new(&self.config, &program.config, self.net.hostname(), files)))
@@ -257,7 +266,8 @@ impl Container {
         self.sessions.end();
     }
 
-    fn started_at(&self) -> Option<SystemTime> {
+    /// When it was started, if it is running.
+    pub(crate) fn started_at(&self) -> Option<SystemTime> {
         match *self.state.lock() {
             ContainerState::Running { started_at } => Some(started_at),
             _ => None,

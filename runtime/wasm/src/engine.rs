@@ -2,12 +2,13 @@
 //!
 //! Two engines share the same compile-time settings, so that code which was compiled once (by the
 //! compiler's child process, see `artifact`) loads into either. The engine for commands has long-lived instances
-//! and allocates memory on demand; the engine for HTTP handlers has short-lived instances from a pool. Nothing here
-//! loads or runs a module.
+//! and allocates memory on demand; the engine for HTTP handlers has short-lived instances from a pool. A third one
+//! runs the code of the baseline compiler. Nothing here loads or runs a module.
 
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
-use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig};
+use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy};
 
 /// How many handler instances may exist on the node at the same time, including warm ones.
 pub const HANDLER_INSTANCES: u32 = 1_000;
@@ -37,6 +38,27 @@ pub fn config(class: EngineClass) -> Config {
         config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool()));
     }
     config
+}
+
+/// Which compiler translates a module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    /// Winch: compiles several times faster, to slower code, and not every module.
+    Baseline,
+    /// Cranelift.
+    Optimised,
+}
+
+impl Tier {
+    /// The configuration of an engine that compiles for this tier.
+    pub(crate) fn config(self) -> Config {
+        // Code compiled for one engine class loads into the other; this class needs no pool.
+        let mut config = config(EngineClass::Command);
+        if self == Self::Baseline {
+            config.strategy(Strategy::Winch);
+        }
+        config
+    }
 }
 
 fn pool() -> PoolingAllocationConfig {
@@ -71,6 +93,7 @@ pub struct EngineError(String);
 pub struct Engines {
     command: Engine,
     handler: Engine,
+    baseline: Arc<OnceLock<Option<Engine>>>,
     pooled: bool,
 }
 
@@ -84,10 +107,10 @@ impl Engines {
         let command =
             Engine::new(&config(EngineClass::Command)).map_err(|e| EngineError(format!("{e:#}")))?;
         match Engine::new(&config(EngineClass::Handler)) {
-            Ok(handler) => Ok(Self { command, handler, pooled: true }),
+            Ok(handler) => Ok(Self { command, handler, baseline: Arc::default(), pooled: true }),
             Err(error) => {
                 tracing::warn!(error = %format!("{error:#}"), "no pool of instances: handlers start slower");
-                Ok(Self { handler: command.clone(), command, pooled: false })
+                Ok(Self { handler: command.clone(), command, baseline: Arc::default(), pooled: false })
             }
         }
     }
@@ -99,6 +122,13 @@ impl Engines {
             EngineClass::Command => &self.command,
             EngineClass::Handler => &self.handler,
         }
+    }
+
+    /// The engine for baseline code of both classes, created at the first call; `None` if the baseline compiler does
+    /// not support this machine.
+    #[must_use]
+    pub fn baseline(&self) -> Option<&Engine> {
+        self.baseline.get_or_init(|| Engine::new(&Tier::Baseline.config()).ok()).as_ref()
     }
 
     /// Whether handlers use the pool.

@@ -9,6 +9,7 @@ use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use crate::container::Container;
+use crate::exec::commands::MAIN;
 use crate::memory::StoreMemory;
 use crate::net::PodNet;
 use crate::outgoing::Outgoing;
@@ -21,7 +22,10 @@ pub(crate) struct Guest {
     wasi: WasiCtx,
     table: ResourceTable,
     http: WasiHttpCtx,
-    outgoing: Outgoing,
+    /// The number of its program in the container.
+    pub number: u32,
+    /// The hooks of its HTTP requests.
+    pub outgoing: Outgoing,
     memory: StoreMemory,
     _slot: Option<OwnedSemaphorePermit>,
 }
@@ -33,8 +37,8 @@ impl Guest {
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_RESOURCES);
         let memory = StoreMemory::new(container.memory.clone());
-        let outgoing = Outgoing { container };
-        Self { wasi, table, http: WasiHttpCtx::new(), outgoing, memory, _slot: slot }
+        let outgoing = Outgoing { container, next: None };
+        Self { wasi, table, http: WasiHttpCtx::new(), number: MAIN, outgoing, memory, _slot: slot }
     }
 
     /// The guest's container.

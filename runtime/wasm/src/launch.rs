@@ -8,6 +8,7 @@ use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
 use crate::artifact::ImageConfig;
 use crate::command_line::{ImageDefaults, arguments, environment, working_directory};
+use crate::exec::commands::MAIN;
 use crate::fs::Materialised;
 use crate::net::PodNet;
 use crate::stdin::Stdin;
@@ -24,6 +25,8 @@ pub(crate) struct Stdio {
 
 /// Arguments, environment and files of a container.
 pub(crate) struct Launch {
+    /// The number of the program in its container.
+    pub number: u32,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
     working_dir: String,
@@ -58,7 +61,7 @@ impl Launch {
         if working_dir != "/" && !environment.iter().any(|(name, _)| name == "PWD") {
             environment.push(("PWD".to_owned(), working_dir.clone()));
         }
-        Self { arguments: arguments(config, image), environment, working_dir, files }
+        Self { number: MAIN, arguments: arguments(config, image), environment, working_dir, files }
     }
 
     /// The same for another command in the same container; `variables` are added to the environment.
@@ -67,7 +70,18 @@ impl Launch {
         let mut environment = self.environment.clone();
         environment.retain(|(name, _)| !variables.iter().any(|(other, _)| other == name));
         environment.extend(variables);
-        Self { arguments, environment, working_dir: self.working_dir.clone(), files: self.files.clone() }
+        Self {
+            number: self.number,
+            arguments,
+            environment,
+            working_dir: self.working_dir.clone(),
+            files: self.files.clone(),
+        }
+    }
+
+    /// The program and its arguments.
+    pub(crate) fn command_line(&self) -> String {
+        self.arguments.join(" ")
     }
 
     /// The environment variables.

@@ -32,6 +32,7 @@ mod record;
 mod self_test;
 mod stdin;
 mod threads;
+mod tls;
 mod together;
 mod toolbox;
 

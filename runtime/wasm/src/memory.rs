@@ -48,6 +48,11 @@ impl MemoryAccount {
         self.limit.store(limit, Relaxed);
     }
 
+    /// The limit in bytes.
+    pub(crate) fn limit(&self) -> u64 {
+        self.limit.load(Relaxed)
+    }
+
     /// Bytes in use now.
     #[must_use]
     pub(crate) fn used(&self) -> u64 {

@@ -11,21 +11,22 @@ use std::task::Poll;
 use std::time::Duration;
 
 use http::uri::Scheme;
-use http::{Request, Response, Uri};
+use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use self::body::Timed;
 use crate::container::Container;
 use crate::net::{MadeBy, PodNet, ResolveError};
+use crate::tls::Settings;
 
 /// The timeout for guests that set none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,6 +39,23 @@ type Sent = Result<(Response<WasiBody>, Driver), Error>;
 pub(crate) struct Outgoing {
     /// The guest's container.
     pub container: Arc<Container>,
+    /// The settings of its next request.
+    pub next: Option<NextRequest>,
+}
+
+/// Settings of a request that `wasi:http` cannot express.
+#[derive(Default)]
+pub(crate) struct NextRequest {
+    host: Option<HeaderValue>,
+    tls: Option<Arc<ClientConfig>>,
+}
+
+impl NextRequest {
+    /// Checks the `Host` header and the settings of TLS.
+    pub(crate) fn new(host: Option<String>, tls: Option<&Settings>) -> Result<Self, String> {
+        let host = host.map(HeaderValue::try_from).transpose().map_err(|_| "invalid Host header")?;
+        Ok(Self { host, tls: tls.map(Settings::config).transpose()? })
+    }
 }
 
 impl WasiHttpHooks for Outgoing {
@@ -47,11 +65,16 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _processed: Box<dyn Future<Output = Result<(), Error>> + Send>,
     ) -> Box<dyn Future<Output = Sent> + Send> {
-        let container = self.container.clone();
+        let (container, next) = (self.container.clone(), self.next.take().unwrap_or_default());
         Box::new(async move {
             let mut request = request;
-            if let Some(roots) = api_server::authorities(&container, request.uri()).await {
-                request.extensions_mut().insert(trusting(roots)?);
+            if let Some(host) = next.host {
+                request.headers_mut().insert(http::header::HOST, host);
+            }
+            if let Some(tls) = next.tls {
+                request.extensions_mut().insert(tls);
+            } else if let Some(roots) = api_server::authorities(&container, request.uri()).await {
+                request.extensions_mut().insert(configure(&Settings::trusting(roots))?);
             }
             send(container.net.clone(), request, options.unwrap_or_default()).await
         })
@@ -129,7 +152,7 @@ async fn connect(
     let host = authority.host().trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned()).map_err(|_| Error::HttpRequestUriInvalid)?;
     let trust = trust.map_or_else(tls_config, Ok)?;
-    let stream = TlsConnector::from(trust).connect(name, stream).await.map_err(Error::Tls)?;
+    let stream = TlsConnector::from(trust).connect(name, stream).await.map_err(handshake_error)?;
     Ok((Box::new(stream), remote))
 }
 
@@ -174,30 +197,25 @@ async fn connect_from(net: &PodNet, remote: SocketAddr) -> io::Result<TcpStream>
     Ok(stream)
 }
 
-/// The machine's trusted authorities; read once, at the first request that needs them.
+/// The configuration with the machine's authorities; requests share it, so that they resume sessions.
 fn tls_config() -> Result<Arc<ClientConfig>, Error> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
     if let Some(config) = CONFIG.get() {
         return Ok(config.clone());
     }
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(found.certs);
-    if added == 0 {
-        tracing::warn!(errors = ?found.errors, "no trusted certificates on this machine: https requests of guests fail");
-    }
-    let config = trusting(roots)?;
+    let config = configure(&Settings::default())?;
     Ok(CONFIG.get_or_init(|| config).clone())
 }
 
-fn trusting(roots: RootCertStore) -> Result<Arc<ClientConfig>, Error> {
-    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Error::InternalError(Some(error.to_string())))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
+fn configure(settings: &Settings) -> Result<Arc<ClientConfig>, Error> {
+    settings.config().map_err(|why| Error::InternalError(Some(why)))
+}
+
+fn handshake_error(error: io::Error) -> Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(tokio_rustls::rustls::Error::InvalidCertificate(_)) => Error::TlsCertificateError,
+        _ => Error::Tls(error),
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! of the image.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use wasmtime::component;
@@ -10,7 +10,7 @@ use wasmtime_wasi::{I32Exit, p1};
 use wasmtime_wasi_http::handler::ProxyPre;
 
 use crate::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig};
-use crate::engine::{EngineClass, Engines};
+use crate::engine::{EngineClass, Engines, Tier};
 use crate::guest::{CoreGuest, Guest};
 use crate::host::{self, Imports};
 use crate::net;
@@ -41,6 +41,15 @@ pub(crate) struct Program {
     pub config: ImageConfig,
     /// What it imports beyond WASI.
     pub imports: Imports,
+    /// What replaces it, if it has baseline code.
+    optimised: OnceLock<Arc<Program>>,
+}
+
+impl Program {
+    /// The image's fastest code so far.
+    pub(crate) fn fastest(self: &Arc<Self>) -> &Arc<Self> {
+        self.optimised.get().unwrap_or(self)
+    }
 }
 
 /// Links images; several requests for the same image share the work.
@@ -68,7 +77,7 @@ impl Programs {
     /// The linked image if a container uses it.
     #[must_use]
     pub(crate) fn linked(&self, image_id: &str) -> Option<Arc<Program>> {
-        self.linked.lock().get(image_id).and_then(Weak::upgrade)
+        self.linked.lock().get(image_id).and_then(Weak::upgrade).map(|program| program.fastest().clone())
     }
 
     /// Links an image, or returns the one that is linked already.
@@ -86,16 +95,30 @@ impl Programs {
         Ok(program)
     }
 
+    /// Links the optimised code of a program with baseline code, for all instances from now on.
+    ///
+    /// # Errors
+    /// As above.
+    pub(crate) fn replace(&self, baseline: &Program, optimised: &Artifact) -> wasmtime::Result<()> {
+        let linked = self.make(optimised)?;
+        baseline.optimised.get_or_init(|| Arc::new(linked));
+        Ok(())
+    }
+
     fn make(&self, artifact: &Artifact) -> wasmtime::Result<Program> {
-        let config = artifact.config.clone();
+        let (config, optimised) = (artifact.config.clone(), OnceLock::new());
+        // Baseline code is rare, so its linkers are not kept.
+        let baseline = artifact.kind.tier() == Tier::Baseline;
         let component = match &artifact.kind {
             ArtifactKind::CoreCommand(module) => {
-                let run = Run::Command(CommandPre::Core(self.core.instantiate_pre(module)?));
-                return Ok(Program { run, config, imports: Imports::default() });
+                let linker = if baseline { &core_linker(module.engine())? } else { &self.core };
+                let run = Run::Command(CommandPre::Core(linker.instantiate_pre(module)?));
+                return Ok(Program { run, config, imports: Imports::default(), optimised });
             }
             ArtifactKind::Component(component) => component,
         };
         let linker = match artifact.flavor.engine_class() {
+            _ if baseline => &component_linker(component.engine())?,
             EngineClass::Command => &self.command,
             EngineClass::Handler => &self.handler,
         };
@@ -114,7 +137,7 @@ impl Programs {
                 Run::Command(CommandPre::P2(wasmtime_wasi::p2::bindings::CommandPre::new(pre)?))
             }
         };
-        Ok(Program { run, config, imports })
+        Ok(Program { run, config, imports, optimised })
     }
 }
 

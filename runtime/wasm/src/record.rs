@@ -195,12 +195,6 @@ impl Records {
         self.directory.join("files").join(&id.0)
     }
 
-    /// The node's shared empty directory.
-    #[must_use]
-    pub(crate) fn empty(&self) -> PathBuf {
-        self.directory.join("empty")
-    }
-
     fn sandbox_path(&self, id: &SandboxId) -> PathBuf {
         self.directory.join("sandboxes").join(format!("{}.json", id.0))
     }

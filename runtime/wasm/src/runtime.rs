@@ -48,6 +48,14 @@ pub trait ArtifactSource: Send + Sync + 'static {
     /// A message for the user: the image is not on the node or cannot be compiled.
     async fn artifact(&self, image_id: &str) -> Result<Arc<Artifact>, String>;
 
+    /// The optimised code of an image for which [`Self::artifact`] returned baseline code.
+    ///
+    /// # Errors
+    /// As above.
+    async fn optimised(&self, image_id: &str) -> Result<Arc<Artifact>, String> {
+        Err(format!("the image {image_id} cannot be compiled here"))
+    }
+
     /// The compiled image with this name, for images that are built into the node.
     ///
     /// # Errors

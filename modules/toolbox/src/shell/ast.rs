@@ -23,6 +23,21 @@ pub struct AndOr {
     pub rest: Vec<(bool, Pipeline)>,
 }
 
+impl AndOr {
+    /// Its name for `ps` and `jobs`: the first command's words up to one with quotes or expansions.
+    pub fn title(&self) -> String {
+        let words = match self.first.commands.first().map(Rc::as_ref) {
+            Some(Command::Simple(simple)) => simple.words.as_slice(),
+            _ => &[],
+        };
+        let plain = words.iter().map_while(|word| match word.0.as_slice() {
+            [Part::Plain(text)] => Some(text.clone()),
+            _ => None,
+        });
+        plain.reduce(|line, word| line + " " + &word).unwrap_or_else(|| "sh".to_owned())
+    }
+}
+
 /// Commands that run concurrently, each reading the output of the one before.
 #[derive(Debug)]
 pub struct Pipeline {

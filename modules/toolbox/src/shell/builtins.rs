@@ -212,7 +212,10 @@ impl Shell {
     async fn list_jobs(&self) -> i32 {
         for (id, text, status) in jobs::list() {
             let state = if status.is_some() { "Done" } else { "Running" };
-            self.say(&format!("[{id}] {state} {text}").trim_end().to_owned()).await;
+            self.say(
+                &format!("[{}] {state} {text}", id - sys::container::own_number()).trim_end().to_owned(),
+            )
+            .await;
         }
         0
     }
@@ -223,7 +226,7 @@ impl Shell {
         let ids: Vec<u32> = if all {
             jobs::list().into_iter().map(|(id, ..)| id).collect()
         } else {
-            arguments.iter().filter_map(|id| id.trim_start_matches('%').parse().ok()).collect()
+            arguments.iter().filter_map(|id| jobs::named(id)).collect()
         };
         self.status = 0;
         for id in ids {
@@ -263,9 +266,8 @@ impl Shell {
         }
         self.status = 0;
         for target in rest {
-            let id: Option<u32> = target.trim_start_matches('%').parse().ok();
-            match id {
-                Some(id) if id == self.process_id && !target.starts_with('%') => {
+            match jobs::named(target) {
+                Some(id) if id == self.process_id => {
                     if signal != 0 {
                         self.handle(signal).await?;
                     }

@@ -71,7 +71,7 @@ impl Shell {
         let mut shell = self.subshell();
         // A background command must not read the shell's input.
         let _ = shell.descriptors.set(0, Some(Stream::null()));
-        let job = jobs::start(String::new(), async move {
+        let job = jobs::start(command.title(), async move {
             let _ = shell.and_or(&command).await;
             shell.end().await
         });

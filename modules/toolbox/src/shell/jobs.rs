@@ -9,6 +9,7 @@ use std::task::{Poll, Waker};
 use futures_util::future::RemoteHandle;
 
 use crate::reactor;
+use crate::sys::container;
 
 /// A background job.
 struct Job {
@@ -29,7 +30,18 @@ impl Job {
 
 thread_local! {
     static JOBS: RefCell<BTreeMap<u32, Rc<Job>>> = const { RefCell::new(BTreeMap::new()) };
-    static LAST: Cell<u32> = const { Cell::new(1) };
+    static LAST: Cell<u32> = Cell::new(container::own_number());
+}
+
+/// The process that a word names: its number, `%1` for the first job, `%%` or `%+` for the newest.
+pub fn named(word: &str) -> Option<u32> {
+    JOBS.with_borrow(|jobs| match word.strip_prefix('%') {
+        None => word.parse().ok(),
+        Some("" | "%" | "+") => jobs.keys().next_back().copied(),
+        Some(position) => {
+            container::own_number().checked_add(position.parse().ok()?).filter(|id| jobs.contains_key(id))
+        }
+    })
 }
 
 /// Starts a job; returns its number.
@@ -62,9 +74,21 @@ pub async fn wait(id: u32) -> Option<i32> {
     Some(status)
 }
 
-/// Ends a job with the status of a signal; 0 only checks whether it is running. Returns `false` if it is not.
+/// Numbers and command lines of the container's programs, and of this one's running jobs.
+pub fn processes() -> Vec<(u32, String)> {
+    let jobs = list().into_iter().filter(|(.., status)| status.is_none()).map(|(id, text, _)| (id, text));
+    container::describe().programs.into_iter().chain(jobs).collect()
+}
+
+/// Ends a job, or another program of the container, with the status of a signal; 0 only checks whether it is running.
+/// Returns `false` if it is not.
 pub fn signal(id: u32, signal: i32) -> bool {
-    let Some(job) = JOBS.with_borrow(|jobs| jobs.get(&id).cloned()) else { return false };
+    let Some(job) = JOBS.with_borrow(|jobs| jobs.get(&id).cloned()) else {
+        return match signal {
+            0 => processes().iter().any(|(other, _)| *other == id),
+            _ => container::end(id, signal as u8),
+        };
+    };
     if job.status.get().is_some() {
         return false;
     }

@@ -8,7 +8,7 @@ mod declare;
 mod evaluate;
 mod expand;
 mod fields;
-mod jobs;
+pub mod jobs;
 mod options;
 mod parser;
 pub mod pattern;

@@ -51,7 +51,11 @@ impl Shell {
             substituted: false,
             leaves: false,
             last_job: None,
-            process_id: if process.first { 1 } else { (sys::random() % 30_000) as u32 + 1000 },
+            process_id: if process.first {
+                sys::container::own_number()
+            } else {
+                (sys::random() % 30_000) as u32 + 1000
+            },
             line: 1,
             started: sys::now().seconds,
             tolerant: 0,

@@ -2,6 +2,8 @@
 //! program can be tested without WebAssembly. Only [`poll`] waits; all other calls return immediately.
 
 #[cfg(not(target_os = "wasi"))]
+pub mod container;
+#[cfg(not(target_os = "wasi"))]
 mod native;
 #[cfg(target_os = "wasi")]
 mod wasi;
@@ -83,6 +85,8 @@ pub struct Request<'a> {
     pub method: &'a str,
     /// Whether it goes over TLS.
     pub secure: bool,
+    /// Other settings of TLS than the node's.
+    pub tls: Option<&'a container::Tls>,
     /// Host, perhaps with a port.
     pub authority: &'a str,
     /// Path and query.

@@ -300,16 +300,36 @@ impl Listener {
     }
 }
 
+/// A connected UDP socket.
+pub struct Datagrams(Input, Output);
+
+impl Datagrams {
+    pub async fn connect(server: SocketAddr) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect(server)?;
+        let file = Rc::new(OsFile::from(std::os::fd::OwnedFd::from(socket)));
+        Ok(Self(Input(file.clone()), Output(file)))
+    }
+
+    pub async fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        self.1.write(bytes).map(drop)
+    }
+
+    pub async fn receive(&self) -> io::Result<Vec<u8>> {
+        crate::reactor::wait(self.0.event()).await;
+        Ok(self.0.read(1 << 16)?.unwrap_or_default())
+    }
+}
+
 /// Sends an HTTP/1.0 request, with only the features that the tests need.
 pub async fn http(request: Request<'_>) -> io::Result<Response> {
-    let Request { method, secure, authority, path, headers, body } = request;
-    if secure {
+    let Request { method, secure, authority, path, headers, body, tls } = request;
+    if secure || tls.is_some() {
         return Err(io::ErrorKind::Unsupported.into());
     }
     let address = if authority.contains(':') { authority.to_owned() } else { format!("{authority}:80") };
     let mut socket = TcpStream::connect(address)?;
-    let mut text =
-        format!("{method} {path} HTTP/1.0\r\nHost: {authority}\r\nContent-Length: {}\r\n", body.len());
+    let mut text = format!("{method} {path} HTTP/1.0\r\nHost: {authority}\r\n");
     headers.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\r\n")));
     socket.write_all(format!("{text}\r\n").as_bytes())?;
     socket.write_all(body)?;

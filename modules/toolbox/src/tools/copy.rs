@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::options::Known;
+use crate::options::{Given, Known};
 use crate::path;
 use crate::process::{Failure, Outcome, Process, describe};
 use crate::sys::{self, File, How, Kind};
@@ -15,6 +15,8 @@ struct Copying {
     recursive: bool,
     /// Links are copied as links.
     links: bool,
+    /// Links inside directories are followed too.
+    dereference: bool,
     times: bool,
     force: bool,
 }
@@ -28,7 +30,7 @@ impl Copying {
             let path = path.to_owned();
             move |error| (path, error)
         };
-        let follow = !self.links && (top || !self.recursive);
+        let follow = !self.links && (top || self.dereference);
         let found = sys::stat(from, follow).map_err(about(from))?;
         match found.kind {
             Kind::Directory => {
@@ -91,13 +93,8 @@ impl Copying {
 }
 
 /// Calls `act` for each source with its target path: within the last operand if that is a directory.
-async fn each(
-    process: &Process,
-    operands: &[String],
-    directory: Option<&str>,
-    act: impl Fn(&str, &str) -> Copied,
-) -> Result<(), Failure> {
-    let (sources, target) = match (operands, directory) {
+async fn each(process: &Process, given: &Given, act: impl Fn(&str, &str) -> Copied) -> Result<(), Failure> {
+    let (sources, target) = match (given.operands.as_slice(), given.value('t')) {
         ([sources @ ..], Some(directory)) if !sources.is_empty() => (sources, directory),
         ([sources @ .., target], None) if !sources.is_empty() => (sources, target.as_str()),
         _ => return Err(Failure::new("missing file operand")),
@@ -109,7 +106,9 @@ async fn each(
     }
     for source in sources {
         let from = process.path(source);
-        let to = if into { path::below(&to, path::base_name(&from)) } else { to.clone() };
+        // `DIRECTORY/.` means the directory's content.
+        let below = into && !given.has('T') && path::base_name(source) != ".";
+        let to = if below { path::below(&to, path::base_name(&from)) } else { to.clone() };
         if let Err((path, error)) = act(&from, &to) {
             process.complain(format!("{path}: {}", describe(&error))).await;
         }
@@ -123,6 +122,7 @@ pub async fn cp(process: &mut Process) -> Outcome {
         long: &[
             ("recursive", 'r'),
             ("archive", 'a'),
+            ("dereference", 'L'),
             ("force", 'f'),
             ("no-clobber", 'n'),
             ("target-directory", 't'),
@@ -134,6 +134,7 @@ pub async fn cp(process: &mut Process) -> Outcome {
     let copying = Copying {
         recursive: archive || given.has('r') || given.has('R'),
         links: (archive || given.has('d') || given.has('P')) && !given.has('L'),
+        dereference: given.has('L'),
         times: archive || given.has('p'),
         force: given.has('f'),
     };
@@ -147,7 +148,7 @@ pub async fn cp(process: &mut Process) -> Outcome {
         }
         copying.copy(from, to, true)
     };
-    each(process, &given.operands, given.value('t'), act).await?;
+    each(process, &given, act).await?;
     Ok(process.code())
 }
 
@@ -158,7 +159,7 @@ pub async fn mv(process: &mut Process) -> Outcome {
         first_operand_ends: false,
     };
     let given = known.read(&process.arguments)?;
-    let copying = Copying { recursive: true, links: true, times: true, force: true };
+    let copying = Copying { recursive: true, links: true, dereference: false, times: true, force: true };
     let keeps = given.has('n');
     let act = |from: &str, to: &str| {
         if keeps && sys::stat(to, false).is_ok() {
@@ -173,6 +174,6 @@ pub async fn mv(process: &mut Process) -> Outcome {
             other => other.map_err(|error| (from.to_owned(), error)),
         }
     };
-    each(process, &given.operands, given.value('t'), act).await?;
+    each(process, &given, act).await?;
     Ok(process.code())
 }

@@ -1,11 +1,11 @@
-//! Programs that print a process's environment: `env`, `printenv`, `hostname`, `id`, `whoami`, `uname`.
+//! Programs that print a process's environment: `env`, `printenv`, `hostname`, `id`, `whoami`, `groups`, `uname`.
 
 use std::rc::Rc;
 
-use crate::options::Known;
+use crate::options::{Known, letters};
 use crate::process::{Failure, Outcome, Process};
 use crate::programs;
-use crate::sys::How;
+use crate::sys::container;
 
 pub async fn env(process: &mut Process) -> Outcome {
     let known = Known {
@@ -56,20 +56,22 @@ async fn host(process: &Process) -> String {
     if let Some(name) = process.variable("HOSTNAME") {
         return name.to_owned();
     }
-    let file = match process.open("/etc/hostname", How::Read) {
-        Ok(file) => file.read_all().await.unwrap_or_default(),
-        Err(_) => Vec::new(),
-    };
-    let name = String::from_utf8_lossy(&file).trim().to_owned();
+    let name = process.text("/etc/hostname").await.trim().to_owned();
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
 
 pub async fn hostname(process: &mut Process) -> Outcome {
     let name = host(process).await;
     match process.arguments.first().map(String::as_str) {
-        None | Some("-f") => process.out.line(name),
+        None => process.out.line(name),
+        Some(option @ ("-f" | "--fqdn" | "-d")) => {
+            let hosts = process.text("/etc/hosts").await;
+            let own = hosts.lines().find(|line| line.split_whitespace().any(|word| word == name));
+            let full = own.and_then(|line| line.split_whitespace().nth(1)).unwrap_or(&name);
+            process.out.line(if option == "-d" { full.split_once('.').unwrap_or_default().1 } else { full });
+        }
         Some("-s") => process.out.line(name.split('.').next().unwrap_or_default()),
-        Some("-i") => {
+        Some("-i" | "-I") => {
             let addresses = crate::sys::resolve(&name).await?;
             let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
             process.out.line(addresses.join(" "));
@@ -79,19 +81,39 @@ pub async fn hostname(process: &mut Process) -> Outcome {
     Ok(0)
 }
 
-/// WebAssembly programs have no user; within their container they have all permissions, like root.
-pub async fn id(process: &mut Process) -> Outcome {
-    let options = process.arguments.concat();
-    process.out.line(match (options.contains('n'), options.contains(['u', 'g', 'G'])) {
-        (true, true) => "root",
-        (false, true) => "0",
-        _ => "uid=0(root) gid=0(root) groups=0(root)",
-    });
-    Ok(0)
+/// The name of a user or a group in `/etc/passwd` or `/etc/group`.
+pub async fn name_in(process: &Process, file: &str, id: i64) -> Option<String> {
+    let table = process.text(file).await + "\nroot:x:0\nnobody:x:65534";
+    let line = table.lines().find(|line| line.split(':').nth(2) == Some(&id.to_string()))?;
+    line.split(':').next().map(str::to_owned)
 }
 
-pub async fn whoami(process: &mut Process) -> Outcome {
-    process.out.line("root");
+/// `id`, `whoami`, `groups`: the identity of the container's security context.
+pub async fn id(process: &mut Process) -> Outcome {
+    let given = letters(&process.arguments, "ugGnr")?;
+    let (part, by_name) = match process.name.as_str() {
+        "whoami" => (Some('u'), true),
+        "groups" => (Some('G'), true),
+        _ => (given.last_of("ugG"), given.has('n')),
+    };
+    let show = async |file, id: i64| match name_in(process, file, id).await {
+        Some(name) if part.is_none() => format!("{id}({name})"),
+        Some(name) if by_name => name,
+        _ => id.to_string(),
+    };
+    let mut facts = container::describe();
+    let (user, group) = (show("/etc/passwd", facts.user).await, show("/etc/group", facts.group).await);
+    let mut groups = vec![group.clone()];
+    facts.groups.sort_unstable();
+    for id in facts.groups.into_iter().filter(|id| *id != facts.group) {
+        groups.push(show("/etc/group", id).await);
+    }
+    process.out.line(match part {
+        Some('u') => user,
+        Some('g') => group,
+        Some(_) => groups.join(" "),
+        None => format!("uid={user} gid={group} groups={}", groups.join(",")),
+    });
     Ok(0)
 }
 

@@ -1,16 +1,23 @@
-//! `nc` and `nslookup`.
+//! `nc`, `telnet`, `ping` and `getent`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
+use crate::descriptors::Descriptors;
 use crate::options::letters;
 use crate::process::{Failure, Outcome, Process, describe};
 use crate::reactor;
 use crate::stream::Stream;
-use crate::sys::{self, Event, How, Listener};
+use crate::sys::{self, Datagrams, Event, Listener};
 use crate::tools::streams::copy;
+
+/// The first address of a host.
+pub async fn address(host: &str) -> Result<IpAddr, Failure> {
+    let first = sys::resolve(host).await.ok().and_then(|all| all.first().copied());
+    first.ok_or_else(|| Failure::new(format!("bad address '{host}'")))
+}
 
 /// Connects to the first address of a host that accepts the connection.
 async fn connect(host: &str, port: u16) -> Result<Stream, Failure> {
@@ -40,9 +47,11 @@ async fn accept(port: u16) -> Result<Stream, Failure> {
 }
 
 pub async fn nc(process: &mut Process) -> Outcome {
-    let given = letters(&process.arguments, "lzvnukNp:w:q:i:")?;
-    if given.has('u') {
-        return Err(Failure::new("only TCP is known here"));
+    let own = process.arguments.iter().take_while(|word| *word != "-e").count();
+    let (options, program) = process.arguments.split_at(own);
+    let given = letters(options, "lzvnukNp:w:q:i:")?;
+    if given.has('u') && given.last_of("lz").is_some() {
+        return Err(Failure::new("-l and -z work only with TCP"));
     }
     let port = |text: &str| text.parse::<u16>().map_err(|_| Failure::new(format!("bad port '{text}'")));
     let limit = given.value('w').and_then(crate::text::duration);
@@ -51,8 +60,11 @@ pub async fn nc(process: &mut Process) -> Outcome {
         ([.., last], None) if listens => (String::new(), port(last)?),
         (_, Some(own)) if listens => (String::new(), port(own)?),
         ([host, number], _) => (host.clone(), port(number)?),
-        _ => return Err(Failure::new("usage: nc [-vz] [-w SEC] HOST PORT, nc -l -p PORT")),
+        _ => return Err(Failure::new("usage: nc [-vz] [-w SEC] HOST PORT, nc -l -p PORT [-e PROGRAM]")),
     };
+    if given.has('u') {
+        return datagrams(process, SocketAddr::new(address(&target.0).await?, target.1), limit).await;
+    }
     loop {
         let (host, port) = &target;
         let made = async { if listens { accept(*port).await } else { connect(host, *port).await } };
@@ -63,17 +75,32 @@ pub async fn nc(process: &mut Process) -> Outcome {
                 Either::Right(_) => return Err(Failure::new("timed out")),
             },
         };
-        if given.has('v') {
+        if process.name == "telnet" {
+            process.out.stream().write(format!("Connected to {host}\n").as_bytes()).await?;
+        } else if given.has('v') {
             process.errors.write(format!("{host} ({port}) open\n").as_bytes()).await?;
         }
         if given.has('z') {
             return Ok(0);
         }
-        relay(process, &socket, limit).await?;
+        match program {
+            [_, name, arguments @ ..] => serve(process, &socket, name, arguments).await,
+            _ => relay(process, &socket, limit).await?,
+        }
         if !(listens && given.has('k')) {
             return Ok(0);
         }
     }
+}
+
+/// Runs a program whose input and output are the connection.
+async fn serve(process: &Process, socket: &Stream, name: &str, arguments: &[String]) {
+    let streams = Descriptors::standard(socket.clone(), socket.clone(), process.errors.clone());
+    let (environment, directory) = (process.environment.clone(), process.directory.clone());
+    crate::programs::run(name, Process::new(name, arguments.to_vec(), environment, directory, streams)).await;
+    socket.finish();
+    // Closing with unread bytes would reset the connection before the client has its answer.
+    let _ = reactor::within(Some(Duration::from_secs(1)), socket.read_all()).await;
 }
 
 /// Copies bytes in both directions until the other side has ended.
@@ -95,37 +122,38 @@ async fn relay(process: &Process, socket: &Stream, limit: Option<Duration>) -> R
     Ok(())
 }
 
-pub async fn nslookup(process: &mut Process) -> Outcome {
-    let given = letters(&process.arguments, "t:q:")?;
-    // Options such as `-type=a` are ignored, because only addresses are looked up.
-    let Some(host) = given.operands.first().cloned() else {
-        return Err(Failure::new("usage: nslookup HOST"));
+/// Sends the input as datagrams and prints the answers, until `limit` after the input's end.
+async fn datagrams(process: &Process, server: SocketAddr, limit: Option<Duration>) -> Outcome {
+    let socket = Datagrams::connect(server).await?;
+    let sent = Box::pin(async {
+        while let bytes @ [_, ..] = process.input.read_most(8192).await?.as_slice() {
+            socket.send(bytes).await?;
+        }
+        Ok(reactor::within(limit, std::future::pending()).await.unwrap_or(0))
+    });
+    let received = Box::pin(async {
+        loop {
+            process.out.stream().write(&socket.receive().await?).await?;
+        }
+    });
+    select(sent, received).await.factor_first().0
+}
+
+/// Shows the host's address, and fails as in a Linux container without raw sockets.
+pub async fn ping(process: &mut Process) -> Outcome {
+    let given = letters(&process.arguments, "46nqc:i:s:t:w:W:")?;
+    let host = given.operands.first().ok_or_else(|| Failure::new("usage: ping HOST"))?;
+    process.out.line(format!("PING {host} ({})", address(host).await?));
+    Err(Failure::new(format!("WebAssembly programs cannot send ICMP; try a port: nc -zv {host} PORT")))
+}
+
+pub async fn getent(process: &mut Process) -> Outcome {
+    let ("hosts" | "ahosts", Some(host)) =
+        (process.arguments.first().map_or("", String::as_str), process.arguments.get(1))
+    else {
+        return Err(Failure::new("usage: getent hosts NAME"));
     };
-    if let Ok(file) = process.open("/etc/resolv.conf", How::Read) {
-        let text = file.read_all().await.unwrap_or_default();
-        let text = String::from_utf8_lossy(&text).into_owned();
-        if let Some(server) = text.lines().find_map(|line| line.trim().strip_prefix("nameserver ")) {
-            process.out.line(format!("Server:\t\t{server}\nAddress:\t{server}:53\n"));
-        }
-    }
-    match sys::resolve(&host).await {
-        Ok(addresses) if !addresses.is_empty() => {
-            let mut shown = Vec::new();
-            for address in addresses {
-                if !shown.contains(&address) {
-                    process.out.line(format!("Name:\t{host}\nAddress: {address}"));
-                    shown.push(address);
-                }
-            }
-            Ok(0)
-        }
-        Ok(_) => {
-            process.out.line(format!("** server can't find {host}: NXDOMAIN"));
-            Ok(1)
-        }
-        Err(error) => {
-            process.out.line(format!("** server can't find {host}: {}", describe(&error)));
-            Ok(1)
-        }
-    }
+    let Ok(addresses) = sys::resolve(host).await else { return Ok(2) };
+    addresses.iter().for_each(|address| process.out.line(format!("{address:15} {host}")));
+    Ok(0)
 }

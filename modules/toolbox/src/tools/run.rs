@@ -44,6 +44,12 @@ pub async fn boxed(process: &mut Process) -> Outcome {
     }
 }
 
+/// `kill`, `pwd`, `which` outside of a shell: runs the shell's builtin.
+pub async fn builtin(process: &mut Process) -> Outcome {
+    let shell = ["sh", "-c", r#""$0" "$@""#, &process.name].map(str::to_owned);
+    start(process, &[&shell[..], &process.arguments].concat()).await
+}
+
 /// `nohup`, `nice`, `setsid`: run a program unchanged, because their settings do not exist here.
 pub async fn plain(process: &mut Process) -> Outcome {
     let letters = if process.name == "nice" { "n:" } else { "cfw" };

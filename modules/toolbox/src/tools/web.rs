@@ -3,13 +3,12 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-
 use crate::options::{Given, Known};
 use crate::path;
 use crate::process::{Failure, Outcome, Process, about, describe};
 use crate::reactor;
 use crate::stream::Stream;
+use crate::sys::container::Tls;
 use crate::sys::{self, Event, How, Request, Response};
 use crate::text;
 
@@ -22,6 +21,7 @@ struct Wanted {
     method: String,
     headers: Vec<(String, String)>,
     body: Vec<u8>,
+    tls: Option<Tls>,
     follows: bool,
     limit: Option<Duration>,
 }
@@ -98,7 +98,11 @@ async fn fetch(mut url: Url, wanted: &Wanted) -> io::Result<(Url, Response)> {
             headers
                 .push(("Authorization".to_owned(), format!("Basic {}", String::from_utf8_lossy(&encoded))));
         }
+        if !wanted.body.is_empty() {
+            add_header(&mut headers, "Content-Length", &wanted.body.len().to_string());
+        }
         let request = Request {
+            tls: wanted.tls.as_ref().filter(|_| url.secure),
             method: &wanted.method,
             secure: url.secure,
             authority: &url.authority,
@@ -106,16 +110,7 @@ async fn fetch(mut url: Url, wanted: &Wanted) -> io::Result<(Url, Response)> {
             headers: &headers,
             body: &wanted.body,
         };
-        let response = match wanted.limit {
-            None => sys::http(request).await?,
-            Some(limit) => {
-                match select(Box::pin(sys::http(request)), Box::pin(reactor::wait(Event::after(limit)))).await
-                {
-                    Either::Left((response, _)) => response?,
-                    Either::Right(_) => return Err(io::ErrorKind::TimedOut.into()),
-                }
-            }
-        };
+        let response = reactor::within(wanted.limit, sys::http(request)).await?;
         let moved = matches!(response.status, 301 | 302 | 303 | 307 | 308) && wanted.follows;
         let next = header(&response, "location").filter(|_| moved).and_then(|location| url.join(location));
         let Some(mut next) = next else { return Ok((url, response)) };
@@ -123,7 +118,9 @@ async fn fetch(mut url: Url, wanted: &Wanted) -> io::Result<(Url, Response)> {
             next.user = url.user.take();
         } else {
             // What was meant for one server is not told another.
-            wanted.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+            wanted.headers.retain(|(name, _)| {
+                !["authorization", "cookie", "host"].contains(&&*name.to_ascii_lowercase())
+            });
         }
         if response.status <= 303 && wanted.method != "HEAD" {
             wanted.method = "GET".to_owned();
@@ -139,9 +136,27 @@ fn header_line(text: &str) -> Option<(String, String)> {
     text.split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
 }
 
+/// Adds a header unless the user has given it.
+fn add_header(headers: &mut Vec<(String, String)>, name: &str, value: &str) {
+    if !headers.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
+        headers.push((name.to_owned(), value.to_owned()));
+    }
+}
+
+/// The settings of TLS in the options of both programs, if there are any.
+async fn tls(given: &Given, process: &Process) -> Result<Option<Tls>, Failure> {
+    let read = async |letter| match given.value(letter) {
+        Some(path) => Ok::<_, Failure>(Some(process.open_input(path)?.read_all().await?)),
+        None => Ok(None),
+    };
+    let (authorities, key, insecure) = (read('a').await?, read('y').await?, given.has('k'));
+    let identity = read('E').await?.map(|chain| (chain.clone(), key.unwrap_or(chain)));
+    Ok(given.last_of("aEk").map(|_| Tls { authorities, identity, alpn: None, insecure }))
+}
+
 /// The options of `wget`.
 const WGET: Known<'static> = Known {
-    letters: "qSO:T:t:P:U:cY:nH:D:sKvF:",
+    letters: "qSO:T:t:P:U:cY:nH:D:skvF:a:E:y:",
     long: &[
         ("quiet", 'q'),
         ("no-verbose", 'v'),
@@ -155,7 +170,10 @@ const WGET: Known<'static> = Known {
         ("post-data", 'D'),
         ("post-file", 'F'),
         ("spider", 's'),
-        ("no-check-certificate", 'K'),
+        ("no-check-certificate", 'k'),
+        ("ca-certificate", 'a'),
+        ("certificate", 'E'),
+        ("private-key", 'y'),
         ("proxy", 'Y'),
         ("continue", 'c'),
     ],
@@ -164,9 +182,6 @@ const WGET: Known<'static> = Known {
 
 pub async fn wget(process: &mut Process) -> Outcome {
     let given = WGET.read(&process.arguments)?;
-    if given.has('K') {
-        process.complain("certificates are always checked").await;
-    }
     let wanted = wget_request(&given, process).await?;
     if given.operands.is_empty() {
         return Err(Failure::new("missing URL"));
@@ -208,11 +223,18 @@ async fn wget_request(given: &Given, process: &Process) -> Result<Wanted, Failur
         body = Some(process.open_input(path)?.read_all().await?);
     }
     if body.is_some() {
-        headers.push(("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned()));
+        add_header(&mut headers, "Content-Type", "application/x-www-form-urlencoded");
     }
     let method = if body.is_some() { "POST" } else { "GET" }.to_owned();
     let limit = given.value('T').and_then(text::duration);
-    Ok(Wanted { method, headers, body: body.unwrap_or_default(), follows: true, limit })
+    Ok(Wanted {
+        method,
+        headers,
+        body: body.unwrap_or_default(),
+        tls: tls(given, process).await?,
+        follows: true,
+        limit,
+    })
 }
 
 /// Writes the body of a response to the file that the options of `wget` name, or to standard output.
@@ -264,7 +286,7 @@ fn head(response: &Response, indent: &str) -> String {
 }
 
 const CURL: Known<'_> = Known {
-    letters: "sSfLIivkGjo:OX:d:H:m:w:u:A:T:C:R:B:e:b:N",
+    letters: "sSfLIivkGj:a:E:y:r:o:OX:d:H:m:w:u:A:T:C:R:B:e:b:N",
     long: &[
         ("silent", 's'),
         ("show-error", 'S'),
@@ -274,11 +296,15 @@ const CURL: Known<'_> = Known {
         ("include", 'i'),
         ("verbose", 'v'),
         ("insecure", 'k'),
+        ("cacert", 'a'),
+        ("cert", 'E'),
+        ("key", 'y'),
+        ("get", 'G'),
         ("output", 'o'),
         ("remote-name", 'O'),
         ("request", 'X'),
         ("data", 'd'),
-        ("data-raw", 'd'),
+        ("data-raw", 'r'),
         ("data-binary", 'B'),
         ("json", 'j'),
         ("header", 'H'),
@@ -296,24 +322,21 @@ const CURL: Known<'_> = Known {
     first_operand_ends: false,
 };
 
-pub async fn curl(process: &mut Process) -> Outcome {
-    let given = CURL.read(&process.arguments)?;
-    if given.has('k') {
-        process.complain("certificates are always checked").await;
-    }
-    let mut body: Vec<Vec<u8>> = Vec::new();
-    for data in given.values('d').chain(given.values('B')) {
+/// The request that the options of `curl` describe.
+async fn curl_request(given: &Given, process: &Process) -> Result<Wanted, Failure> {
+    let mut body: Vec<Vec<u8>> = given.values('r').map(Into::into).collect();
+    for data in given.values('d').chain(given.values('B')).chain(given.values('j')) {
         body.push(match data.strip_prefix('@') {
             Some(path) => process.open_input(path)?.read_all().await?,
             None => data.as_bytes().to_vec(),
         });
     }
     let mut headers: Vec<_> = given.values('H').filter_map(header_line).collect();
-    let mut add = |name: &str, value: &str| {
-        if !headers.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
-            headers.push((name.to_owned(), value.to_owned()));
-        }
-    };
+    let mut add = |name: &str, value: &str| add_header(&mut headers, name, value);
+    if given.has('j') {
+        add("Accept", "application/json");
+        add("Content-Type", "application/json");
+    }
     add("User-Agent", given.value('A').unwrap_or("curl"));
     add("Accept", "*/*");
     if !body.is_empty() {
@@ -326,19 +349,40 @@ pub async fn curl(process: &mut Process) -> Outcome {
         Some(method) => method,
         None if given.has('I') => "HEAD",
         None if uploads.is_some() => "PUT",
-        None if !body.is_empty() => "POST",
+        None if !body.is_empty() && !given.has('G') => "POST",
         None => "GET",
     };
     let mut wanted = Wanted {
         method: method.to_owned(),
         headers,
         body: body.join(&b'&'),
+        tls: tls(given, process).await?,
         follows: given.has('L'),
         limit: given.value('m').or(given.value('C')).and_then(text::duration),
     };
     if let Some(path) = uploads {
         wanted.body = process.open_input(path)?.read_all().await?;
     }
+    Ok(wanted)
+}
+
+/// Repeats a request after a timeout or a passing failure of the server, with growing pauses.
+async fn fetch_again(url: &Url, wanted: &Wanted, retries: u32) -> io::Result<(Url, Response)> {
+    for retry in 0..retries {
+        match fetch(url.clone(), wanted).await {
+            Ok((_, Response { status: 408 | 429 | 500 | 502..=504, .. })) => {}
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+            answer => return answer,
+        }
+        reactor::wait(Event::after(Duration::from_secs(1 << retry.min(9)))).await;
+    }
+    fetch(url.clone(), wanted).await
+}
+
+pub async fn curl(process: &mut Process) -> Outcome {
+    let given = CURL.read(&process.arguments)?;
+    let mut wanted = curl_request(&given, process).await?;
+    let query = if given.has('G') { std::mem::take(&mut wanted.body) } else { Vec::new() };
     let quiet = given.has('s') && !given.has('S');
     let mut code = 0;
     for operand in &given.operands {
@@ -346,12 +390,17 @@ pub async fn curl(process: &mut Process) -> Outcome {
             return Err(Failure::Message(3, format!("(3) URL rejected: {operand}")));
         };
         url.user = given.value('u').map(str::to_owned).or(url.user);
-        let done = match fetch(url.clone(), &wanted).await {
+        if !query.is_empty() {
+            url.path.push(if url.path.contains('?') { '&' } else { '?' });
+            url.path += &String::from_utf8_lossy(&query);
+        }
+        let done = match fetch_again(&url, &wanted, given.number('R')?.unwrap_or(0)).await {
             Ok(answer) => receive(process, &given, answer).await?,
             Err(error) => {
                 let (code, why) = match error.kind() {
                     io::ErrorKind::NotFound => (6, format!("Could not resolve host: {}", url.authority)),
                     io::ErrorKind::TimedOut => (28, "Operation timed out".to_owned()),
+                    io::ErrorKind::InvalidData if url.secure => (60, describe(&error)),
                     _ => (7, format!("Failed to connect to {}: {}", url.authority, describe(&error))),
                 };
                 Err((code, why))

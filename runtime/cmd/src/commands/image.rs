@@ -119,7 +119,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 }
 
 async fn compile(store: &ImageStore, name: &str, id: &str) {
-    if let Err(error) = follow(store, name, id, store.prepare(id)).await {
+    if let Err(error) = follow(store, name, id, store.optimise(id)).await {
         warn(&format!("{name} is not compiled yet: {error}"));
     }
 }

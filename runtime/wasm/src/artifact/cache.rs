@@ -2,22 +2,26 @@
 //! the compiler. Several requests for the same module share one compilation, which is cancelled when the last of
 //! them is. Only a few modules are compiled at the same time, and
 //! large ones alone, so that a burst of pods does not slow down the node.
+//!
+//! A large module may first be compiled by the baseline compiler. That code is not kept: the optimising compiler follows
+//! in the background, one module at a time, and delays no compilation for which a pod waits.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::FutureExt as _;
+use parking_lot::Mutex;
 use sampan_cri::Progress;
 use tokio::sync::Semaphore;
 
 use super::entries::{Entries, engine_name};
 use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor};
-use crate::engine::{EngineClass, Engines};
-use crate::together::{Stage, Together};
+use crate::engine::{EngineClass, Engines, Tier};
+use crate::together::{Joined, Stage, Together};
 
 /// From this size on a module is compiled alone: the compiler takes some thirty times as much memory.
 const LARGE: u64 = 4 << 20;
@@ -69,6 +73,28 @@ pub struct ModuleSource {
 
 type Outcome = Result<ArtifactKind, ArtifactError>;
 
+/// Why a module is compiled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Job {
+    /// A pod or a user waits for optimised code.
+    Optimised,
+    /// A pod waits for baseline code.
+    Baseline,
+    /// Optimised code will replace baseline code.
+    Replacement,
+}
+
+impl Job {
+    /// The name of its result, on disk and among the work in progress.
+    fn key(self, module: &Digest) -> Digest {
+        if self == Self::Baseline { Digest::of(format!("baseline {module}").as_bytes()) } else { *module }
+    }
+
+    fn tier(self) -> Tier {
+        if self == Self::Baseline { Tier::Baseline } else { Tier::Optimised }
+    }
+}
+
 struct Inner {
     engines: Engines,
     entries: Entries,
@@ -76,6 +102,9 @@ struct Inner {
     /// How many modules are compiled at the same time.
     permits: u32,
     turns: Semaphore,
+    background: Semaphore,
+    /// The replacements that failed. Each start of a container would repeat them otherwise.
+    failed: Mutex<HashMap<Digest, ArtifactError>>,
 }
 
 /// The cache. Clones share it.
@@ -98,7 +127,15 @@ impl ArtifactCache {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let permits = u32::try_from(cores / 2).unwrap_or(1).max(1);
         let turns = Semaphore::new(permits as usize);
-        let inner = Inner { engines, entries, compiler, permits, turns };
+        let inner = Inner {
+            engines,
+            entries,
+            compiler,
+            permits,
+            turns,
+            background: Semaphore::new(1),
+            failed: Mutex::default(),
+        };
         Ok(Self { inner: Arc::new(inner), underway: Arc::default() })
     }
 
@@ -111,22 +148,55 @@ impl ArtifactCache {
         self.inner.entries.clear().map_err(ArtifactError::cache("cleaning the cache of compiled code"))
     }
 
-    /// The compiled code of a module, mapped into the engine of its class.
+    /// The optimised code of a module, mapped into the engine of its class.
     ///
     /// # Errors
     /// See [`ArtifactError`].
     pub async fn load(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
+        self.join(module, Job::Optimised).await
+    }
+
+    /// The code that is ready first: baseline code if the module is large and has no optimised code yet.
+    ///
+    /// # Errors
+    /// See [`ArtifactError`].
+    pub async fn load_quickest(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
+        if module.bytes.len() >= LARGE && self.underway.progress(&module.digest).is_none() {
+            if let Some(kind) = self.inner.from_disk(module, Job::Optimised).await? {
+                return Ok(kind);
+            }
+            match self.join(module, Job::Baseline).await {
+                Ok(kind) => return Ok(kind),
+                Err(error) => tracing::info!(module = %module.digest, %error, "no baseline code"),
+            }
+        }
+        self.load(module).await
+    }
+
+    /// The optimised code of a module that runs as baseline code.
+    ///
+    /// # Errors
+    /// See [`ArtifactError`]. After a failure, the module is not compiled again.
+    pub async fn optimise(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
+        if let Some(error) = self.inner.failed.lock().get(&module.digest) {
+            return Err(error.clone());
+        }
+        let optimised = self.join(module, Job::Replacement).await;
+        optimised.inspect_err(|error| drop(self.inner.failed.lock().insert(module.digest, error.clone())))
+    }
+
+    fn join(&self, module: &ModuleSource, job: Job) -> Joined<Outcome> {
         let begin = |stage| {
             let (inner, module) = (self.inner.clone(), module.clone());
-            async move { inner.obtain(&module, &stage).await }.boxed()
+            async move { inner.obtain(&module, job, &stage).await }.boxed()
         };
-        self.underway.join(module.digest, begin).await
+        self.underway.join(job.key(&module.digest), begin)
     }
 
     /// The compiler's progress with a module that some task waits for.
     #[must_use]
     pub fn progress(&self, module: &Digest) -> Option<Progress> {
-        self.underway.progress(module)
+        self.underway.progress(module).or_else(|| self.underway.progress(&Job::Baseline.key(module)))
     }
 
     /// Removes the compiled code of all modules but these. Code in use stays mapped. Blocks.
@@ -143,25 +213,33 @@ impl ArtifactCache {
 }
 
 impl Inner {
-    async fn obtain(self: &Arc<Self>, module: &ModuleSource, stage: &Stage) -> Outcome {
-        if let Some(kind) = self.from_disk(module).await? {
+    async fn obtain(self: &Arc<Self>, module: &ModuleSource, job: Job, stage: &Stage) -> Outcome {
+        if let Some(kind) = self.from_disk(module, job).await? {
             return Ok(kind);
         }
         let started = std::time::Instant::now();
-        self.compile(module, stage).await?;
-        tracing::info!(module = %module.digest, took = ?started.elapsed(), "compiled");
-        let compiled = self.from_disk(module).await?;
+        self.compile(module, job, stage).await?;
+        tracing::info!(module = %module.digest, tier = ?job.tier(), took = ?started.elapsed(), "compiled");
+        let compiled = self.from_disk(module, job).await?;
         compiled.ok_or_else(|| ArtifactError::Compiler("its code does not load".to_owned()))
     }
 
     async fn from_disk(
         self: &Arc<Self>,
         module: &ModuleSource,
+        job: Job,
     ) -> Result<Option<ArtifactKind>, ArtifactError> {
-        let (inner, digest, flavor) = (self.clone(), module.digest, module.flavor);
+        let (inner, digest, flavor) = (self.clone(), job.key(&module.digest), module.flavor);
         blocking("reading compiled code", move || {
             let Some(verified) = inner.entries.find(&digest)? else { return Ok(None) };
-            match verified.load(inner.engines.get(flavor.engine_class()), flavor) {
+            let engine = if job == Job::Baseline {
+                // The open file outlives its name.
+                inner.entries.remove(&digest)?;
+                inner.engines.baseline().ok_or(io::ErrorKind::Unsupported)?
+            } else {
+                inner.engines.get(flavor.engine_class())
+            };
+            match verified.load(engine, flavor) {
                 Ok(kind) => Ok(Some(kind)),
                 Err(error) => {
                     tracing::warn!(module = %digest, error = %format!("{error:#}"), "compiled code does not load");
@@ -173,16 +251,23 @@ impl Inner {
         .await
     }
 
-    async fn compile(self: &Arc<Self>, module: &ModuleSource, stage: &Stage) -> Result<(), ArtifactError> {
+    async fn compile(
+        self: &Arc<Self>,
+        module: &ModuleSource,
+        job: Job,
+        stage: &Stage,
+    ) -> Result<(), ArtifactError> {
         stage.set(Progress::Waiting);
-        let needed = if module.bytes.len() < LARGE { 1 } else { self.permits };
-        // The semaphore is never closed.
-        let _turn = self.turns.acquire_many(needed).await;
+        // The semaphores are never closed.
+        let _turn = match job {
+            Job::Replacement => self.background.acquire().await,
+            _ => self.turns.acquire_many(if module.bytes.len() < LARGE { 1 } else { self.permits }).await,
+        };
         stage.set(Progress::Compiling { done: 0, total: 0 });
         let inner = self.clone();
         let draft = blocking("making room for compiled code", move || inner.entries.draft()).await?;
-        self.compiler.compile(&module.digest, &module.bytes, &draft.code(), stage).await?;
-        let (inner, digest) = (self.clone(), module.digest);
+        self.compiler.compile(module, job.tier(), &draft.code(), stage).await?;
+        let (inner, digest) = (self.clone(), job.key(&module.digest));
         blocking("keeping compiled code", move || inner.entries.complete(draft, &digest)).await
     }
 }

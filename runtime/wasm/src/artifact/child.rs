@@ -1,7 +1,7 @@
 //! The compiler's process: reads one module, writes its compiled code, and exits. If a module
 //! crashes the compiler or exhausts its memory, the node is not affected.
 //!
-//! Arguments: the module's digest, the memory limit in bytes, the output file. The module
+//! Arguments: the module's digest, the memory limit in bytes, the output file, and optionally [`BASELINE`]. The module
 //! is read from standard input. Progress goes to standard output (see `count`). Exit code
 //! [`REFUSED`] means that the module is invalid; the reason is then on standard error.
 
@@ -15,8 +15,10 @@ use wasmtime::Engine;
 
 use super::count;
 use super::digest::Digest;
-use crate::engine::{self, EngineClass};
+use crate::engine::Tier;
 
+/// The argument that selects the baseline compiler.
+pub(super) const BASELINE: &str = "baseline";
 /// Exit code: the module cannot be compiled.
 pub(super) const REFUSED: u8 = 65;
 /// Exit code: the arguments are wrong, or the system failed.
@@ -54,6 +56,10 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
         let doing = doing.to_owned();
         move |error: io::Error| Failure::Failed(format!("{doing}: {error}"))
     };
+    let (tier, arguments) = match arguments {
+        [others @ .., last] if last == BASELINE => (Tier::Baseline, others),
+        all => (Tier::Optimised, all),
+    };
     let [digest, memory, output] = arguments else {
         return Err(Failure::Failed("arguments must be: digest, bytes of memory, output file".to_owned()));
     };
@@ -66,7 +72,7 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
         return Err(Failure::Failed(format!("the module is not {digest}")));
     }
     count::begin(&module);
-    let code = compile(&module).map_err(Failure::Refused)?;
+    let code = compile(&module, tier).map_err(Failure::Refused)?;
     std::fs::write(Path::new(output), code).map_err(failed("writing the code"))
 }
 
@@ -89,9 +95,8 @@ fn apply_limits(memory: u64) -> io::Result<()> {
 ///
 /// # Errors
 /// A text for the user: what is wrong with it.
-pub(super) fn compile(module: &[u8]) -> Result<Vec<u8>, String> {
-    // Code compiled for one engine class loads into the other; this class needs no pool.
-    let engine = Engine::new(&engine::config(EngineClass::Command)).map_err(|error| format!("{error:#}"))?;
+pub(super) fn compile(module: &[u8], tier: Tier) -> Result<Vec<u8>, String> {
+    let engine = Engine::new(&tier.config()).map_err(|error| format!("{error:#}"))?;
     let compiled = if wasmparser::Parser::is_component(module) {
         engine.precompile_component(module)
     } else {

@@ -11,8 +11,9 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-use super::{ArtifactError, Digest, ModuleBytes};
+use super::{ArtifactError, Digest, ModuleBytes, ModuleSource};
 use super::{child, count, spare};
+use crate::engine::Tier;
 use crate::together::Stage;
 
 /// The time limit for one module.
@@ -76,15 +77,15 @@ impl Compiler {
     /// When the module does not compile or the compiler fails.
     pub(super) async fn compile(
         &self,
-        digest: &Digest,
-        module: &ModuleBytes,
+        module: &ModuleSource,
+        tier: Tier,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
         match self {
-            Self::InProcess => in_process(*digest, module.clone(), output.to_owned()).await,
+            Self::InProcess => in_process(module.digest, module.bytes.clone(), tier, output.to_owned()).await,
             Self::Process(process) => {
-                let run = process.run(digest, module, output, stage);
+                let run = process.run(module, tier, output, stage);
                 match tokio::time::timeout(COMPILE_TIMEOUT, run).await {
                     Ok(done) => done,
                     Err(_) => Err(ArtifactError::Compiler(format!(
@@ -97,13 +98,18 @@ impl Compiler {
     }
 }
 
-async fn in_process(digest: Digest, module: ModuleBytes, output: PathBuf) -> Result<(), ArtifactError> {
+async fn in_process(
+    digest: Digest,
+    module: ModuleBytes,
+    tier: Tier,
+    output: PathBuf,
+) -> Result<(), ArtifactError> {
     let work = move || {
         let module = module.read().map_err(|error| ArtifactError::Damaged(error.to_string()))?;
         if Digest::of(&module) != digest {
             return Err(ArtifactError::Damaged(format!("the module is not {digest}")));
         }
-        let code = child::compile(&module).map_err(ArtifactError::Refused)?;
+        let code = child::compile(&module, tier).map_err(ArtifactError::Refused)?;
         std::fs::write(&output, code).map_err(ArtifactError::cache("writing compiled code"))
     };
     let done = tokio::task::spawn_blocking(work).await;
@@ -113,8 +119,8 @@ async fn in_process(digest: Digest, module: ModuleBytes, output: PathBuf) -> Res
 impl CompilerProcess {
     async fn run(
         &self,
-        digest: &Digest,
-        module: &ModuleBytes,
+        ModuleSource { digest, bytes: module, .. }: &ModuleSource,
+        tier: Tier,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
@@ -130,37 +136,32 @@ impl CompilerProcess {
         };
         let spare = spare::memory(Path::new("/"));
         let memory = self.memory.min(spare.max(LEAST));
-        let mut child = self.spawn(digest, input, output, memory, threads(spare)).map_err(|error| {
-            ArtifactError::Compiler(format!("starting {}: {error}", self.program.display()))
-        })?;
+        let mut child =
+            self.command(digest, tier, output, memory, threads(spare)).stdin(input).spawn().map_err(
+                |error| ArtifactError::Compiler(format!("starting {}: {error}", self.program.display())),
+            )?;
         let (status, message) = supervise(&mut child, bytes, stage)
             .await
             .map_err(|error| ArtifactError::Compiler(error.to_string()))?;
         interpret(status, &message, memory)
     }
 
-    fn spawn(
-        &self,
-        digest: &Digest,
-        input: Stdio,
-        output: &Path,
-        memory: u64,
-        threads: usize,
-    ) -> io::Result<Child> {
-        Command::new(&self.program)
+    fn command(&self, digest: &Digest, tier: Tier, output: &Path, memory: u64, threads: usize) -> Command {
+        let mut command = Command::new(&self.program);
+        command
             .args(&self.arguments)
             .arg(digest.to_string())
             .arg(memory.to_string())
             .arg(output)
+            .args((tier == Tier::Baseline).then_some(child::BASELINE))
             .env_clear()
             .env("RAYON_NUM_THREADS", threads.to_string())
             .env("MALLOC_ARENA_MAX", "2")
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .stdin(input)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
+            .kill_on_drop(true);
+        command
     }
 }
 

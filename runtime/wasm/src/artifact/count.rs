@@ -37,9 +37,10 @@ impl Profiler for Counter {
     fn start_pass(&self, pass: Pass) -> Box<dyn Any> {
         if pass == Pass::wasm_translate_function
             && let Some(line) = self.0.step()
+            && writeln!(io::stdout(), "{line}").is_err()
         {
-            // If the node no longer reads this, it no longer needs the module.
-            let _ = writeln!(io::stdout(), "{line}");
+            // The node has ended, and no longer needs the module.
+            std::process::exit(1);
         }
         Box::new(())
     }

@@ -1,9 +1,9 @@
 //! The types of a compiled image: the code, how it is run, and the image's configuration.
 
-use wasmtime::Module;
 use wasmtime::component::Component;
+use wasmtime::{Engine, Module, Strategy};
 
-use crate::engine::EngineClass;
+use crate::engine::{EngineClass, Tier};
 
 /// How a module is run, by its exports: an HTTP handler before a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
@@ -31,13 +31,30 @@ impl Flavor {
     }
 }
 
-/// Compiled code, loaded into the engine of its class.
+/// Compiled code, loaded into an engine.
 #[derive(Clone)]
 pub enum ArtifactKind {
     /// A core module.
     CoreCommand(Module),
     /// A component.
     Component(Component),
+}
+
+impl ArtifactKind {
+    /// The engine into which it is loaded.
+    #[must_use]
+    pub fn engine(&self) -> &Engine {
+        match self {
+            Self::CoreCommand(module) => module.engine(),
+            Self::Component(component) => component.engine(),
+        }
+    }
+
+    /// The compiler that made it.
+    #[must_use]
+    pub fn tier(&self) -> Tier {
+        if self.engine().get_strategy() == Some(Strategy::Winch) { Tier::Baseline } else { Tier::Optimised }
+    }
 }
 
 /// The parts of the image's configuration that matter for running it.

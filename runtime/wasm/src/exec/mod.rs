@@ -1,6 +1,7 @@
 //! Commands in containers: finds the program and handles its terminal. The module
 //! [`crate::runtime`] runs it.
 
+pub(crate) mod commands;
 pub(crate) mod file;
 pub(crate) mod terminal;
 

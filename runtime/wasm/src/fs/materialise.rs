@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::inside;
 use super::plan::{Entry, FileGroup, Plan, Root};
 
 /// A preopened directory of the guest.
@@ -22,12 +23,12 @@ pub(crate) struct Preopen {
 pub(crate) struct Materialised {
     /// The preopened directories, `/` first.
     pub preopens: Vec<Preopen>,
-    /// Copies of writable files that are written back when the container ends: from, to.
+    /// Copies of writable files that are written back when the container ends: paths in the guest and on the node.
     copies: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Creates the directories of `plan` under `own`, the container's private directory; `empty` is
-/// the node's shared empty directory; `image` is an archive with the initial content of the root directory.
+/// Creates the directories of `plan` under `own`, the container's private directory;
+/// `image` is an archive with the initial content of the root directory.
 /// Existing files are kept, so the call can be repeated.
 /// # Errors
 /// When a host path does not exist any more or a directory cannot be made.
@@ -35,7 +36,6 @@ pub(crate) fn materialise(
     plan: &Plan,
     working_dir: &str,
     own: &Path,
-    empty: &Path,
     image: Option<&Path>,
 ) -> io::Result<Materialised> {
     let mut made = Materialised::default();
@@ -43,7 +43,7 @@ pub(crate) fn materialise(
     if let Some(archive) = image {
         unpack(archive, plan, own)?;
     }
-    made.preopens.push(root(plan, working_dir, own, empty, image.is_some())?);
+    made.preopens.push(root(plan, working_dir, own)?);
     for entry in &plan.directories {
         if !fs::metadata(&entry.host).map_err(|error| named(&entry.host, &error))?.is_dir() {
             return Err(io::Error::other(format!("{} is no directory any more", entry.host.display())));
@@ -55,7 +55,10 @@ pub(crate) fn materialise(
         });
     }
     for (index, group) in plan.files.iter().enumerate() {
-        files(group, index, own, image.is_some(), &mut made)?;
+        // A directory of its own would hide the working directory, and be read-only like its files.
+        let in_root =
+            image.is_some() || group.parent == "/tmp" || Path::new(working_dir).starts_with(&group.parent);
+        files(group, index, own, in_root, &mut made)?;
     }
     Ok(made)
 }
@@ -89,33 +92,32 @@ fn directory_in(root: &Path, guest: &str) -> Option<PathBuf> {
     (found.is_dir() && found.starts_with(fs::canonicalize(root).ok()?)).then_some(found)
 }
 
-fn root(plan: &Plan, working_dir: &str, own: &Path, empty: &Path, image: bool) -> io::Result<Preopen> {
-    let (host, read_only) = match &plan.root {
-        Root::Mounted(entry) => (entry.host.clone(), entry.read_only),
-        Root::ReadOnly if !image && !plan.files.iter().any(|group| group.parent == "/") => {
-            fs::create_dir_all(empty)?;
-            (empty.to_owned(), true)
-        }
-        Root::ReadOnly => (own.join("root"), true),
-        Root::Writable => {
-            let root = own.join("root");
-            // Mount points must appear when the guest lists their parent directories.
-            let points = plan.directories.iter().map(|entry| entry.guest.as_str());
-            let points = points.chain(plan.files.iter().map(|group| group.parent.as_str()));
-            for point in points.chain([working_dir]) {
-                make_inside(&root, point)?;
-            }
-            (root, false)
-        }
-    };
-    Ok(Preopen { host, guest: "/".to_owned(), read_only })
+fn root(plan: &Plan, working_dir: &str, own: &Path) -> io::Result<Preopen> {
+    let guest = "/".to_owned();
+    if let Root::Mounted(entry) = &plan.root {
+        return Ok(Preopen { host: entry.host.clone(), guest, read_only: entry.read_only });
+    }
+    let host = own.join("root");
+    fs::create_dir_all(&host)?;
+    // Mount points must appear when the guest lists their parent directories.
+    let points = plan.directories.iter().map(|entry| entry.guest.as_str());
+    let points = points.chain(plan.files.iter().map(|group| group.parent.as_str()));
+    for point in points.chain([working_dir, "/etc"]) {
+        make_inside(&host, point)?;
+    }
+    Ok(Preopen { host, guest, read_only: plan.root == Root::ReadOnly })
 }
 
 /// Creates a directory under `root`, unless a link of the image is in the way.
 fn make_inside(root: &Path, guest: &str) -> io::Result<()> {
-    fs::create_dir_all(root)?;
     let mut at = root.to_owned();
     for part in guest.split('/').filter(|part| !part.is_empty()) {
+        if part == ".." {
+            if at != root {
+                at.pop();
+            }
+            continue;
+        }
         at.push(part);
         match fs::symlink_metadata(&at) {
             Ok(found) if found.is_dir() => {}
@@ -126,21 +128,21 @@ fn make_inside(root: &Path, guest: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Places mounted files. Files in the root directory or in a directory of the image are placed there; others get a
+/// Places mounted files. Files in the root directory or (with `in_root`) below it are placed there; others get a
 /// directory of their own.
 fn files(
     group: &FileGroup,
     index: usize,
     own: &Path,
-    image: bool,
+    in_root: bool,
     made: &mut Materialised,
 ) -> io::Result<()> {
     let root = own.join("root");
     let writable = made.preopens.first().is_some_and(|root| !root.read_only);
-    let of_image =
-        if image && (writable || group.read_only) { directory_in(&root, &group.parent) } else { None };
-    let at_top = group.parent == "/" || of_image.is_some();
-    let directory = match of_image {
+    let below =
+        if in_root && (writable || group.read_only) { directory_in(&root, &group.parent) } else { None };
+    let at_top = group.parent == "/" || below.is_some();
+    let directory = match below {
         _ if group.parent == "/" => root,
         Some(found) => found,
         None => own.join("files").join(index.to_string()),
@@ -174,14 +176,14 @@ fn place(
     let exposed = file.read_only && !directory_read_only;
     if target.exists() {
         if !file.read_only && !same_file(&host, &target) {
-            made.copies.push((target, host));
+            made.copies.push((file.guest.clone().into(), host));
         }
         return Ok(());
     }
     if exposed || fs::hard_link(&host, &target).is_err() {
         fs::copy(&host, &target).map_err(|error| named(&host, &error))?;
         if !file.read_only {
-            made.copies.push((target, host));
+            made.copies.push((file.guest.clone().into(), host));
         }
     }
     Ok(())
@@ -202,10 +204,18 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
 /// Writes copies of writable files back to the host after the container has ended.
 pub(crate) fn write_back(made: &Materialised) {
     for (copy, host) in &made.copies {
-        if let Err(error) = fs::copy(copy, host) {
+        if let Err(error) = copy_out(made, copy, host) {
             tracing::warn!(path = %host.display(), %error, "a file that the container changed could not be written back to the host");
         }
     }
+}
+
+/// The guest may have replaced the file, or a directory above it, by a link.
+fn copy_out(made: &Materialised, guest: &Path, host: &Path) -> io::Result<u64> {
+    let missing = io::ErrorKind::NotFound;
+    let directory = inside::directory(made, guest.parent().ok_or(missing)?)?.ok_or(missing)?;
+    let name = guest.file_name().ok_or(missing)?.to_string_lossy();
+    io::copy(&mut inside::file(&directory, &name)?.ok_or(missing)?, &mut fs::File::create(host)?)
 }
 
 #[cfg(test)]
@@ -238,7 +248,7 @@ mod tests {
 
         fn materialise(&self, mounts: &[(Mount, Kind)], read_only_root: bool) -> Materialised {
             let plan = plan(mounts, read_only_root).unwrap();
-            materialise(&plan, "/work", &self.path("own"), &self.path("empty"), None).unwrap()
+            materialise(&plan, "/work", &self.path("own"), None).unwrap()
         }
     }
 
@@ -247,11 +257,30 @@ mod tests {
     }
 
     #[test]
-    fn a_read_only_root_without_files_makes_nothing_of_its_own() {
+    fn a_working_directory_stays_inside_and_writable_beside_a_mounted_file() {
         let node = Node::new();
-        let made = node.materialise(&[], true);
-        assert_eq!(made.preopens, [Preopen { host: node.path("empty"), guest: "/".into(), read_only: true }]);
-        assert!(!node.path("own").exists());
+        let made = node.materialise(&[file("/work/conf", node.file("conf", ""), true)], false);
+        assert_eq!(
+            made.preopens,
+            [Preopen { host: node.path("own/root"), guest: "/".into(), read_only: false }]
+        );
+        materialise(&plan(&[], true).unwrap(), "/a/../../../b", &node.path("own"), None).unwrap();
+        assert!(node.path("own/root/b").exists() && !node.path("b").exists());
+    }
+
+    #[test]
+    fn a_copy_is_written_back_unless_it_became_a_link_to_the_outside() {
+        let node = Node::new();
+        let (log, copy) = (node.file("log", ""), node.path("own/root/log"));
+        let made =
+            Materialised { copies: vec![("/log".into(), log.clone())], ..node.materialise(&[], false) };
+        fs::write(&copy, "bye").unwrap();
+        write_back(&made);
+        fs::remove_file(&copy).unwrap();
+        node.file("other", "not the pod's");
+        std::os::unix::fs::symlink("../../host/other", copy).unwrap();
+        write_back(&made);
+        assert_eq!(fs::read_to_string(log).unwrap(), "bye");
     }
 
     #[test]
@@ -332,7 +361,7 @@ mod tests {
         let materialise = |read_only_root| {
             let own = node.path(if read_only_root { "one" } else { "two" });
             let plan = plan(&mounts, read_only_root).unwrap();
-            materialise(&plan, "/out/work", &own, &node.path("empty"), Some(&image)).unwrap()
+            materialise(&plan, "/out/work", &own, Some(&image)).unwrap()
         };
         for read_only_root in [true, false] {
             let made = materialise(read_only_root);
@@ -353,7 +382,7 @@ mod tests {
     fn a_missing_host_path_is_named() {
         let node = Node::new();
         let plan = plan(&[file("/x", node.path("host/none"), true)], false).unwrap();
-        let error = materialise(&plan, "/", &node.path("own"), &node.path("empty"), None).unwrap_err();
+        let error = materialise(&plan, "/", &node.path("own"), None).unwrap_err();
         assert!(error.to_string().contains("host/none"), "{error}");
     }
 }

@@ -8,9 +8,11 @@
 //! with a hard link to each file (or, across file systems, a
 //! copy that is written back when the container ends).
 
+mod etc;
 pub(crate) mod inside;
 mod materialise;
 mod plan;
 
+pub(crate) use self::etc::NameFiles;
 pub(crate) use self::materialise::{Materialised, Preopen, materialise, write_back};
 pub(crate) use self::plan::{Kind, Plan, plan};

@@ -18,7 +18,7 @@ pub(crate) enum Kind {
 pub(crate) enum Root {
     /// A directory of the container's own, removed with the container.
     Writable,
-    /// An empty directory that cannot be written.
+    /// The same, but it cannot be written.
     ReadOnly,
     /// A mount at `/`.
     Mounted(Entry),

@@ -211,7 +211,7 @@ impl Handler {
 
     /// Creates an instance with its store.
     async fn instantiate(&self, deadline: Instant) -> wasmtime::Result<(Store<Guest>, Proxy)> {
-        let Run::Handler(pre) = &self.program.run else {
+        let Run::Handler(pre) = &self.program.fastest().run else {
             return Err(wasmtime::Error::msg("the image is no HTTP handler"));
         };
         let slot = tokio::time::timeout_at(deadline, self.slots.clone().acquire_owned()).await;

@@ -1,4 +1,4 @@
-//! The interfaces beyond WASI's core (`sdk/wit`): configuration, stores, logging, lifecycle, devices.
+//! The interfaces beyond WASI's core (`sdk/wit`): configuration, stores, logging, lifecycle, devices, TLS.
 //!
 //! An interface is defined when an image that imports it is linked, so that other images do not pay for it.
 
@@ -7,6 +7,8 @@ mod device;
 mod lifecycle;
 mod logging;
 mod store;
+mod tls;
+mod toolbox;
 
 use std::borrow::Cow;
 use std::io;
@@ -36,6 +38,8 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:device/serial@0.1.0", device::serial::define),
     (READINESS, lifecycle::define_readiness),
     (SHUTDOWN, lifecycle::define_shutdown),
+    ("sampan:tls/client@0.1.0", tls::define),
+    ("sampan:toolbox/container", toolbox::define),
     ("spin:key-value/key-value@3.0.0", store::spin::define_v3),
     ("spin:variables/variables@3.0.0", config::define_spin_v3),
     ("wasi:config/runtime@0.2.0-draft", config::define),

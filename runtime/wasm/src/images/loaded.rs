@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::artifact::{Artifact, Digest};
+use crate::engine::Tier;
 
 /// How many images stay loaded that no container uses.
 const RECENT: usize = 4;
@@ -27,10 +28,11 @@ impl Loaded {
         self.0.lock().all.get(id).and_then(Weak::upgrade)
     }
 
-    /// Adds an image, or returns the one that is loaded already.
+    /// Adds an image, or returns the one that is loaded already, unless that has baseline code.
     pub(crate) fn keep(&self, id: Digest, artifact: Artifact) -> Arc<Artifact> {
         let mut tables = self.0.lock();
         let known = tables.all.get(&id).and_then(Weak::upgrade);
+        let known = known.filter(|known| known.kind.tier() == Tier::Optimised);
         let artifact = known.unwrap_or_else(|| Arc::new(artifact));
         tables.all.retain(|_, known| known.strong_count() > 0);
         tables.all.insert(id, Arc::downgrade(&artifact));

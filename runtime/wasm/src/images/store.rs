@@ -89,24 +89,38 @@ impl ImageStore {
         &self.library
     }
 
-    /// The image with this ID, compiled and loaded into memory.
+    /// The image with this ID, compiled and loaded into memory; a large one may have baseline code.
     ///
     /// # Errors
     /// See [`ArtifactError`].
     pub async fn load(&self, image_id: &str) -> Result<Arc<Artifact>, ArtifactError> {
-        let unknown = || ArtifactError::NotFound(image_id.to_owned());
-        let id: Digest = image_id.parse().map_err(|_| unknown())?;
-        if let Some(artifact) = self.loaded.get(&id) {
+        if let Some(artifact) = image_id.parse().ok().and_then(|id| self.loaded.get(&id)) {
             return Ok(artifact);
         }
-        let library = self.library.clone();
-        let found = blocking(move || library.identified(&id)).await;
-        let held = found.map_err(|error| ArtifactError::Damaged(error.full()))?.ok_or_else(unknown)?;
+        let (id, held) = self.identified(image_id).await?;
         self.make_ready(id, held).await
     }
 
+    /// The same with optimised code, however long the compiler takes.
+    ///
+    /// # Errors
+    /// See [`ArtifactError`].
+    pub async fn optimise(&self, image_id: &str) -> Result<Arc<Artifact>, ArtifactError> {
+        let (id, held) = self.identified(image_id).await?;
+        let kind = self.cache.optimise(&held.module).await?;
+        Ok(self.loaded.keep(id, Artifact { kind, flavor: held.module.flavor, config: held.config }))
+    }
+
+    async fn identified(&self, image_id: &str) -> Result<(Digest, Held), ArtifactError> {
+        let unknown = || ArtifactError::NotFound(image_id.to_owned());
+        let id: Digest = image_id.parse().map_err(|_| unknown())?;
+        let library = self.library.clone();
+        let found = blocking(move || library.identified(&id)).await;
+        Ok((id, found.map_err(|error| ArtifactError::Damaged(error.full()))?.ok_or_else(unknown)?))
+    }
+
     async fn make_ready(&self, id: Digest, held: Held) -> Result<Arc<Artifact>, ArtifactError> {
-        let kind = match self.cache.load(&held.module).await {
+        let kind = match self.cache.load_quickest(&held.module).await {
             Err(error @ ArtifactError::Damaged(_)) if held.pulled => {
                 // The next pull then fetches it again.
                 let library = self.library.clone();
@@ -142,6 +156,10 @@ impl ImageStore {
 impl ArtifactSource for ImageStore {
     async fn artifact(&self, image_id: &str) -> Result<Arc<Artifact>, String> {
         self.load(image_id).await.map_err(|error| error.to_string())
+    }
+
+    async fn optimised(&self, image_id: &str) -> Result<Arc<Artifact>, String> {
+        self.optimise(image_id).await.map_err(|error| error.to_string())
     }
 
     async fn named(&self, name: &str) -> Result<Arc<Artifact>, String> {

@@ -1,9 +1,6 @@
 //! The authorities for a guest's requests to the API server. `wasi:http` gives a guest no way to name any.
 
 use http::Uri;
-use tokio_rustls::rustls::RootCertStore;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 use crate::container::Container;
 use crate::fs::inside;
@@ -11,8 +8,8 @@ use crate::fs::inside;
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const MAX_BYTES: usize = 1 << 20;
 
-/// The authorities of the container's service account; `None` for a request to another server, or without an account.
-pub(super) async fn authorities(container: &Container, uri: &Uri) -> Option<RootCertStore> {
+/// The authorities of the container's service account, in PEM; `None` for a request to another server, or without an account.
+pub(super) async fn authorities(container: &Container, uri: &Uri) -> Option<Vec<u8>> {
     let host = uri.host().filter(|_| uri.scheme_str() == Some("https"))?.trim_matches(['[', ']']);
     let launch = container.launched().ok()?;
     let by_name = matches!(host, "kubernetes" | "kubernetes.default" | "kubernetes.default.svc")
@@ -26,7 +23,5 @@ pub(super) async fn authorities(container: &Container, uri: &Uri) -> Option<Root
             Some(account) => inside::read(&account, "ca.crt", MAX_BYTES),
             None => Ok(None),
         });
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&read.await.ok()??).flatten());
-    Some(roots)
+    read.await.ok()?
 }

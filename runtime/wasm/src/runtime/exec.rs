@@ -140,12 +140,14 @@ impl Inner {
         &self,
         container: &Arc<Container>,
         program: Arc<Program>,
-        launch: Launch,
+        mut launch: Launch,
         (stdin, outputs): (Stdin, Outputs),
         interrupt: &CancellationToken,
     ) -> Result<AbortOnDropHandle<Ended>, RuntimeError> {
         let place = self.running.enter(self.facts.max_pods)?;
         let (container, interrupt) = (container.clone(), interrupt.clone());
+        let (number, signalled) = container.commands.add(launch.command_line());
+        launch.number = number;
         let guest = self.threads.batch().spawn(async move {
             let terminal = wasmtime_wasi::cli::IsTerminal::is_terminal(&stdin);
             // A terminal has only one output stream.
@@ -160,6 +162,7 @@ impl Inner {
                         ended => ended,
                     },
                     () = container.ended.cancelled() => Ended::Killed,
+                    Ok(signal) = signalled => Ended::Code(128 + i32::from(signal)),
                     () = interrupt.cancelled() => Ended::Code(INTERRUPTED),
                 },
                 Run::Handler(_) => Ended::CannotRun("the program is an HTTP handler".to_owned()),

@@ -10,8 +10,9 @@ use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, RuntimeErr
 use super::{Inner, Known, io_error, not_found, random_id};
 use crate::command;
 use crate::container::{Container, Making};
+use crate::engine::Tier;
 use crate::exit::Ended;
-use crate::fs::{Kind, Plan, plan};
+use crate::fs::{Kind, NameFiles, Plan, plan};
 use crate::handler::{Handler, listen};
 use crate::host::HostState;
 use crate::host_ports;
@@ -69,9 +70,11 @@ impl Inner {
         host_ports::check(&config).map_err(|why| RuntimeError::Invalid { why })?;
         let program = self.program(&config).await?;
         let mounts = config.mounts.clone();
-        let read_only_root = config.read_only_root;
-        let planned = self
-            .blocking("looking at a container's mounts", move || Ok(plan_mounts(&mounts, read_only_root)))
+        let (read_only_root, pod) = (config.read_only_root, sandbox.config.clone());
+        let (planned, name_files) = self
+            .blocking("looking at a container's mounts", move || {
+                Ok((plan_mounts(&mounts, read_only_root), NameFiles::of(&pod)))
+            })
             .await?;
         let plan = planned.map_err(|why| RuntimeError::Invalid { why })?;
 
@@ -87,6 +90,7 @@ impl Inner {
             log,
             program,
             plan,
+            name_files,
             turns: self.turns.clone(),
             default_memory: self.default_memory,
         };
@@ -96,14 +100,34 @@ impl Inner {
     }
 
     /// Loads and links the container's image.
-    async fn program(&self, config: &ContainerConfig) -> Result<Arc<Program>, RuntimeError> {
+    async fn program(self: &Arc<Self>, config: &ContainerConfig) -> Result<Arc<Program>, RuntimeError> {
         if let Some(program) = self.programs.linked(&config.image_id) {
             return Ok(program);
         }
         let artifact = self.artifacts.artifact(&config.image_id).await;
         let artifact = artifact.map_err(|why| RuntimeError::Invalid { why })?;
         let linked = self.programs.link(&config.image_id, &artifact);
-        linked.map_err(|error| RuntimeError::Invalid { why: format!("image {}: {error:#}", config.image) })
+        let program = linked
+            .map_err(|error| RuntimeError::Invalid { why: format!("image {}: {error:#}", config.image) })?;
+        if artifact.kind.tier() == Tier::Baseline {
+            self.optimise(config, &program);
+        }
+        Ok(program)
+    }
+
+    /// Replaces baseline code in the background. That continues after the container's end, for the next one.
+    fn optimise(self: &Arc<Self>, config: &ContainerConfig, program: &Arc<Program>) {
+        let (image, id, artifacts) = (config.image.clone(), config.image_id.clone(), self.artifacts.clone());
+        let (inner, program) = (Arc::downgrade(self), Arc::downgrade(program));
+        tokio::spawn(async move {
+            let replaced = artifacts.optimised(&id).await.and_then(|optimised| {
+                let Some((inner, program)) = inner.upgrade().zip(program.upgrade()) else { return Ok(()) };
+                inner.programs.replace(&program, &optimised).map_err(|error| format!("{error:#}"))
+            });
+            if let Err(error) = replaced {
+                tracing::warn!(image, error, "the image could not be optimised, and runs slower");
+            }
+        });
     }
 
     pub(super) async fn start(self: &Arc<Self>, id: &ContainerId) -> Result<(), RuntimeError> {

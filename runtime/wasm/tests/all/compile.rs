@@ -18,7 +18,7 @@ use super::images::module;
 
 /// The environment variable with the role of a restarted test program.
 const ROLE: &str = "SAMPAN_TEST_ROLE";
-const MEMORY: u64 = 4 << 30;
+pub(crate) const MEMORY: u64 = 4 << 30;
 
 /// Not a test: the entry point of the test program when it is started in another role.
 #[test]
@@ -26,7 +26,7 @@ fn as_another_process() {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     match std::env::var(ROLE).as_deref() {
         Ok("compile") => {
-            let own = &arguments[arguments.len() - 3..];
+            let own = &arguments[1 + own_arguments().len()..];
             std::process::exit(compile_child(own).into());
         }
         Ok("import") => import_for_ever(Path::new(arguments.last().unwrap())),
@@ -35,7 +35,7 @@ fn as_another_process() {
 }
 
 /// The arguments that run [`as_another_process`].
-fn own_arguments() -> Vec<OsString> {
+pub(crate) fn own_arguments() -> Vec<OsString> {
     ["--exact", "compile::as_another_process", "--nocapture"].map(OsString::from).into()
 }
 
@@ -86,7 +86,7 @@ impl Bench {
     }
 }
 
-fn process(program: &str, arguments: Vec<OsString>, memory: u64) -> Compiler {
+pub(crate) fn process(program: &str, arguments: Vec<OsString>, memory: u64) -> Compiler {
     let environment = vec![(ROLE.into(), "compile".into())];
     Compiler::Process(CompilerProcess { program: program.into(), arguments, environment, memory })
 }

@@ -23,14 +23,14 @@ impl Guest {
     }
 
     /// Mounts the node's folder of this name.
-    fn mount(mut self, name: &str, at: &str) -> Self {
+    pub(crate) fn mount(mut self, name: &str, at: &str) -> Self {
         let host_path = self.node.path(name);
         fs::create_dir_all(&host_path).unwrap();
         self.config.mounts.push(Mount { container_path: at.into(), host_path, read_only: false });
         self
     }
 
-    fn write(&self, path: &str, content: impl AsRef<[u8]>) {
+    pub(crate) fn write(&self, path: &str, content: impl AsRef<[u8]>) {
         sampan_util::file::replace_private(&self.node.path(path), content.as_ref()).unwrap();
     }
 

@@ -7,6 +7,7 @@
     reason = "tests fail loudly"
 )]
 
+mod baseline;
 mod commands;
 mod compile;
 mod conformance;
@@ -19,6 +20,7 @@ mod http;
 mod images;
 mod interfaces;
 mod logs;
+mod mqtt_tls;
 mod node;
 mod oci;
 mod records;

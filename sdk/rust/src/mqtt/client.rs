@@ -134,10 +134,14 @@ impl Client {
         if let Some(event) = self.session.fill(unix_seconds())? {
             return Ok(Some(event));
         }
-        let Options { ref address, timeout, .. } = self.session.options;
+        let Options { ref address, ref tls, timeout, .. } = self.session.options;
         match &mut self.state {
             State::Paused(until) if until.passed() => {
-                self.state = State::Dialing(net::dial(address, timeout)?, Deadline::after(timeout));
+                let dial = match tls {
+                    Some(tls) => tls.dial(address, timeout)?,
+                    None => net::dial(address, timeout)?,
+                };
+                self.state = State::Dialing(dial, Deadline::after(timeout));
             }
             State::Paused(until) => std::thread::sleep(time.min(until.left())),
             State::Dialing(dial, limit) => match dial(time.min(limit.left()))? {

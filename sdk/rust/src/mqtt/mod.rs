@@ -1,4 +1,4 @@
-//! A client for MQTT 3.1.1 and 5 over TCP that keeps its messages on disk until the broker has them.
+//! A client for MQTT 3.1.1 and 5 over TCP or TLS that keeps its messages on disk until the broker has them.
 //!
 //! ```no_run
 //! use std::time::Duration;

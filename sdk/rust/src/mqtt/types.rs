@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::net::Tls;
+
 /// A version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
@@ -87,6 +89,8 @@ pub struct Options {
     pub when_full: WhenFull,
     /// [`Version::V311`].
     pub version: Version,
+    /// `None`: plain TCP. The broker's certificate must name the host of [`Options::address`].
+    pub tls: Option<Tls>,
     /// User name and password.
     pub login: Option<(String, String)>,
     /// The message that the broker publishes if the connection ends without [`super::Client::close`].
@@ -112,6 +116,7 @@ impl Options {
             outbox_bytes: 64 << 20,
             when_full: WhenFull::Refuse,
             version: Version::V311,
+            tls: None,
             login: None,
             will: None,
             keep_alive: 30,

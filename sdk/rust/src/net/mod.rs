@@ -1,11 +1,13 @@
 //! Connections on which every call has a timeout. The sockets of `std::net` have none in WASI.
 
 mod native;
+mod tls;
 mod wasi;
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+pub use self::tls::Tls;
 use crate::host;
 
 /// A stream of bytes in both directions: a TCP connection or a serial port.

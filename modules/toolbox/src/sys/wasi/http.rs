@@ -13,8 +13,14 @@ use crate::sys::{Request, Response};
 pub async fn http(request: Request<'_>) -> io::Result<Response> {
     let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("invalid {what}"));
     let headers = Fields::new();
+    let mut host = None;
     for (name, value) in request.headers {
-        headers.append(name, value.as_bytes()).map_err(|_| invalid("header"))?;
+        match name.to_ascii_lowercase().as_str() {
+            "host" => host = Some(value.as_str()),
+            // Each request has a connection of its own.
+            "connection" => {}
+            _ => headers.append(name, value.as_bytes()).map_err(|_| invalid(&format!("header {name}")))?,
+        }
     }
     let outgoing = OutgoingRequest::new(headers);
     let method = match request.method {
@@ -32,8 +38,10 @@ pub async fn http(request: Request<'_>) -> io::Result<Response> {
     outgoing.set_authority(Some(request.authority)).map_err(|()| invalid("host"))?;
     outgoing.set_path_with_query(Some(request.path)).map_err(|()| invalid("path"))?;
     let body = outgoing.body().map_err(|()| invalid("request"))?;
+    super::container::prepare_request(host, request.tls).map_err(io::Error::other)?;
     let answer = handle(outgoing, None).map_err(error)?;
-    send(body, request.body).await?;
+    // If sending fails, the answer has the reason.
+    let _ = send(body, request.body).await;
     let response = loop {
         match answer.get() {
             Some(Ok(response)) => break response.map_err(error)?,
@@ -78,7 +86,10 @@ fn error(code: ErrorCode) -> io::Error {
         ErrorCode::ConnectionRefused => K::ConnectionRefused.into(),
         ErrorCode::DestinationNotFound => io::Error::new(K::NotFound, "bad address"),
         ErrorCode::DestinationUnavailable | ErrorCode::DestinationIpUnroutable => K::HostUnreachable.into(),
-        ErrorCode::TlsCertificateError => io::Error::other("the server's certificate is not trusted"),
+        ErrorCode::TlsCertificateError => {
+            io::Error::new(K::InvalidData, "the server's certificate is not trusted")
+        }
+        ErrorCode::DestinationIpProhibited => K::PermissionDenied.into(),
         other => io::Error::other(format!("{other:?}")),
     }
 }

@@ -3,6 +3,7 @@
 mod files;
 mod http;
 mod net;
+mod udp;
 
 use std::io;
 use std::time::Duration;
@@ -19,10 +20,11 @@ use wasip2::sockets::tcp::{ShutdownType, TcpSocket};
 pub use self::files::*;
 pub use self::http::http;
 pub use self::net::{Listener, connect, resolve};
+pub use self::udp::Datagrams;
 use super::Time;
 
 #[allow(unsafe_code, missing_docs, clippy::all)]
-mod lifecycle {
+mod generated {
     wit_bindgen::generate!({
         path: "wit",
         world: "toolbox",
@@ -30,7 +32,8 @@ mod lifecycle {
         generate_all,
     });
 }
-use lifecycle::sampan::lifecycle::shutdown;
+use generated::sampan::lifecycle::shutdown;
+pub use generated::sampan::toolbox::container;
 
 /// An event to wait for.
 pub struct Event(Pollable);

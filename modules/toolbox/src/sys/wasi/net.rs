@@ -15,7 +15,7 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 use super::{Event, Input, Output, Owner};
 use crate::reactor;
 
-fn error(code: ErrorCode) -> io::Error {
+pub(super) fn error(code: ErrorCode) -> io::Error {
     use io::ErrorKind as K;
     let kind = match code {
         ErrorCode::ConnectionRefused => K::ConnectionRefused,
@@ -33,7 +33,7 @@ fn error(code: ErrorCode) -> io::Error {
     kind.into()
 }
 
-fn socket_address(address: SocketAddr) -> IpSocketAddress {
+pub(super) fn socket_address(address: SocketAddr) -> IpSocketAddress {
     match address {
         SocketAddr::V4(v4) => {
             let [a, b, c, d] = v4.ip().octets();
@@ -51,12 +51,12 @@ fn socket_address(address: SocketAddr) -> IpSocketAddress {
     }
 }
 
-fn family(address: SocketAddr) -> IpAddressFamily {
+pub(super) fn family(address: SocketAddr) -> IpAddressFamily {
     if address.is_ipv4() { IpAddressFamily::Ipv4 } else { IpAddressFamily::Ipv6 }
 }
 
 /// Repeats a call until its result is not "would block".
-async fn finish<T>(
+pub(super) async fn finish<T>(
     event: impl Fn() -> Event,
     mut call: impl FnMut() -> Result<T, ErrorCode>,
 ) -> io::Result<T> {

@@ -1,0 +1,24 @@
+//! MQTT over TLS.
+
+use std::time::Duration;
+
+use sampan_guest::mqtt::{Client, Event, Message, Options, Qos};
+use sampan_guest::net::Tls;
+
+use crate::{Outcome, shown};
+
+/// Publishes a message of many TLS records; shows whether it comes back unchanged.
+pub fn echo(broker: &str, secret: &str) -> Outcome {
+    let tls = Some(Tls::from_secret(secret.as_ref())?);
+    let mut client = Client::open(Options { tls, ..Options::new(broker, "guest", "/outbox") })?;
+    let sent = Message::new("echo", (0..=250).cycle().take(300_000).collect::<Vec<u8>>());
+    client.subscribe("echo", Qos::AtLeastOnce)?;
+    loop {
+        match client.poll(Duration::from_millis(1)) {
+            Some(Event::Subscribed(_)) => client.publish(&sent)?,
+            Some(Event::Message(received)) => return shown(received.payload == sent.payload),
+            Some(Event::Disconnected(error)) => return Err(error.into()),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! `sampan:tls/client`: the client's side of TLS without I/O. The guest carries the bytes over its own socket.
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+
+use tokio_rustls::rustls::ClientConnection;
+use tokio_rustls::rustls::pki_types::ServerName;
+use wasmtime::ResourceLimiter as _;
+use wasmtime::component::Resource;
+
+use super::{Instance, define_resource, give};
+use crate::memory::StoreMemory;
+use crate::tls::Settings;
+
+/// The most bytes that one call takes in each direction.
+const MAX_BYTES: usize = 64 << 10;
+/// What a session's buffers count against the container's memory limit, in bytes.
+const SESSION_BYTES: usize = 128 << 10;
+
+struct Session {
+    connection: ClientConnection,
+    _memory: StoreMemory,
+}
+
+fn connection(server: String, settings: &Settings) -> Result<ClientConnection, String> {
+    let name = ServerName::try_from(server).map_err(|error| error.to_string())?;
+    let mut connection =
+        ClientConnection::new(settings.config()?, name).map_err(|error| error.to_string())?;
+    // Each call empties the buffers.
+    connection.set_buffer_limit(None);
+    Ok(connection)
+}
+
+/// Returns the decrypted bytes, the bytes for the server, and whether the handshake is complete.
+fn exchange(
+    tls: &mut ClientConnection,
+    mut received: &[u8],
+    plain: &[u8],
+) -> io::Result<(Vec<u8>, Vec<u8>, bool)> {
+    if received.len().max(plain.len()) > MAX_BYTES {
+        return Err(io::Error::other(format!("a call takes at most {MAX_BYTES} bytes")));
+    }
+    let (mut decrypted, mut outgoing) = (Vec::new(), Vec::new());
+    while !received.is_empty() && tls.read_tls(&mut received)? > 0 {
+        tls.process_new_packets().map_err(io::Error::other)?;
+        match tls.reader().read_to_end(&mut decrypted) {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+            _ => {}
+        }
+    }
+    if tls.is_handshaking() && !plain.is_empty() {
+        return Err(io::Error::other("the handshake is not complete"));
+    }
+    tls.writer().write_all(plain)?;
+    while tls.wants_write() {
+        tls.write_tls(&mut outgoing)?;
+    }
+    Ok((decrypted, outgoing, !tls.is_handshaking()))
+}
+
+pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
+    define_resource::<Session>(instance, "session")?;
+    instance.func_wrap("[static]session.open", |mut store, (server, settings): (String, Settings)| {
+        let mut memory = StoreMemory::new(store.data().container().memory.clone());
+        wasmtime::ensure!(
+            memory.memory_growing(0, SESSION_BYTES + settings.size(), None)?,
+            "no memory for TLS"
+        );
+        let session = connection(server, &settings).map(|connection| Session { connection, _memory: memory });
+        Ok((give(store.data_mut(), session)?,))
+    })?;
+    instance.func_wrap(
+        "[method]session.exchange",
+        |mut store, (session, received, plain): (Resource<Session>, Vec<u8>, Vec<u8>)| {
+            let session = store.data_mut().table().get_mut(&session)?;
+            Ok((exchange(&mut session.connection, &received, &plain).map_err(|error| error.to_string()),))
+        },
+    )
+}

@@ -1,0 +1,136 @@
+//! The TLS configurations of guests' connections.
+
+use std::sync::{Arc, LazyLock};
+
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::crypto::{self, CryptoProvider};
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use wasmtime::component::{ComponentType, Lift};
+
+/// The most bytes of all settings together.
+const MAX_BYTES: usize = 1 << 20;
+
+/// The machine's trusted authorities; read once, at the first connection that needs them.
+static MACHINE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
+    if roots.add_parsable_certificates(found.certs).0 == 0 {
+        tracing::warn!(errors = ?found.errors, "no trusted certificates on this machine: https requests of guests fail");
+    }
+    Arc::new(roots)
+});
+
+/// What a guest chooses; see `sdk/wit/deps/tls.wit`.
+#[derive(Default, ComponentType, Lift)]
+#[component(record)]
+pub(crate) struct Settings {
+    authorities: Option<Vec<u8>>,
+    identity: Option<(Vec<u8>, Vec<u8>)>,
+    alpn: Option<String>,
+    insecure: bool,
+}
+
+impl Settings {
+    /// Settings that trust only these authorities, in PEM.
+    pub(crate) fn trusting(authorities: Vec<u8>) -> Self {
+        Self { authorities: Some(authorities), ..Self::default() }
+    }
+
+    /// The bytes of its certificates and keys.
+    pub(crate) fn size(&self) -> usize {
+        let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
+        self.authorities.iter().chain(identity).map(Vec::len).sum()
+    }
+
+    /// The configuration; an error names the setting that is invalid.
+    pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, String> {
+        if self.size() > MAX_BYTES {
+            return Err(format!("the certificates and keys have more than {MAX_BYTES} bytes"));
+        }
+        if self.alpn.as_ref().is_some_and(|name| !(1..=255).contains(&name.len())) {
+            return Err("the name of an application protocol has 1 to 255 bytes".to_owned());
+        }
+        let provider = Arc::new(crypto::ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?;
+        let builder = match &self.authorities {
+            _ if self.insecure => {
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
+            }
+            None => builder.with_root_certificates(MACHINE.clone()),
+            Some(pem) => {
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(
+                    certificates(pem).ok_or("the authorities are no certificates in PEM")?,
+                );
+                builder.with_root_certificates(roots)
+            }
+        };
+        let mut config = match &self.identity {
+            None => builder.with_no_client_auth(),
+            Some((chain, key)) => {
+                let chain = certificates(chain).ok_or("the client's certificate is not in PEM")?;
+                let key = text(key).and_then(|key| PrivateKeyDer::from_pem_slice(key.as_bytes()).ok());
+                let key = key.ok_or("the client's key is no unencrypted key in PEM")?;
+                builder
+                    .with_client_auth_cert(chain, key)
+                    .map_err(|error| format!("the client's certificate: {error}"))?
+            }
+        };
+        config.alpn_protocols.extend(self.alpn.clone().map(String::into_bytes));
+        Ok(Arc::new(config))
+    }
+}
+
+fn text(file: &[u8]) -> Option<String> {
+    sampan_util::text::decode(file).ok()
+}
+
+fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let all: Vec<_> = CertificateDer::pem_slice_iter(text(pem)?.as_bytes()).collect::<Result<_, _>>().ok()?;
+    (!all.is_empty()).then_some(all)
+}
+
+/// Accepts any certificate, if the user has configured that.
+#[derive(Debug)]
+pub(crate) struct AnyCertificate(pub Arc<CryptoProvider>);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = &self.0.signature_verification_algorithms;
+        crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = &self.0.signature_verification_algorithms;
+        crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
