@@ -34,14 +34,14 @@ faults() {
   fi
   rm -r "$disk"
 }
-# An application on a server and two agents, each in a network namespace of its own.
+# An application on a server and two agents, each in a network namespace of its own; a start on a full disk.
 application() {
   install ip iproute2
   local machine="sampan-ci-$$"
   if ip netns add "$machine" 2>/dev/null && ip netns del "$machine"; then
-    cargo test --workspace --test all -- --ignored application::
+    cargo test --workspace --test all -- --ignored --test-threads 1 application:: a_first_start_on_a_full_disk
   else
-    echo "NOT CHECKED: an application on several machines (this machine allows no network namespaces)"
+    echo "NOT CHECKED: an application on several machines, a full disk (this machine allows no network namespaces)"
   fi
 }
 # network_scenario KUBECTL PART...: parts of .ci/network-scenario.

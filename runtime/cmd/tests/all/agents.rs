@@ -312,7 +312,7 @@ async fn answers(url: &str) -> bool {
 }
 
 /// Whether any file below `directory` holds `needle`.
-fn holds(directory: &Path, needle: &[u8]) -> bool {
+pub(crate) fn holds(directory: &Path, needle: &[u8]) -> bool {
     std::fs::read_dir(directory).unwrap().flatten().any(|entry| {
         let path = entry.path();
         if path.is_dir() {

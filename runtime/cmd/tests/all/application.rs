@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
-use crate::agents::{node_ready, until};
+use crate::agents::{create, node_ready, until};
+use crate::cluster::TEST_TIMEOUT;
 use crate::lab::Lab;
 use crate::machine::Machine;
 
@@ -131,6 +132,20 @@ async fn by_its_own_address(lab: &Lab, pods: &Api<Pod>, second: &Machine) {
     }
 }
 
+/// A pod reaches a machine outside the cluster, which has no route to pods: the test's own.
+async fn to_the_outside(lab: &Lab, client: &kube::Client, agent: &Machine) {
+    let listener = tokio::net::TcpListener::bind((lab.outside(), 0)).await.unwrap();
+    let guest = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/testguest.wasm");
+    agent.ok(&["image", "import", "test/guest:1", guest]);
+    let args = ["tcp-send", &listener.local_addr().unwrap().to_string(), "ahoy"];
+    let containers = json!([{"name": "c", "image": "test/guest:1", "args": args}]);
+    let spec = json!({"nodeName": agent.name, "restartPolicy": "Never", "containers": containers});
+    create(client, agent, json!({"metadata": {"name": "outward"}, "spec": spec})).await;
+    let (_, peer) =
+        tokio::time::timeout(TEST_TIMEOUT, listener.accept()).await.expect("the pod connects").unwrap();
+    assert_eq!(peer.ip().to_string(), lab.address(SECOND));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "makes network namespaces, for which it takes root; .ci/run runs it"]
 async fn an_application_is_reached_changed_and_kept_on_several_machines() {
@@ -151,6 +166,8 @@ async fn an_application_is_reached_changed_and_kept_on_several_machines() {
     for agent in [&first, &second] {
         node_ready(&client, agent, "True").await;
     }
+
+    to_the_outside(&lab, &client, &second).await;
 
     // All pods are on the first machine; all machines can reach them.
     let deployments = Api::<Deployment>::default_namespaced(client.clone());

@@ -38,17 +38,15 @@ fn a_port_in_use_is_reported_and_nothing_is_created() {
 }
 
 #[test]
+#[ignore = "mounts a small file system, for which it takes root; .ci/run runs it"]
 fn a_first_start_on_a_full_disk_ends_and_says_so() {
-    // Mounting a small file system needs root.
     let directory = tempfile::tempdir().unwrap();
     let disk = directory.path().join("disk");
     std::fs::create_dir(&disk).unwrap();
     let run = |program: &str, arguments: &[&str]| {
         std::process::Command::new(program).args(arguments).arg(&disk).status().is_ok_and(|s| s.success())
     };
-    if !run("mount", &["-t", "tmpfs", "-o", "size=2m", "tmpfs"]) {
-        return;
-    }
+    assert!(run("mount", &["-t", "tmpfs", "-o", "size=2m", "tmpfs"]));
     let output = sampan()
         .args(["server", "--disable-agent", "--bind-address", "127.0.0.1", "--https-listen-port", "0"])
         .arg("--write-kubeconfig")

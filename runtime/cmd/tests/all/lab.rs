@@ -38,6 +38,11 @@ impl Lab {
         format!("{}.{}", self.net, machine + 1)
     }
 
+    /// The test's own address on the bridge.
+    pub(crate) fn outside(&self) -> String {
+        format!("{}.254", self.net)
+    }
+
     pub(crate) fn namespace(&self, machine: usize) -> &str {
         &self.machines[machine]
     }

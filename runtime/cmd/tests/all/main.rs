@@ -23,6 +23,8 @@ mod etcd;
 mod examples;
 mod exec;
 mod faults;
+mod identities;
+mod inside;
 mod install;
 mod kube_apiserver;
 mod lab;

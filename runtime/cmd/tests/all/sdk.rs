@@ -1,10 +1,14 @@
 //! The SDK in a cluster. The ignored tests build projects, with the toolchains that `.ci/deep languages` installs.
 
+use std::fs::File;
+use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::{Api, ListParams, LogParams, Patch, PatchParams};
+use rustix::fs::{Mode, OFlags};
+use rustix::ioctl::{Getter, Setter, ioctl, opcode};
 use serde_json::json;
 
 use crate::cluster::{Cluster, is_ready, restarts_of, sampan};
@@ -36,6 +40,44 @@ async fn a_pod_follows_its_config_map_and_decides_whether_it_is_ready() {
             .unwrap();
         assert_eq!(restarts_of(&cluster.wait_for("guest", |pod| is_ready(pod) == ready).await), 0);
     }
+}
+
+/// A new pseudo-terminal: the far end of the line, and the port's path.
+#[allow(unsafe_code, reason = "the requests for pseudo-terminals")]
+fn serial_line() -> (File, String) {
+    let far = rustix::fs::open("/dev/ptmx", OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())
+        .unwrap();
+    // SAFETY: TIOCSPTLCK reads an integer, and TIOCGPTN writes one.
+    let number = unsafe {
+        ioctl(&far, Setter::<{ opcode::write::<i32>(b'T', 0x31) }, i32>::new(0)).unwrap();
+        ioctl(&far, Getter::<{ opcode::read::<u32>(b'T', 0x30) }, u32>::new()).unwrap()
+    };
+    (far.into(), format!("/dev/pts/{number}"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_container_that_asks_for_a_serial_port_reads_the_meter_on_it() {
+    let (mut far, port) = serial_line();
+    let cluster = Cluster::start_with(&["--device", &format!("sampan.dev/serial={port}")]).await;
+    let import = ["image", "import", "test/guest:1", &format!("{ROOT}/modules/dist/sdkguest.wasm"), "-d"];
+    assert!(sampan().args(import).arg(cluster.data_dir()).status().unwrap().success());
+    let meter = std::thread::spawn(move || {
+        let mut request = [0; 8];
+        far.read_exact(&mut request).unwrap();
+        far.write_all(&[0x11, 0x03, 0x06, 0xae, 0x41, 0x56, 0x52, 0x43, 0x40, 0x49, 0xad]).unwrap();
+        (request, far)
+    });
+    cluster.create_pod(json!({"metadata": {"name": "p"}, "spec": {"restartPolicy": "Never", "containers": [
+        {"name": "asks", "image": "test/guest:1", "args": ["rtu sampan.dev/serial"], "resources": {"limits": {"sampan.dev/serial": "1"}}},
+        {"name": "other", "image": "test/guest:1", "args": [format!("rtu {port}")]},
+    ]}})).await;
+    cluster.wait_for_phase("p", "Succeeded").await;
+    for (container, part) in [("asks", "[44609, 22098, 17216]"), ("other", "is not granted")] {
+        let of = LogParams { container: Some(container.into()), ..LogParams::default() };
+        let log = cluster.pods().await.logs("p", &of).await.unwrap();
+        assert!(log.contains(part), "{log}");
+    }
+    assert_eq!(meter.join().unwrap().0, [0x11, 0x03, 0x00, 0x6b, 0x00, 0x03, 0x76, 0x87]);
 }
 
 /// Runs a project. Its first build may take longer than a cluster's start, so it is done before.
