@@ -1,12 +1,13 @@
 //! The wasmtime engines of a node and the one place where they are configured.
 //!
 //! The engine for commands has long-lived instances and allocates memory on demand; those for HTTP handlers have
-//! short-lived instances from a pool. Nothing here loads or runs a module.
+//! short-lived instances from a pool. Another one runs the code of the baseline compiler.
+//! Nothing here loads or runs a module.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig};
+use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy};
 
 /// How many handler instances may exist on the node at the same time, including warm ones.
 pub const HANDLER_INSTANCES: u32 = 1_000;
@@ -36,6 +37,27 @@ pub fn config(class: EngineClass) -> Config {
     config.consume_fuel(true);
     config.concurrency_support(class != EngineClass::Handler);
     config
+}
+
+/// Which compiler translates a module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    /// Winch: compiles several times faster, to slower code, and not every module.
+    Baseline,
+    /// Cranelift.
+    Optimised,
+}
+
+impl Tier {
+    /// The configuration of an engine that compiles for this tier.
+    pub(crate) fn config(self, class: EngineClass) -> Config {
+        // One engine runs the baseline code of all classes.
+        let mut config = config(if self == Self::Baseline { EngineClass::Command } else { class });
+        if self == Self::Baseline {
+            config.strategy(Strategy::Winch);
+        }
+        config
+    }
 }
 
 fn pool() -> PoolingAllocationConfig {
@@ -78,6 +100,7 @@ pub struct Engines {
     /// Created for the first module that needs it.
     async_handler: Arc<OnceLock<Engine>>,
     handler: Engine,
+    baseline: Arc<OnceLock<Option<Engine>>>,
     pooled: bool,
 }
 
@@ -92,6 +115,7 @@ impl Engines {
         let (command, handler) = (on_demand(EngineClass::Command)?, pooled(EngineClass::Handler));
         Ok(Self {
             command,
+            baseline: Arc::default(),
             async_handler: Arc::default(),
             pooled: handler.is_some(),
             handler: handler.map_or_else(|| on_demand(EngineClass::Handler), Ok)?,
@@ -108,6 +132,13 @@ impl Engines {
                 self.async_handler.get_or_init(|| pooled(class).unwrap_or_else(|| self.command.clone()))
             }
         }
+    }
+
+    /// The engine for baseline code of all classes, created at the first call; `None` if the baseline compiler does
+    /// not support this machine.
+    #[must_use]
+    pub fn baseline(&self) -> Option<&Engine> {
+        self.baseline.get_or_init(|| Engine::new(&Tier::Baseline.config(EngineClass::Command)).ok()).as_ref()
     }
 
     /// Whether handlers use the pool.

@@ -177,11 +177,10 @@ impl Handler {
             self.container.requests.add();
         }
         let job = Job { request, reply, deadline, answered: answered.clone(), is_probe };
-        match &self.program.run {
-            Run::Handler(ProxyPre::P2(pre)) if !pre.engine().get_concurrency_support() => {
-                self.submit_serial(job)?
-            }
-            _ => self.submit(job)?,
+        if is_serial(self.program.fastest()) {
+            self.submit_serial(job)?;
+        } else {
+            self.submit(job)?;
         }
         let answer = answer.await;
         answered.store(true, Relaxed);
@@ -224,8 +223,12 @@ impl Handler {
     }
 
     /// Creates an instance with its store.
-    async fn instantiate(&self, deadline: Instant) -> wasmtime::Result<(Store<Guest>, Proxy)> {
-        let Run::Handler(pre) = &self.program.run else {
+    async fn instantiate(
+        &self,
+        program: &Program,
+        deadline: Instant,
+    ) -> wasmtime::Result<(Store<Guest>, Proxy)> {
+        let Run::Handler(pre) = &program.run else {
             return Err(wasmtime::Error::msg("the image is no HTTP handler"));
         };
         let slot = tokio::time::timeout_at(deadline, self.slots.clone().acquire_owned()).await;
@@ -260,4 +263,9 @@ impl Handler {
     fn is_pool_full(&self) -> bool {
         self.container.stop.is_cancelled() || self.slots.available_permits() < 100
     }
+}
+
+/// Whether a program's instances run without workers; see [`serial`].
+fn is_serial(program: &Program) -> bool {
+    matches!(&program.run, Run::Handler(ProxyPre::P2(pre)) if !pre.engine().get_concurrency_support())
 }

@@ -149,7 +149,7 @@ impl Counted {
         let idle = handler.serial.idle.lock().instances.pop();
         let mut instance = match idle {
             Some(instance) => instance,
-            None => match Box::pin(handler.instantiate(job.deadline)).await {
+            None => match Box::pin(handler.instantiate(handler.program.fastest(), job.deadline)).await {
                 Ok((store, proxy)) => Instance { store, proxy, served: 0, expires: None },
                 Err(error) => return handler.failed(&error),
             },

@@ -63,7 +63,11 @@ impl Watch {
 /// Runs an instance, beginning with its first request.
 pub(super) async fn work(handler: Arc<Handler>, id: u64, first: Job) {
     let membership = Membership { handler: handler.clone(), id };
-    let (mut store, proxy) = match handler.instantiate(first.deadline).await {
+    // A request that was queued for baseline code stays with it, if the optimised code runs without workers.
+    let program = Some(handler.program.fastest())
+        .filter(|fastest| !super::is_serial(fastest))
+        .unwrap_or(&handler.program);
+    let (mut store, proxy) = match handler.instantiate(program, first.deadline).await {
         Ok(instance) => instance,
         Err(error) => {
             if !error.is::<ExpirationError>() {
