@@ -159,7 +159,7 @@ mod tests {
         let network = loopback();
         assert_eq!(network.net().to_string(), "127.42.0.0/24");
         let address = network.allocate().unwrap()[0];
-        assert!(tokio::net::TcpListener::bind((address, 0)).is_ok());
+        assert!(std::net::TcpListener::bind((address, 0)).is_ok());
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
         let config = RangeConfig { node_index: 213, ..Default::default() };
         let network = PodNetwork::set_up(&config).unwrap();
         let address = network.allocate().unwrap()[0];
-        let bound = tokio::net::TcpListener::bind((address, 0));
+        let bound = std::net::TcpListener::bind((address, 0));
         network.tear_down();
         assert!(bound.is_ok(), "{address} is not local after {:?}", network.how());
     }
