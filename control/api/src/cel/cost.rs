@@ -95,6 +95,12 @@ impl<'a> Estimate<'a> {
                 (0, Size::None)
             }
             Expr::Each(each) => self.each(each),
+            // `transformMapEntry` is parsed as a macro that makes a list, which Kubernetes does not count.
+            Expr::Call { name, arguments, .. } if &**name == "@mergeMaps" => {
+                let (cost, list) = arguments.first().map(|list| self.apart(list)).unwrap_or_default();
+                let cost = cost.saturating_sub(list.length().saturating_mul(NEW_LIST));
+                (cost.saturating_add(NEW_MAP - NEW_LIST), Size::None)
+            }
             _ => {
                 let operands: Vec<Size> = expr.children().into_iter().map(|child| self.add(child)).collect();
                 operation(expr, &operands)

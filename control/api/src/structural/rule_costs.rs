@@ -150,6 +150,7 @@ mod tests {
             ("self.l.filter(x, x == 'a').size() == 1", 315),
             ("self.m.all(k, k.matches('abc') && self.m[k].matches('abc'))", 503),
             ("self.m.all(k, v, v == self.s)", 463),
+            ("self.m.transformMapEntry(i, x, {x: i}).size() > 0", 375),
             ("self.l.isSorted()", 822),
             ("self.s.split(',').size() > 1", 84),
             ("(self.s + 'a').contains('b')", 84),

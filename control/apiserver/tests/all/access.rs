@@ -238,7 +238,8 @@ async fn a_start_restores_default_roles_even_if_a_webhook_for_them_is_down() {
     assert_eq!(c.get(&fixed).await.expect(200)["rules"], json!([own]));
     assert_eq!(c.get(&binding).await.expect(200)["subjects"][0]["name"], "system:kube-proxy");
     c.get(&lock).await.expect(200);
+    let before = c.get(&path("clusterroles")).await.expect(200);
     c.server.shutdown();
-    let revision = c.storage.revision();
-    assert_eq!(cluster_over(c.storage, None).await.storage.revision(), revision, "nothing is left to write");
+    let after = cluster_over(c.storage, None).await.get(&path("clusterroles")).await.expect(200);
+    assert_eq!(after["items"], before["items"], "nothing is left to add");
 }

@@ -134,7 +134,10 @@ async fn servers_read_each_other_and_follow_the_key_and_health_of_the_plugin() {
     let mut watch =
         second.watch(WatchRequest { start, end, from: Revision(second.revision().0 + 1) }).await.unwrap();
     put(&first).await;
-    let events = watch.next().await.unwrap().unwrap().events;
+    let mut events = Vec::new();
+    while events.is_empty() {
+        events = watch.next().await.unwrap().unwrap().events;
+    }
     assert!(matches!(&events[..], [WatchEvent::Put { kv, .. }] if kv.value == "plain text"));
     assert!(!second.is_stale(PLACE.into()).await.unwrap());
 
