@@ -12,6 +12,7 @@ use crate::validation::view::{is_set, list, map, member, non_zero, opt_text, par
 use crate::validation::volumes::source_names;
 
 const NO_EFFECT: &str = "has no effect for WebAssembly containers";
+const NO_OWNERS: &str = "has no effect for WebAssembly containers' files, which have no owners";
 const NOT_YET: &str = "is not acted upon yet";
 
 /// When a field counts as used.
@@ -56,11 +57,11 @@ const POD: &[Row] = &[
     Row(&["resourceClaims"], When::Filled, "no driver for devices runs in this cluster: the pod waits"),
     Row(&["workloadRef"], When::Present, "workloads are not known yet"),
     Row(&["os", "name"], When::OtherThan("linux"), "no node of this cluster runs that system"),
-    Row(&["securityContext", "runAsUser"], When::Present, NO_EFFECT),
-    Row(&["securityContext", "runAsGroup"], When::Present, NO_EFFECT),
-    Row(&["securityContext", "fsGroup"], When::Present, NO_EFFECT),
+    Row(&["securityContext", "runAsUser"], When::Present, NO_OWNERS),
+    Row(&["securityContext", "runAsGroup"], When::Present, NO_OWNERS),
+    Row(&["securityContext", "fsGroup"], When::Present, NO_OWNERS),
     Row(&["securityContext", "fsGroupChangePolicy"], When::Present, NO_EFFECT),
-    Row(&["securityContext", "supplementalGroups"], When::Filled, NO_EFFECT),
+    Row(&["securityContext", "supplementalGroups"], When::Filled, NO_OWNERS),
     Row(&["securityContext", "supplementalGroupsPolicy"], When::Present, NO_EFFECT),
     Row(&["securityContext", "seLinuxOptions"], When::Present, NO_EFFECT),
     Row(&["securityContext", "seLinuxChangePolicy"], When::Present, NO_EFFECT),
@@ -82,8 +83,8 @@ const CONTAINER: &[Row] = &[
     Row(&["securityContext", "privileged"], When::True, NO_EFFECT),
     Row(&["securityContext", "allowPrivilegeEscalation"], When::True, NO_EFFECT),
     Row(&["securityContext", "capabilities", "add"], When::Filled, NO_EFFECT),
-    Row(&["securityContext", "runAsUser"], When::Present, NO_EFFECT),
-    Row(&["securityContext", "runAsGroup"], When::Present, NO_EFFECT),
+    Row(&["securityContext", "runAsUser"], When::Present, NO_OWNERS),
+    Row(&["securityContext", "runAsGroup"], When::Present, NO_OWNERS),
     Row(&["securityContext", "procMount"], When::OtherThan("Default"), NO_EFFECT),
     Row(&["securityContext", "seLinuxOptions"], When::Present, NO_EFFECT),
     Row(&["securityContext", "seccompProfile"], When::Present, NO_EFFECT),
