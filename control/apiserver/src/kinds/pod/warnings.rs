@@ -240,7 +240,7 @@ mod tests {
             (json!({"hostUsers": false}), "spec.hostUsers: has no effect for WebAssembly containers"),
             (
                 json!({"securityContext": {"fsGroup": 0}}),
-                "spec.securityContext.fsGroup: has no effect for WebAssembly containers",
+                "spec.securityContext.fsGroup: has no effect for WebAssembly containers' files, which have no owners",
             ),
             (
                 json!({"dnsConfig": {"options": [{"name": "ndots"}, {"name": "rotate"}]}}),
