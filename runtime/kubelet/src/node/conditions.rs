@@ -96,13 +96,14 @@ fn clock(skew: SignedDuration) -> Finding {
     Finding { type_, holds: true, reason: "ClockDiffersFromServers", message }
 }
 
-/// A time span in words, rounded so much that the text rarely changes.
+/// A time span in words. Clocks are often wrong by whole hours or years, so the text does not change near those.
 fn roughly(span: std::time::Duration) -> String {
     let seconds = span.as_secs();
-    let units = [(365 * 86_400, "years"), (86_400, "days"), (3600, "hours")];
-    let fitting = units.into_iter().find(|(length, _)| seconds >= 2 * length);
-    let (length, unit) = fitting.unwrap_or((60, "minutes"));
-    format!("{} {unit}", seconds.div_ceil(length))
+    let units = [(365 * 86_400, "year"), (86_400, "day"), (3600, "hour")];
+    let fitting = units.into_iter().find(|(length, _)| seconds >= length + length * 3 / 4);
+    let (length, unit) = fitting.unwrap_or((60, "minute"));
+    let count = seconds.saturating_add(length / 2) / length;
+    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 
 /// The conditions with their times: a condition that has not changed keeps its transition time.
@@ -156,9 +157,14 @@ mod tests {
         };
         assert!(find(&Measured::default()).iter().all(|f| f.type_ != "ClockSkew"));
         assert_eq!(known(-60), (false, "the clock agrees with the servers'".into()));
-        assert_eq!(known(61), (true, "the clock is about 2 minutes behind the servers'".into()));
-        assert_eq!(known(-7100), (true, "the clock is about 119 minutes ahead of the servers'".into()));
+        assert_eq!(known(61), (true, "the clock is about 1 minute behind the servers'".into()));
+        assert_eq!(known(-7100), (true, "the clock is about 2 hours ahead of the servers'".into()));
         assert_eq!(known(90_000_000).1, "the clock is about 3 years behind the servers'");
+        for (whole, text) in [(3600, "60 minutes"), (7200, "2 hours"), (6 * 365 * 86_400, "6 years")] {
+            for measured in [whole - 1, whole, whole + 1] {
+                assert_eq!(known(measured).1, format!("the clock is about {text} behind the servers'"));
+            }
+        }
     }
 
     #[test]
