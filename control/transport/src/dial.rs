@@ -5,14 +5,14 @@
 //! notice a peer that is back only after as long as the peer was away. So new handshakes begin beside
 //! those under way, which may still succeed where the round trip is long.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -46,7 +46,7 @@ const NO_NAME: &str = "sampan";
 /// The peer to reach, and its addresses.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// "host:port" each, tried in this order and resolved anew each time.
+    /// "host:port" each, resolved anew each time and tried in this order; a name joins in when it is resolved.
     pub addresses: Vec<String>,
     /// The role that the machine must have.
     pub role: Role,
@@ -79,14 +79,13 @@ pub(crate) async fn connect(
     if target.addresses.is_empty() {
         return Err(TransportError::Settings("no address to connect to".to_owned()));
     }
-    let (found, failures) = resolve(&target.addresses).await;
-    let attempts = plan(&found, target.allow_tcp);
+    let lookups: FuturesUnordered<_> = target.addresses.iter().map(|name| resolve(name)).collect();
     let expected = Expected { role: target.role, key: target.key };
     let again = match core.config.identity.own().role {
         Role::Server => SERVER_AGAIN,
         Role::Node => AGAIN,
     };
-    race(attempts, failures, |attempt| {
+    race(lookups, target.allow_tcp, |attempt| {
         let (core, endpoint) = (Arc::clone(core), endpoint.clone());
         let time_limit = core.config.handshake_timeout;
         Box::pin(async move {
@@ -108,62 +107,55 @@ pub(crate) async fn connect(
     .await
 }
 
-async fn resolve(addresses: &[String]) -> (Vec<(String, SocketAddr)>, Vec<TransportError>) {
-    let lookups = addresses.iter().map(|address| async move {
-        (address, timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await)
-    });
-    let (mut found, mut failures) = (Vec::new(), Vec::new());
-    for (name, looked_up) in futures::future::join_all(lookups).await {
-        match looked_up {
-            Ok(Ok(addresses)) => found.extend(addresses.map(|address| (name.clone(), address))),
-            Ok(Err(error)) => failures.push(TransportError::Unreachable(format!("{name} ({error})"))),
-            Err(_) => failures.push(TransportError::Unreachable(format!("{name} (no answer from DNS)"))),
-        }
+/// A name with its addresses.
+type Resolved = Result<(String, Vec<SocketAddr>), TransportError>;
+
+async fn resolve(name: &str) -> Resolved {
+    match timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
+        Ok(Ok(addresses)) => Ok((name.to_owned(), addresses.collect())),
+        Ok(Err(error)) => Err(TransportError::Unreachable(format!("{name} ({error})"))),
+        Err(_) => Err(TransportError::Unreachable(format!("{name} (no answer from DNS)"))),
     }
-    (found, failures)
 }
 
-/// Every address once over QUIC, then once over TCP.
-fn plan(found: &[(String, SocketAddr)], allow_tcp: bool) -> VecDeque<Attempt> {
-    let kinds = [Kind::Quic, Kind::Tcp];
-    let kinds = kinds.into_iter().filter(|kind| *kind == Kind::Quic || allow_tcp);
-    let mut attempts: VecDeque<Attempt> = VecDeque::new();
-    for kind in kinds {
-        for (name, address) in found {
-            if !attempts.iter().any(|a| a.kind == kind && a.address == *address) {
-                attempts.push_back(Attempt { kind, name: name.clone(), address: *address });
-            }
-        }
-    }
-    attempts
-}
-
-/// Starts attempts one after the other, each a little after the one before or as soon as one failed.
+/// Tries every address once over QUIC, then once over TCP: each attempt starts a little after the one before, or as
+/// soon as one failed. No address waits for the lookup of another, since sites without uplink often have no DNS.
 async fn race<T>(
-    mut waiting: VecDeque<Attempt>,
-    mut failures: Vec<TransportError>,
+    mut lookups: impl Stream<Item = Resolved> + Unpin,
+    allow_tcp: bool,
     start: impl Fn(Attempt) -> BoxFuture<'static, Result<T, TransportError>>,
 ) -> Result<T, TransportError> {
-    let begun = Instant::now();
-    let mut next_at = begun;
-    let mut running = FuturesUnordered::new();
+    let (mut quic, mut tcp) = (VecDeque::new(), VecDeque::new());
+    let (mut known, mut failures, mut running) = (HashSet::new(), Vec::new(), FuturesUnordered::new());
+    // When the next attempt may start, and the first over TCP.
+    let (mut next_at, mut tcp_at) = (Instant::now(), None);
     loop {
+        let due = tcp_at.filter(|_| quic.is_empty()).map_or(next_at, |at| next_at.max(at));
         tokio::select! {
-            Some(ended) = running.next(), if !running.is_empty() => match ended {
+            biased;
+            Some(found) = lookups.next() => match found {
+                Ok((name, addresses)) => {
+                    for address in addresses.into_iter().filter(|address| known.insert(*address)) {
+                        let attempt = |kind| Attempt { kind, name: name.clone(), address };
+                        quic.push_back(attempt(Kind::Quic));
+                        tcp.extend(allow_tcp.then(|| attempt(Kind::Tcp)));
+                    }
+                }
+                Err(error) => failures.push(error),
+            },
+            Some(ended) = running.next() => match ended {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
                     failures.push(error);
-                    next_at = Instant::now();
+                    (next_at, tcp_at) = (Instant::now(), None);
                 }
             },
-            () = sleep_until(next_at), if !waiting.is_empty() => {
-                if let Some(attempt) = waiting.pop_front() {
-                    running.push(start(attempt));
+            () = sleep_until(due), if !(quic.is_empty() && tcp.is_empty()) => {
+                if !quic.is_empty() {
+                    tcp_at.get_or_insert(Instant::now() + TCP_AFTER);
                 }
+                running.extend(quic.pop_front().or_else(|| tcp.pop_front()).map(&start));
                 next_at = Instant::now() + STAGGER;
-                if waiting.front().is_some_and(|next| next.kind == Kind::Tcp) {
-                    next_at = next_at.max(begun + TCP_AFTER);
-                }
             }
             else => return Err(most_informative(failures)),
         }
@@ -290,20 +282,24 @@ mod tests {
     use super::*;
     use parking_lot::Mutex;
 
-    fn found(addresses: &[&str]) -> Vec<(String, SocketAddr)> {
-        addresses.iter().map(|a| ((*a).to_owned(), a.parse().unwrap())).collect()
+    fn found(addresses: &[&str]) -> impl Stream<Item = Resolved> + Unpin {
+        futures::stream::iter(addresses.iter().map(|a| Ok(((*a).to_owned(), vec![a.parse().unwrap()]))))
     }
 
-    #[test]
-    fn quic_goes_first_and_no_address_twice() {
-        let found = found(&["10.0.0.1:1", "10.0.0.2:1", "10.0.0.1:1"]);
-        let kinds = |allow| {
-            plan(&found, allow).iter().map(|a| (a.kind, a.address.ip().to_string())).collect::<Vec<_>>()
-        };
-        let (one, two) = ("10.0.0.1".to_owned(), "10.0.0.2".to_owned());
-        let quic = vec![(Kind::Quic, one.clone()), (Kind::Quic, two.clone())];
-        assert_eq!(kinds(false), quic);
-        assert_eq!(kinds(true), [quic, vec![(Kind::Tcp, one), (Kind::Tcp, two)]].concat());
+    #[tokio::test(start_paused = true)]
+    async fn an_address_does_not_wait_for_the_lookup_of_another() {
+        let lookups = found(&["10.0.0.1:1"]).chain(futures::stream::pending());
+        let ended = race(lookups, true, |attempt| Box::pin(async move { Ok(attempt.kind) }));
+        assert_eq!(timeout(STAGGER, ended).await.unwrap().unwrap(), Kind::Quic);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tcp_is_tried_only_if_it_is_allowed() {
+        let ended = race::<()>(found(&["10.0.0.1:1"]), false, |attempt| {
+            assert_eq!(attempt.kind, Kind::Quic);
+            Box::pin(async move { Err(TransportError::Unreachable(attempt.name)) })
+        });
+        assert!(ended.await.is_err());
     }
 
     /// What was started when (ms), with attempts that take `took` (ms) and end as `ends` says.
@@ -311,7 +307,7 @@ mod tests {
         let started = Arc::new(Mutex::new(Vec::new()));
         let begun = Instant::now();
         let seen = Arc::clone(&started);
-        let ended = race(plan(&found(&["10.0.0.1:1", "10.0.0.2:1"]), true), Vec::new(), move |attempt| {
+        let ended = race(found(&["10.0.0.1:1", "10.0.0.2:1", "10.0.0.1:1"]), true, move |attempt| {
             let at = u64::try_from(begun.elapsed().as_millis()).unwrap();
             seen.lock().push((at, attempt.kind));
             Box::pin(async move {
@@ -374,10 +370,8 @@ mod tests {
 
     #[tokio::test]
     async fn names_that_do_not_resolve_are_named() {
-        let (found, failures) = resolve(&["nowhere.invalid:1".to_owned(), "127.0.0.1:7".to_owned()]).await;
-        assert_eq!(found, [("127.0.0.1:7".to_owned(), "127.0.0.1:7".parse().unwrap())]);
-        assert!(
-            matches!(&failures[..], [TransportError::Unreachable(text)] if text.contains("nowhere.invalid"))
-        );
+        assert_eq!(resolve("127.0.0.1:7").await.unwrap().1, ["127.0.0.1:7".parse().unwrap()]);
+        let failed = resolve("nowhere.invalid:1").await;
+        assert!(matches!(failed, Err(TransportError::Unreachable(text)) if text.contains("nowhere.invalid")));
     }
 }
