@@ -44,6 +44,9 @@ struct Known {
     members: BTreeMap<MemberId, Member>,
     /// The log entry of the membership in effect.
     effective: Option<LogPosition>,
+    /// That of the last one with this member in it. Streams name this one, so that the others report a removal also
+    /// to a member that has received it, and that would never learn whether it was committed.
+    belonged: Option<LogPosition>,
     /// The newest committed membership.
     committed: Settled,
 }
@@ -111,7 +114,7 @@ impl Directory {
     /// The opening of a stream to `to`.
     pub(crate) fn open(&self, to: MemberId, kind: Kind) -> Open {
         let known = self.known.read();
-        let (cluster, membership) = (known.cluster, known.effective);
+        let (cluster, membership) = (known.cluster, known.belonged.or(known.effective));
         Open { version: self.newest.number(), cluster, from: self.id, to, membership, kind }
     }
 
@@ -139,6 +142,9 @@ impl Directory {
         if at > known.effective && members.contains_key(&self.id) {
             // This member was added again.
             self.removed.send_if_modified(std::mem::take);
+        }
+        if members.contains_key(&self.id) {
+            known.belonged = at;
         }
         if !members.is_empty() {
             known.members = members;
@@ -292,6 +298,25 @@ mod tests {
         assert_eq!(directory.admit(&open(2, None), 2), Ok(()));
         directory.set_level(Level::OLDEST);
         assert_eq!(directory.level(), Level::of_number(2), "it never goes down");
+    }
+
+    #[test]
+    fn a_member_that_has_received_its_removal_is_refused_once_that_is_committed() {
+        let membership = |index, ids: &[MemberId]| {
+            let records: BTreeMap<_, _> =
+                ids.iter().map(|&id| (id, Member { id, ..Member::default() })).collect();
+            let members = Membership::new(vec![ids.iter().copied().collect()], records).unwrap();
+            StoredMembership::new(Some(convert::log_id(LogPosition { term: 1, index })), members)
+        };
+        let (both, one) = (membership(5, &[1, 2]), membership(9, &[1]));
+        let [stays, leaves] = [1, 2].map(|id| Directory::new(id, US, Level::NEWEST));
+        for directory in [&stays, &leaves] {
+            directory.learn(&both, &both);
+            directory.learn(&one, &both);
+        }
+        assert_eq!(stays.admit(&leaves.open(1, Kind::Call), 2), Ok(()));
+        stays.learn(&one, &one);
+        assert_eq!(stays.admit(&leaves.open(1, Kind::Call), 2), Err(Refusal::Removed));
     }
 
     #[test]

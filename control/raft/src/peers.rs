@@ -133,11 +133,11 @@ pub(crate) async fn exchange<P: Peers + ?Sized>(
 
 /// A stream of messages to a member, or from one.
 pub struct Link {
-    /// Messages to it.
+    /// The other member.
     pub member: MemberId,
-    /// Messages from it.
+    /// Messages to it.
     pub outgoing: Box<dyn Outgoing>,
-    /// From it.
+    /// Messages from it.
     pub incoming: Box<dyn Incoming>,
 }
 

@@ -113,7 +113,7 @@ async fn serve_link(core: &Arc<Core>, from: MemberId, open: &Open, mut link: Lin
             Kind::Call => one_call(core, link).await,
             Kind::Append => appends(core, link).await,
             Kind::Snapshot => snapshot_stream::receive(core, link).await,
-            Kind::Forward => requests(core, link).await,
+            Kind::Forward => requests(core, open, link).await,
             Kind::Volatile => volatile_sync::serve(core, link).await,
         }
     };
@@ -247,7 +247,7 @@ async fn next_append(
 }
 
 /// Requests for the leader: each is answered when it is done.
-async fn requests(core: &Arc<Core>, link: Link) -> Result<(), PeerError> {
+async fn requests(core: &Arc<Core>, open: &Open, link: Link) -> Result<(), PeerError> {
     let Link { member, outgoing, mut incoming } = link;
     let (answers, queue) = mpsc::channel(ANSWERS);
     let writer = tokio::spawn(write_answers(outgoing, queue));
@@ -259,6 +259,10 @@ async fn requests(core: &Arc<Core>, link: Link) -> Result<(), PeerError> {
             Ok(None) => break Ok(()),
             Err(error) => break Err(error),
         };
+        // A member that was removed since opens another stream, and is told so.
+        if let Err(Refusal::Removed | Refusal::NotMember) = core.directory.admit(open, member) {
+            break Ok(());
+        }
         let Ok(turn) = Arc::clone(&turns).acquire_owned().await else { break Ok(()) };
         let (core, answers) = (Arc::clone(core), answers.clone());
         tokio::spawn(async move {

@@ -38,7 +38,8 @@ async fn an_agent_fetches_new_authorities_from_a_server_that_came_after_it() {
         new.run(&["member", "remove", "s1"]).status.success().then_some(())
     })
     .await;
-    old.kill();
+    let last = old.ended();
+    assert!(last.contains("removed"), "{last}");
     reached(&new, &agent).await;
 
     // A running agent asks once an hour, and one that starts asks at once.
