@@ -10,6 +10,7 @@ use sampan_apiserver::{ApiServer, Attributes, Authorizer, Config, Decision, Mode
 use sampan_pki::{Pki, ServingNames};
 use sampan_util::file;
 use serde_json::{Value, json};
+use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -90,14 +91,13 @@ impl LocalApi {
         config.authorizer = Arc::new(ReadOnly);
         config.nodes = Some(Arc::new(router));
         config.mode = Mode::ReadOnlyCopy;
-        let server = ApiServer::new(config).await.map_err(|error| failed(error.into()))?;
         let kubeconfig = directory.join("kubeconfig.yaml");
         let text = pki.admin_kubeconfig(&format!("https://{address}"));
         file::replace_private(&kubeconfig, text.as_bytes())
             .map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?;
         let server = tokio::spawn(async move {
-            if let Err(error) = server.serve(listener, shutdown).await {
-                tracing::error!(error = &error as &dyn std::error::Error, "the node's local API failed");
+            if let Err(error) = serve(listener, config, &pki, shutdown).await {
+                tracing::error!(error = &*error as &dyn std::error::Error, "the node's local API failed");
             }
         });
         Ok(Self { address, kubeconfig, server })
@@ -108,6 +108,24 @@ impl LocalApi {
         // A panic has been logged already.
         drop(self.server.await);
     }
+}
+
+/// Starts the API server when its first client connects: its cache is a second copy of the mirror, which most nodes
+/// never need.
+async fn serve(
+    listener: TcpListener,
+    config: Config,
+    pki: &Pki,
+    shutdown: CancellationToken,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    #[expect(deprecated, reason = "its descriptor must stay the same one, and a listener's does")]
+    let listener = AsyncFd::new(listener.into_std()?)?;
+    if shutdown.run_until_cancelled(listener.readable()).await.transpose()?.is_none() {
+        return Ok(());
+    }
+    pki.renew_due(pki.now())?;
+    let server = ApiServer::new(config).await?;
+    Ok(server.serve(TcpListener::from_std(listener.into_inner())?, shutdown).await?)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod contents;
 mod seal;
 mod store;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
@@ -37,9 +38,6 @@ use store::CopyStore;
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many missing objects are remembered; then the list is cleared.
 const MAX_ABSENT: usize = 4096;
-/// A buffer of this size is mapped on its own: only its used pages take memory, and only until it is dropped. The
-/// allocator would keep a smaller one, once for each thread that has written the file.
-const MAPPED: usize = 33 << 20;
 /// The pause after a failed write.
 const RETRY: Duration = Duration::from_secs(60);
 
@@ -68,11 +66,16 @@ pub struct Mirror {
     store: Arc<CopyStore>,
     /// Config maps and secrets that do not exist according to a server.
     absent: Mutex<BTreeSet<Bytes>>,
+    /// For each kind that is being listed in pages: the token of the next page, and the objects that no page had yet.
+    lists: Mutex<BTreeMap<String, (String, Places)>>,
     saving: Mutex<Saving>,
     wake: Notify,
     /// Increases when pods are added or removed.
     pods: watch::Sender<u64>,
 }
+
+/// Namespaces and names of objects.
+type Places = BTreeSet<(String, String)>;
 
 /// When the file is written next.
 #[derive(Debug, Default)]
@@ -115,6 +118,7 @@ impl Mirror {
             sent: Mutex::default(),
             store,
             absent: Mutex::default(),
+            lists: Mutex::default(),
             saving: Mutex::new(saving),
             wake: Notify::new(),
             pods: watch::Sender::new(0),
@@ -216,18 +220,37 @@ impl Mirror {
         absent.insert(key.clone());
     }
 
-    /// Stores a complete list: objects of the kind that are missing in it were deleted.
-    pub fn replace(&self, resource: &Resource, objects: Vec<Value>) {
-        let listed: BTreeSet<(String, String)> = objects.iter().map(place).collect();
-        for held in self.list(resource) {
-            let (namespace, name) = place(&held);
-            if !listed.contains(&(namespace.clone(), name.clone())) {
-                self.remove(resource, &namespace, &name);
+    /// Stores a page of a list of all objects of a kind. `from` is the continue token that asked for it and `next` the
+    /// one that it carries; they are empty for the first and the last page. Objects that no page has were deleted.
+    pub fn put_page(&self, resource: &Resource, objects: Vec<Value>, from: &str, next: &str) {
+        let mut lists = self.lists.lock();
+        let unseen = match lists.entry(resource.qualified()) {
+            _ if from.is_empty() => Some(self.places(resource)),
+            Entry::Occupied(list) if list.get().0 == from => Some(list.remove().1),
+            // Another list of the kind has begun since.
+            _ => None,
+        };
+        if let Some(mut unseen) = unseen {
+            for object in &objects {
+                unseen.remove(&place(object));
+            }
+            if next.is_empty() {
+                unseen.iter().for_each(|(namespace, name)| self.remove(resource, namespace, name));
+            } else {
+                lists.insert(resource.qualified(), (next.to_owned(), unseen));
             }
         }
         for object in objects {
             self.put(resource, object);
         }
+    }
+
+    fn places(&self, resource: &Resource) -> Places {
+        let Some(prefix) = stored::prefix(resource, "") else { return Places::new() };
+        let held = self.held.lock();
+        let keys = held.rows.keys().filter_map(|key| std::str::from_utf8(key).ok()?.strip_prefix(&prefix));
+        let places = keys.map(|key| key.split_once('/').unwrap_or(("", key)));
+        places.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect()
     }
 
     /// Applies a change that the node itself made and could not send: the resourceVersion
@@ -388,8 +411,7 @@ impl Mirror {
         if self.saving.lock().written == hash {
             return Ok(());
         }
-        let plain =
-            postcard::to_extend(contents, Vec::with_capacity(MAPPED)).map_err(std::io::Error::other)?;
+        let plain = postcard::to_stdvec(contents).map_err(std::io::Error::other)?;
         file::replace_private(&self.path, &self.seal.seal(plain).map_err(std::io::Error::other)?)?;
         if let Some(first) = contents.left_out.first() {
             tracing::warn!(

@@ -32,6 +32,8 @@ pub(crate) struct CopyStore {
 struct State {
     rows: BTreeMap<Bytes, KeyValue>,
     revision: u64,
+    /// The revision at which the API server last loaded its cache, which ignores changes up to that one.
+    loaded: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +53,9 @@ impl CopyStore {
         let mut state = self.state.write();
         let own = revision.unwrap_or(state.revision + 1);
         let previous = state.rows.get(&key).cloned();
+        if previous.as_ref().is_some_and(|held| held.mod_revision.0 == own && held.value == value) {
+            return;
+        }
         let kv = KeyValue {
             key: key.clone(),
             value,
@@ -61,7 +66,12 @@ impl CopyStore {
         };
         state.rows.insert(key, kv.clone());
         state.revision = state.revision.max(own);
-        self.notify(&state, WatchEvent::Put { kv, previous });
+        if own > state.loaded {
+            return self.notify(&state, WatchEvent::Put { kv, previous });
+        }
+        // An old object that the node needs only now. The cache must load again, also if it is just loading.
+        state.revision += 1;
+        drop(self.changes.send(Change::Reset(Revision(state.revision))));
     }
 
     /// Removes a copy.
@@ -125,7 +135,7 @@ impl Storage for CopyStore {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
-        let state = self.state.read();
+        let mut state = self.state.write();
         let current = Revision(state.revision);
         match request.revision {
             Some(requested) if requested > current => {
@@ -134,7 +144,8 @@ impl Storage for CopyStore {
             Some(requested) if requested < current => {
                 return Err(StorageError::Compacted { requested, oldest: current });
             }
-            _ => {}
+            Some(requested) => state.loaded = requested.0,
+            None => {}
         }
         let from = (Bound::Included(request.start.as_ref()), Bound::Unbounded);
         let rows = state.rows.range::<[u8], _>(from).map(|(_, kv)| kv);
@@ -235,6 +246,19 @@ mod tests {
         let future = store.range(RangeRequest::prefix("/").at(Revision(10))).await;
         assert!(matches!(future, Err(StorageError::Future { .. })));
         assert!(store.txn(Txn::default()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_object_that_is_older_than_a_loaded_cache_makes_it_load_again() {
+        let store = filled();
+        let RangeRequest { start, end, .. } = RangeRequest::prefix("/");
+        store.range(RangeRequest::prefix("/").at(Revision(9))).await.unwrap();
+        store.put("/a/2".into(), "y".into(), Some(5));
+        let request = WatchRequest { start, end, from: Revision(10) };
+        let watch = store.watch(request.clone()).await.expect("the same object again is no change");
+        store.put("/a/3".into(), "old".into(), Some(2));
+        assert!(matches!(watch.skip(1).next().await, Some(Err(StorageError::Compacted { .. }))));
+        assert!(store.watch(request).await.is_err());
     }
 
     #[tokio::test]

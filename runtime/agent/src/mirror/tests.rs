@@ -186,10 +186,26 @@ fn objects_that_are_missing_in_a_list_are_removed() {
     for name in ["a", "b", "c"] {
         mirror.put(resource("pods"), pod(name, "1"));
     }
-    mirror.replace(resource("pods"), vec![pod("b", "2"), pod("d", "3")]);
+    mirror.put_page(resource("pods"), vec![pod("b", "2"), pod("d", "3")], "", "");
     let names: Vec<_> =
         mirror.list(resource("pods")).iter().map(|pod| pod["metadata"]["name"].clone()).collect();
     assert_eq!(names, ["b", "d"]);
+}
+
+#[test]
+fn a_list_in_pages_removes_what_none_of_them_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let mirror = open(dir.path());
+    let page = |names: &str, from, next| -> String {
+        let pods = names.chars().map(|name| pod(&name.to_string(), "1")).collect();
+        mirror.put_page(resource("pods"), pods, from, next);
+        mirror.list(resource("pods")).iter().map(|pod| ObjectMeta::of(pod).name()).collect()
+    };
+    page("abcde", "", "");
+    assert_eq!(page("a", "", "second"), "abcde");
+    assert_eq!(page("e", "of another list", ""), "abcde");
+    assert_eq!(page("c", "second", "third"), "abcde");
+    assert_eq!(page("ef", "third", ""), "acef");
 }
 
 #[test]

@@ -42,8 +42,8 @@ pub(crate) struct Ask {
     /// Empty for the object itself.
     pub(crate) subresource: String,
     pub(crate) wanted: Wanted,
-    /// Whether this is a later part of a list that is read in parts.
-    pub(crate) continued: bool,
+    /// The continue token of a list's later page; else empty.
+    pub(crate) page: String,
 }
 
 impl Ask {
@@ -91,7 +91,7 @@ impl Ask {
             name: name.to_owned(),
             subresource: subresource.to_owned(),
             wanted: query.wanted,
-            continued: query.continued,
+            page: query.page,
         })
     }
 
@@ -104,16 +104,16 @@ impl Ask {
 struct Query {
     watch: bool,
     wanted: Wanted,
-    continued: bool,
+    page: String,
 }
 
 impl Query {
     fn parse(text: &str) -> Self {
-        let mut query = Self { watch: false, wanted: Wanted::All, continued: false };
+        let mut query = Self { watch: false, wanted: Wanted::All, page: String::new() };
         for (name, value) in form_urlencoded(text) {
             match name.as_str() {
                 "watch" => query.watch = matches!(value.as_str(), "true" | "1"),
-                "continue" => query.continued = !value.is_empty(),
+                "continue" => query.page = value,
                 "labelSelector" if !value.is_empty() => query.wanted = Wanted::Else,
                 "fieldSelector" if !value.is_empty() && query.wanted == Wanted::All => {
                     query.wanted = chosen(&value);

@@ -94,16 +94,14 @@ fn note(mirror: &Mirror, ask: &Ask, request: &[u8], status: StatusCode, text: &B
 }
 
 fn list(mirror: &Mirror, ask: &Ask, mut list: Value) {
-    let more = list.pointer("/metadata/continue").and_then(Value::as_str).is_some_and(|c| !c.is_empty());
     let Some(Value::Array(items)) = list.get_mut("items").map(Value::take) else { return };
-    // An incomplete list does not show which objects were deleted.
-    let whole = !ask.continued && !more;
+    let next = list.pointer("/metadata/continue").and_then(Value::as_str).unwrap_or_default();
     match &ask.wanted {
-        Wanted::Node(node) if whole && node == mirror.node() => mirror.replace(ask.resource, items),
-        Wanted::All if whole && ask.namespace.is_empty() && is_whole(ask.resource) => {
-            mirror.replace(ask.resource, items);
+        Wanted::Node(node) if node == mirror.node() => mirror.put_page(ask.resource, items, &ask.page, next),
+        Wanted::All if ask.namespace.is_empty() && is_whole(ask.resource) => {
+            mirror.put_page(ask.resource, items, &ask.page, next);
         }
-        Wanted::Name(name) if whole && items.is_empty() => {
+        Wanted::Name(name) if ask.page.is_empty() && next.is_empty() && items.is_empty() => {
             mirror.remove(ask.resource, &ask.namespace, name);
         }
         _ => items.into_iter().for_each(|item| mirror.put(ask.resource, item)),
