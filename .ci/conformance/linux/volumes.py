@@ -34,6 +34,19 @@ def modes(test):
         equal(lines(test, name, reader, app="p", volumes=volumes, securityContext=context), [wanted] * len(kinds))
 
 
+@check("a token belongs to the user or the group of its pod")
+def tokens(test):
+    volumes = [{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}}]
+    reader = script("cat /v/token >/dev/null && stat -Lc %a:%u:%g /v/token", mounts={"v": "/v"})
+    for name, context, wanted in (
+        ("any", {}, "644:0:0"),
+        ("user", {"runAsUser": 1000}, "600:1000:0"),
+        ("group", {"fsGroup": 1001}, "640:0:1001"),
+        ("both", {"runAsUser": 1000, "fsGroup": 1001}, "640:1000:1001"),
+    ):
+        equal(lines(test, name, reader, volumes=volumes, securityContext=context), [wanted])
+
+
 @check("subPath mounts single files, also over existing ones, and subPathExpr stays inside its volume")
 def sub_paths(test):
     volumes = [{"name": f"v{number}", kind: source} for number, (kind, source) in enumerate(sources(test))]

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 
-use super::payload::Payload;
+use super::payload::{File, Payload};
 
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
@@ -28,7 +28,7 @@ pub fn write(volume: &Path, payload: &Payload) -> io::Result<bool> {
     let fresh = volume.join(&name);
     fs::DirBuilder::new().mode(0o755).create(&fresh)?;
     for (path, file) in payload {
-        write_file(&fresh.join(path), &file.data, file.mode)?;
+        write_file(&fresh.join(path), file)?;
     }
     let staged = volume.join(DATA_NEW);
     remove_if_there(&staged)?;
@@ -55,14 +55,20 @@ fn new_name(volume: &Path) -> String {
     }
 }
 
-fn write_file(path: &Path, data: &[u8], mode: u32) -> io::Result<()> {
+fn write_file(path: &Path, content: &File) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
     }
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(data)?;
+    file.write_all(&content.data)?;
+    if content.owner.or(content.group).is_some()
+        && let Err(error) = std::os::unix::fs::fchown(&file, content.owner, content.group)
+    {
+        // So it is in a user namespace without that user. WebAssembly containers read the file all the same.
+        tracing::warn!(path = %path.display(), %error, "a file was not given to its pod's user or group");
+    }
     // Setting the mode explicitly makes it independent of the umask.
-    file.set_permissions(fs::Permissions::from_mode(mode))
+    file.set_permissions(fs::Permissions::from_mode(content.mode))
 }
 
 /// Whether the volume has exactly this content already.
@@ -124,13 +130,15 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volumes::payload::File;
 
     fn payload(files: &[(&str, &str, u32)]) -> Payload {
         files
             .iter()
             .map(|(path, data, mode)| {
-                ((*path).to_owned(), File { data: data.as_bytes().to_vec(), mode: *mode })
+                (
+                    (*path).to_owned(),
+                    File { data: data.as_bytes().to_vec(), mode: *mode, owner: None, group: None },
+                )
             })
             .collect()
     }

@@ -37,9 +37,10 @@ pub(super) fn give_files(volume: &Path, group: u32) -> io::Result<()> {
     visit(volume, &mut |path, _| lchown(path, None, Some(group)))
 }
 
-/// Makes files that are to be written readable for the group.
-pub(super) fn readable(payload: &mut Payload) {
+/// Makes files that are to be written readable for the group, from the moment in which they appear.
+pub(super) fn readable(payload: &mut Payload, group: u32) {
     for file in payload.values_mut() {
+        file.group = Some(group);
         file.mode |= (file.mode & 0o500) >> 3;
     }
 }

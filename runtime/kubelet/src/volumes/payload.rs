@@ -17,6 +17,10 @@ pub struct File {
     pub data: Vec<u8>,
     /// Its mode.
     pub mode: u32,
+    /// The user who owns it, if that is not the node's.
+    pub owner: Option<u32>,
+    /// The same for its group.
+    pub group: Option<u32>,
 }
 
 /// Files by path, relative to the volume.
@@ -26,7 +30,7 @@ pub type Payload = BTreeMap<String, File>;
 pub const DEFAULT_MODE: i32 = 0o644;
 
 fn file(data: Vec<u8>, mode: i32) -> File {
-    File { data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777 }
+    File { data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None, group: None }
 }
 
 /// A ConfigMap's files.
@@ -101,9 +105,18 @@ pub fn downward(
     Ok(payload)
 }
 
-/// A service account's token.
-pub fn token(path: &str, token: &str, default_mode: i32) -> Result<Payload, String> {
-    Ok(Payload::from([(normalise(path)?, file(token.as_bytes().to_vec(), default_mode))]))
+/// A service account's token. As in Kubernetes it is private if its readers are known: the user that all containers of
+/// the pod run as, or the pod's `fsGroup`. `pod` is `None` if the node cannot change owners.
+pub fn token(path: &str, token: &str, default_mode: i32, pod: Option<&Pod>) -> Result<Payload, String> {
+    let of_pod = pod.and_then(|pod| spec::spec(pod)?.security_context.as_ref());
+    let mut users = pod.into_iter().flat_map(spec::containers).map(|(_, container)| {
+        container.security_context.as_ref().and_then(|own| own.run_as_user).or_else(|| of_pod?.run_as_user)
+    });
+    let user = users.next().flatten().filter(|first| users.all(|user| user == Some(*first)));
+    let owner = user.and_then(|user| u32::try_from(user).ok());
+    let is_private = owner.is_some() || of_pod.is_some_and(|context| context.fs_group.is_some());
+    let file = file(token.as_bytes().to_vec(), if is_private { 0o600 } else { default_mode });
+    Ok(Payload::from([(normalise(path)?, File { owner, ..file })]))
 }
 
 /// Normalises a path; it must not leave the volume.

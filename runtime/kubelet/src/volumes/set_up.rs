@@ -224,7 +224,12 @@ impl Volumes {
             } else if let Some(source) = &part.service_account_token {
                 let token = self.tokens.get(pod, &volume.name, source).await?;
                 due = [due, Some(token.renew_at)].into_iter().flatten().min();
-                payload::token(&source.path, &token.text, mode)?
+                payload::token(
+                    &source.path,
+                    &token.text,
+                    mode,
+                    rustix::process::geteuid().is_root().then_some(pod),
+                )?
             } else {
                 return Err("a projected source of this kind is not supported by this node".into());
             };
@@ -300,8 +305,8 @@ fn carry_out(
                 .map(|()| Mounted { path: files, read_only: true, content: Content::Written })
                 .map_err(|error| format!("cannot show the image's files: {error}")),
             Work::Files { mut payload, plugin, secret, content } => {
-                if group.is_some() {
-                    group::readable(&mut payload);
+                if let Some(group) = group {
+                    group::readable(&mut payload, group);
                 }
                 write_files(paths, (uid, &volume, plugin), &payload, secret).map(|path| Mounted {
                     path,

@@ -189,7 +189,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("v");
         let content = |text: &str| {
-            let file = |text: &str| File { data: text.as_bytes().to_vec(), mode: 0o644 };
+            let file =
+                |text: &str| File { data: text.as_bytes().to_vec(), mode: 0o644, owner: None, group: None };
             Payload::from([("k".to_owned(), file(text)), ("other".to_owned(), file("same"))])
         };
         atomic::write(&volume, &content("1")).unwrap();
