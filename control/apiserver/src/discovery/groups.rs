@@ -1,7 +1,9 @@
 //! Discovery: which groups, versions and resources there are, from the scheme.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use sampan_api::scheme::{GroupVersion, Resource, Scheme, Subresource, Verb};
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 
 /// The version of aggregated discovery that a client accepts, if it accepts any.
 pub(super) fn aggregated_version(accept: &str) -> Option<&'static str> {
@@ -92,17 +94,32 @@ fn group_value(scheme: &Scheme, name: &str) -> Value {
     json!({"name": name, "versions": versions, "preferredVersion": preferred})
 }
 
-/// `/api/v1`, `/apis/<group>/<version>`.
-pub(super) fn resources(scheme: &Scheme, group: &str, version: &str) -> Option<Value> {
+/// `/api/v1`, `/apis/<group>/<version>`. `stored` gives the version in which a resource is stored, if it is.
+pub(super) fn resources<'a>(
+    scheme: &Scheme,
+    group: &str,
+    version: &str,
+    stored: impl Fn(&Resource) -> Option<&'a Resource>,
+) -> Option<Value> {
     let gv = scheme.group_version(group, version)?;
     let mut list = Vec::new();
     for resource in scheme.resources_of(gv) {
-        list.push(resource_value(resource));
+        let mut value = resource_value(resource);
+        if let (Some(members), Some(stored)) = (value.as_object_mut(), stored(resource)) {
+            members.insert("storageVersionHash".into(), storage_hash(stored).into());
+        }
+        list.push(value);
         list.extend(resource.subresources.iter().map(|sub| subresource_value(resource, sub)));
     }
     Some(
         json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": gv.to_string(), "resources": list}),
     )
+}
+
+/// Changes with the version in which objects are stored; storage migrators then write all of them again.
+fn storage_hash(stored: &Resource) -> String {
+    let digest = Sha256::digest(format!("{}/{}/{}", stored.group, stored.version, stored.kind));
+    BASE64_STANDARD.encode(digest.split_at(8).0)
 }
 
 fn verbs(verbs: &[Verb]) -> Value {
@@ -229,7 +246,7 @@ mod tests {
         let scheme = Scheme::built_in();
         let (core, named) = (aggregated_core(scheme, "v2"), aggregated_groups(scheme, "v2"));
         for row in scheme.resources() {
-            let list = resources(scheme, &row.group, &row.version).unwrap();
+            let list = resources(scheme, &row.group, &row.version, |_| None).unwrap();
             let names: Vec<&str> =
                 list["resources"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap()).collect();
             assert!(names.contains(&row.plural.as_str()), "{row}");
@@ -256,11 +273,11 @@ mod tests {
     #[test]
     fn tokens_are_known_to_be_of_the_authentication_group() {
         let scheme = Scheme::built_in();
-        let list = resources(scheme, "", "v1").unwrap();
+        let list = resources(scheme, "", "v1", |_| None).unwrap();
         let token =
             list["resources"].as_array().unwrap().iter().find(|r| r["name"] == "serviceaccounts/token");
         assert_eq!(token.unwrap()["group"], "authentication.k8s.io");
         assert!(group(scheme, "nowhere.k8s.io").is_none());
-        assert!(resources(scheme, "", "v2").is_none());
+        assert!(resources(scheme, "", "v2", |_| None).is_none());
     }
 }

@@ -63,11 +63,11 @@ pub(crate) async fn serve(call: &Call) -> Result<Response<Body>, Status> {
             };
             Ok(discovery(call, aggregated, plain))
         }
-        ["api", version] => found(groups::resources(scheme, "", version)),
+        ["api", version] => found(resources(call, "", version)),
         ["apis", group] => {
             found(remote::group(groups::group(scheme, group), group, &call.state.remotes.all()))
         }
-        ["apis", group, version] => found(groups::resources(scheme, group, version)),
+        ["apis", group, version] => found(resources(call, group, version)),
         _ => Err(Status::no_such_resource()),
     }
 }
@@ -98,6 +98,13 @@ fn discovery(
     }
 }
 
+fn resources(call: &Call, group: &str, version: &str) -> Option<Value> {
+    let catalog = &call.catalog;
+    groups::resources(&catalog.scheme, group, version, |resource| {
+        Some(catalog.registry(resource)?.resource())
+    })
+}
+
 fn version() -> Value {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -108,7 +115,8 @@ fn version() -> Value {
         "major": "1",
         "minor": "35",
         "gitVersion": GIT_VERSION,
-        "gitCommit": "",
+        // Only the shipped build names it: otherwise each commit would compile this crate anew.
+        "gitCommit": option_env!("SAMPAN_COMMIT").unwrap_or_default(),
         "gitTreeState": "",
         "buildDate": "",
         "goVersion": "",

@@ -27,6 +27,21 @@ async fn both_forms_of_discovery_are_served() {
 }
 
 #[tokio::test]
+async fn resources_have_the_storage_version_hashes_of_kubernetes() {
+    let c = cluster().await;
+    for (path, name, hash) in [
+        ("/api/v1", "pods", Some("xPOwRZ+Yhw8=")),
+        ("/api/v1", "bindings", None),
+        ("/apis/apps/v1", "deployments", Some("8aSe+NMegvE=")),
+        ("/apis/events.k8s.io/v1", "events", Some("r2yiGXH7wu8=")),
+    ] {
+        let list = c.get(path).await.expect(200);
+        let resource = list["resources"].as_array().unwrap().iter().find(|one| one["name"] == name).unwrap();
+        assert_eq!(resource["storageVersionHash"].as_str(), hash, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn kube_discovers_what_is_served() {
     let c = cluster().await;
     let discovered = kube::Discovery::new(c.client()).run().await.unwrap();
