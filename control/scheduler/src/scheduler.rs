@@ -28,8 +28,8 @@ use crate::queue::{QueuedPod, SchedulingQueue};
 use crate::schedule::{FitError, schedule};
 use crate::storage::Informed;
 
-/// How many bindings the API server works on at once: each holds copies of its pod.
-const BINDINGS: usize = 64;
+/// How many bindings the API server works on at once; they share the syncs of the log.
+const BINDINGS: usize = 256;
 
 /// What reaches the scheduler's task.
 enum Message {

@@ -28,6 +28,13 @@ impl NamespaceLifecycle {
             return Ok(());
         }
         let namespace = review.namespace;
+        // The usual case needs no parsing.
+        if let Some(cacher) = self.objects.cacher("core/namespaces")
+            && let Some(found) = cacher.get(namespace)
+            && found.field(cacher.strategy(), "status.phase") == Some("Active")
+        {
+            return Ok(());
+        }
         let Some(found) = self.objects.core("namespaces", "", namespace).await? else {
             return Err(match scheme::by_gvr("", "v1", "namespaces") {
                 Some(resource) => Status::not_found(resource, namespace),

@@ -75,7 +75,7 @@ async fn follow(state: &ServerState, leading: Option<watch::Receiver<bool>>) {
                     if change.is_none() {
                         break;
                     }
-                    while changes.queue.try_recv().is_ok() {}
+                    while changes.queue.try_recv().is_some() {}
                 }
                 () = sleep(again) => {}
             }

@@ -7,8 +7,10 @@
 
 mod feed;
 mod object;
+mod outline;
 mod packed;
 mod pending;
+pub(crate) mod queue;
 mod replay;
 mod selection;
 mod state;

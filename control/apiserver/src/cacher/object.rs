@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sampan_api::meta::ObjectMeta;
 use serde_json::Value;
 
+use super::outline;
 use super::packed::Packed;
 use crate::strategy::Strategy;
 use crate::validation::view::member;
@@ -46,13 +47,37 @@ impl Object {
 
     /// An object that has no revision yet.
     pub(crate) fn new(strategy: &dyn Strategy, key: &str, value: &Value) -> Self {
+        Self::of_outline(strategy, key, value, &[], strategy.references(value).join("\n").into())
+    }
+
+    /// The object as `edit` leaves it, without a revision; `None` if that returns false. `edit` gets an [`outline`].
+    /// It must change neither the members named in `opaque` nor what the object refers to.
+    pub(crate) fn edited(
+        &self,
+        strategy: &dyn Strategy,
+        opaque: &[&str],
+        edit: impl FnOnce(&mut Value) -> bool,
+    ) -> Option<Self> {
+        let mut text = Vec::new();
+        self.write(&mut text, None, self.revision);
+        let mut value = outline::parse(std::str::from_utf8(&text).ok()?, opaque)?;
+        edit(&mut value)
+            .then(|| Self::of_outline(strategy, &self.key, &value, opaque, self.references.clone()))
+    }
+
+    fn of_outline(
+        strategy: &dyn Strategy,
+        key: &str,
+        value: &Value,
+        opaque: &[&str],
+        references: Box<str>,
+    ) -> Self {
         let labels = ObjectMeta::of(value).labels();
         let text = |v: &Value| v.as_str().unwrap_or_default().into();
         let labels = labels.into_iter().flatten().map(|(k, v)| (k.as_str().into(), text(v))).collect();
         let fields = strategy.field_labels().iter().map(|l| strategy.field_value(value, l).into()).collect();
-        let references = strategy.references(value).join("\n").into();
         let version = strategy.stored_version(value);
-        let (tail, metadata_end) = tail(value);
+        let (tail, metadata_end) = tail(value, opaque);
         Self { key: key.into(), revision: 0, tail, metadata_end, labels, fields, references, version }
     }
 
@@ -179,27 +204,43 @@ pub(crate) struct TypeMeta<'a> {
 
 /// The JSON after `{"metadata":{"resourceVersion":"N",`: the rest of the metadata first, then the
 /// other members without the type. Also returns where the metadata ends.
-fn tail(value: &Value) -> (Packed, usize) {
+fn tail(value: &Value, opaque: &[&str]) -> (Packed, usize) {
+    let whole = |out: &mut Vec<u8>, value: &Value| drop(serde_json::to_writer(out, value));
+    let inner = |out: &mut Vec<u8>, name: &str, value: &Value| match value {
+        Value::String(text) if opaque.contains(&name) => out.extend_from_slice(text.as_bytes()),
+        _ => whole(out, value),
+    };
     let mut out = Vec::with_capacity(4096);
-    write_members(&mut out, member(value, "metadata"), &["resourceVersion"]);
+    write_members(&mut out, member(value, "metadata"), &["resourceVersion"], inner);
     let metadata_end = out.len();
-    write_members(&mut out, value, &["apiVersion", "kind", "metadata"]);
+    write_members(&mut out, value, &["apiVersion", "kind", "metadata"], |out, name, value| {
+        if !(value.is_object() && outline::PARTS.contains(&name)) {
+            return whole(out, value);
+        }
+        out.push(b'{');
+        write_members(out, value, &[], inner);
+    });
     (Packed::Whole(out.into()), metadata_end)
 }
 
-/// Appends the members of an object and its closing brace.
-fn write_members(out: &mut Vec<u8>, object: &Value, except: &[&str]) {
+/// Appends the members of an object and its closing brace; `write` appends each value.
+fn write_members(
+    out: &mut Vec<u8>,
+    object: &Value,
+    except: &[&str],
+    write: impl Fn(&mut Vec<u8>, &str, &Value),
+) {
     for (name, value) in object.as_object().into_iter().flatten() {
         if except.contains(&name.as_str()) {
             continue;
         }
-        if !out.is_empty() {
+        if out.last().is_some_and(|last| *last != b'{') {
             out.push(b',');
         }
         // Writing to memory cannot fail.
         drop(serde_json::to_writer(&mut *out, name));
         out.push(b':');
-        drop(serde_json::to_writer(&mut *out, value));
+        write(out, name, value);
     }
     out.push(b'}');
 }
@@ -211,7 +252,7 @@ mod tests {
     use super::*;
 
     fn written(value: Value) -> Value {
-        let (tail, metadata_end) = tail(&value);
+        let (tail, metadata_end) = tail(&value, &[]);
         let object = Object {
             key: "ns/a".into(),
             revision: 3,
@@ -223,6 +264,28 @@ mod tests {
             version: None,
         };
         object.to_value(Some(TypeMeta { api_version: "v1", kind: "Pod" }), 7)
+    }
+
+    #[test]
+    fn an_edit_of_the_outline_gives_the_same_object_as_one_of_the_whole_tree() {
+        let strategy = &*crate::kinds::testing::strategy("pods");
+        let mut pod = json!({
+            "metadata": {"name": "a", "generation": 1, "labels": {"volumes": "\"},{é"}, "managedFields": [{"f:\"}": {}}]},
+            "spec": {"hostNetwork": true, "os": {}, "volumes": [{"name": "v", "secret": {"secretName": "s"}}], "z": 0},
+            "status": {"volumes": "[]"},
+        });
+        let edit = |pod: &mut Value| {
+            pod["spec"]["nodeName"] = "n".into();
+            pod["metadata"]["labels"]["zone"] = "hall".into();
+            true
+        };
+        pod["metadata"]["namespace"] = "ns".into();
+        let (cached, opaque) = (Object::new(strategy, "ns/a", &pod).at(3), ["managedFields", "volumes"]);
+        let edited = cached.edited(strategy, &opaque, edit).unwrap();
+        edit(&mut pod);
+        assert_eq!(format!("{edited:?}"), format!("{:?}", Object::new(strategy, "ns/a", &pod)));
+        assert!(edited.refers_to("secrets", "s"));
+        assert!(cached.edited(strategy, &opaque, |_| false).is_none());
     }
 
     #[test]

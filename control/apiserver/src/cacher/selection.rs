@@ -7,7 +7,7 @@ use super::object::Object;
 use crate::strategy::Strategy;
 
 /// Which objects are wanted.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Selection {
     /// Only this namespace; empty is all.
     pub(crate) namespace: String,

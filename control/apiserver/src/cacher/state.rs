@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::object::Object;
 use super::pending::Pending;
 use super::selection::Selection;
-use super::watcher::{Delivery, Slot, Start, Subscription};
+use super::watcher::{Delivery, Start, Subscription, Watchers};
 use crate::strategy::Strategy;
 
 /// At most so many past events are kept,
@@ -54,8 +54,7 @@ struct State {
     oldest: u64,
     /// The newest event applied.
     newest: u64,
-    watchers: Vec<Slot>,
-    next_watcher: u64,
+    watchers: Watchers,
 }
 
 /// Part of a list.
@@ -184,16 +183,13 @@ impl Cacher {
                 (initial, now.max(revision))
             }
         };
-        let id = state.next_watcher;
-        state.next_watcher += 1;
-        let (slot, receiver) = Slot::new(id, selection, revision);
-        state.watchers.push(slot);
+        let (id, receiver) = state.watchers.add(selection, revision);
         Ok(Subscription::new(Arc::clone(self), id, initial, revision, receiver))
     }
 
     /// Ends a subscription.
     pub(super) fn unsubscribe(&self, id: u64) {
-        self.state.lock().watchers.retain(|slot| slot.id() != id);
+        self.state.lock().watchers.remove(id);
     }
 
     /// Takes a whole new state; watchers end and history is dropped.
@@ -251,8 +247,7 @@ impl State {
             }
         };
         self.newest = self.newest.max(event.revision);
-        // Watchers that cannot keep up or were closed are removed.
-        self.watchers.retain(|slot| slot.offer(strategy, &event));
+        self.watchers.offer(strategy, &event);
         self.remember(event);
     }
 

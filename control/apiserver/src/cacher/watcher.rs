@@ -1,16 +1,14 @@
 //! Watchers, and the events that each of them gets.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use tokio::sync::mpsc;
+use bytes::Bytes;
 
 use super::object::Object;
+use super::queue::{self, Receiver, Sender};
 use super::selection::Selection;
 use super::state::{Cacher, Event};
 use crate::strategy::Strategy;
-
-/// A watcher that is so many events behind is cut off; its client lists again.
-const QUEUE: usize = 1024;
 
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +43,7 @@ impl DeliveryKind {
     }
 }
 
-/// One event for one watcher.
+/// One event for the watchers of one selection.
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
     /// What happened.
@@ -56,11 +54,17 @@ pub(crate) struct Delivery {
     pub(crate) before: Option<Arc<Object>>,
     /// The revision of the event.
     pub(crate) revision: u64,
+    /// The event's line for clients that want the object as it is stored. The first of them writes it.
+    pub(crate) line: OnceLock<Bytes>,
 }
 
 impl Delivery {
+    fn new(kind: DeliveryKind, revision: u64, object: Arc<Object>) -> Self {
+        Self { kind, object, before: None, revision, line: OnceLock::new() }
+    }
+
     pub(super) fn added(object: Arc<Object>) -> Self {
-        Self { kind: DeliveryKind::Added, revision: object.revision(), object, before: None }
+        Self::new(DeliveryKind::Added, object.revision(), object)
     }
 
     /// The event as a selection sees it, if it concerns the selection.
@@ -76,7 +80,7 @@ impl Delivery {
         };
         let needed = kind == DeliveryKind::Modified && !selection.converted_fields.is_everything();
         let before = event.before.as_ref().filter(|_| needed).cloned();
-        Some(Self { kind, object, before, revision: event.revision })
+        Some(Self { before, ..Self::new(kind, event.revision, object) })
     }
 
     /// The event as a selection sees it once its objects are converted.
@@ -88,37 +92,58 @@ impl Delivery {
             (_, true) => (self.kind, self.object),
             (_, false) => return None,
         };
-        Some(Self { kind, object, before: None, revision: self.revision })
+        Some(Self::new(kind, self.revision, object))
     }
 }
 
-/// A watcher as the cache sees it.
-pub(super) struct Slot {
+/// The watchers of one cache. Those with equal selections share the matching of an event, and its delivery.
+#[derive(Default)]
+pub(super) struct Watchers {
+    groups: Vec<(Selection, Vec<Slot>)>,
+    next_id: u64,
+}
+
+struct Slot {
     id: u64,
-    selection: Selection,
     /// Events up to this revision are not for it.
     after: u64,
-    queue: mpsc::Sender<Delivery>,
+    queue: Sender<Arc<Delivery>>,
 }
 
-impl Slot {
-    pub(super) fn new(id: u64, selection: Selection, after: u64) -> (Self, mpsc::Receiver<Delivery>) {
-        let (queue, receiver) = mpsc::channel(QUEUE);
-        (Self { id, selection, after, queue }, receiver)
-    }
-
-    pub(super) fn id(&self) -> u64 {
-        self.id
-    }
-
-    /// Delivers an event, if it is wanted. Returns whether the watcher stays.
-    pub(super) fn offer(&self, strategy: &dyn Strategy, event: &Event) -> bool {
-        if event.revision <= self.after {
-            return true;
+impl Watchers {
+    /// Adds a watcher of the events after a revision; returns its id and its queue.
+    pub(super) fn add(&mut self, selection: Selection, after: u64) -> (u64, Receiver<Arc<Delivery>>) {
+        let (id, (queue, receiver)) = (self.next_id, queue::new());
+        self.next_id += 1;
+        let slot = Slot { id, after, queue };
+        match self.groups.iter_mut().find(|(known, _)| *known == selection) {
+            Some((_, slots)) => slots.push(slot),
+            None => self.groups.push((selection, vec![slot])),
         }
-        match Delivery::of(&self.selection, strategy, event) {
-            Some(delivery) => self.queue.try_send(delivery).is_ok(),
-            None => true,
+        (id, receiver)
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        self.groups.retain_mut(|(_, slots)| {
+            slots.retain(|slot| slot.id != id);
+            !slots.is_empty()
+        });
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.groups.clear();
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.groups.iter().map(|(_, slots)| slots.len()).sum()
+    }
+
+    /// Delivers an event to those that want it, and removes those that cannot keep up.
+    pub(super) fn offer(&mut self, strategy: &dyn Strategy, event: &Event) {
+        for (selection, slots) in &mut self.groups {
+            if let Some(delivery) = Delivery::of(selection, strategy, event).map(Arc::new) {
+                slots.retain(|slot| event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery)));
+            }
         }
     }
 }
@@ -132,7 +157,7 @@ pub(crate) struct Subscription {
     /// The revision of `initial`.
     pub(crate) revision: u64,
     /// What comes after; ends when the watcher was too slow or the cache lost its thread.
-    pub(crate) queue: mpsc::Receiver<Delivery>,
+    pub(crate) queue: Receiver<Arc<Delivery>>,
 }
 
 impl Subscription {
@@ -141,7 +166,7 @@ impl Subscription {
         id: u64,
         initial: Vec<Delivery>,
         revision: u64,
-        queue: mpsc::Receiver<Delivery>,
+        queue: Receiver<Arc<Delivery>>,
     ) -> Self {
         Self { cacher, id, initial, revision, queue }
     }

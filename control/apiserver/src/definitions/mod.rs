@@ -137,7 +137,7 @@ impl Keeper {
                         if change.is_none() {
                             break;
                         }
-                        while changes.queue.try_recv().is_ok() {}
+                        while changes.queue.try_recv().is_some() {}
                     }
                     () = leadership(&mut self.leading) => {}
                     () = tokio::time::sleep(RETRY), if !written => {}

@@ -19,6 +19,16 @@ use crate::strategy::Part;
 use crate::validation::view::{list, member, text};
 
 const BINDING: (&str, &str, &str) = ("v1", "Binding", "io.k8s.api.core.v1.Binding");
+/// The large members of a pod that neither a binding nor a field selector reads.
+const UNREAD: [&str; 7] = [
+    "affinity",
+    "containers",
+    "initContainers",
+    "managedFields",
+    "ownerReferences",
+    "tolerations",
+    "volumes",
+];
 
 /// Binds the pod that the path (or, for `bindings`, the body) names.
 pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
@@ -36,8 +46,14 @@ pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<B
     let write = call.write(target, Part::Main, options.dry_run, &options.object);
     let write = Write { subresource: "binding", ..write };
     call.state.admission.review_request(&write, &name, &mut binding).await?;
-    let change = |pod: &Value| bind(pod, &binding, &name, call.now);
-    target.registry.modify(&write, &name, &change).await?;
+    let edit = |pod: &mut Value| bind(pod, &binding, &name, call.now).is_ok();
+    if write.dry_run || !target.registry.edit_cached(write.namespace, &name, &UNREAD, edit).await? {
+        let change = |pod: &Value| {
+            let mut pod = pod.clone();
+            bind(&mut pod, &binding, &name, call.now).map(|()| pod)
+        };
+        target.registry.modify(&write, &name, &change).await?;
+    }
     Ok(respond::done())
 }
 
@@ -50,8 +66,8 @@ fn check(binding: &Value, name: &str) -> Result<(), Status> {
     Err(Status::failure(422, "Invalid", format!("Binding {} is invalid: {texts}", go_quote(name))))
 }
 
-/// The pod, bound.
-fn bind(pod: &Value, binding: &Value, name: &str, now: jiff::Timestamp) -> Result<Value, Status> {
+/// Sets the pod's node, if it may be bound.
+fn bind(pod: &mut Value, binding: &Value, name: &str, now: jiff::Timestamp) -> Result<(), Status> {
     let conflict = |why: &str| {
         Status::failure(
             409,
@@ -87,18 +103,17 @@ fn bind(pod: &Value, binding: &Value, name: &str, now: jiff::Timestamp) -> Resul
     if !list(member(pod, "spec"), "schedulingGates").is_empty() {
         return Err(conflict(&format!("pod {name} has non-empty .spec.schedulingGates")));
     }
-    let mut bound = pod.clone();
-    if let Some(spec) = bound.get_mut("spec").and_then(Value::as_object_mut) {
+    if let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) {
         spec.insert("nodeName".into(), text(member(binding, "target"), "name").into());
     }
     for (key, value) in wanted.annotations().into_iter().flatten() {
-        meta::set_annotation(&mut bound, key, value.as_str().unwrap_or_default());
+        meta::set_annotation(pod, key, value.as_str().unwrap_or_default());
     }
     for (key, value) in wanted.labels().into_iter().flatten() {
-        meta::set_label(&mut bound, key, value.as_str().unwrap_or_default());
+        meta::set_label(pod, key, value.as_str().unwrap_or_default());
     }
-    set_scheduled(&mut bound, now);
-    Ok(bound)
+    set_scheduled(pod, now);
+    Ok(())
 }
 
 fn set_scheduled(pod: &mut Value, now: jiff::Timestamp) {
@@ -122,6 +137,10 @@ mod tests {
         let binding = json!({"metadata": {"annotations": {"a": "b"}}, "target": {"name": "n1"}});
         let free = json!({"metadata": {"name": "p", "uid": "u"}, "spec": {},
             "status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}});
+        let bind = |pod: &Value, binding: &Value, name, now| {
+            let mut pod = pod.clone();
+            bind(&mut pod, binding, name, now).map(|()| pod)
+        };
         let bound = bind(&free, &binding, "p", jiff::Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(bound["spec"]["nodeName"], "n1");
         assert_eq!(bound["metadata"]["annotations"]["a"], "b");

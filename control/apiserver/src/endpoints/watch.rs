@@ -2,19 +2,21 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use http_body::Frame;
 use rand::Rng;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::list::selection;
 use crate::body::Body;
+use crate::cacher::queue::{self, Next};
 use crate::cacher::{Delivery, Selection, Start, Subscription};
 use crate::call::{Call, Target};
 use crate::request::negotiate::{Form, Output};
@@ -29,9 +31,6 @@ const FINAL_BOOKMARK_LEAD: Duration = Duration::from_secs(2);
 
 /// No watch lasts longer, whatever its client asks for.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// The maximum number of converted events that wait to be sent to a client.
-const QUEUE: usize = 64;
 
 /// A chunk of the answer is sent when it is this large, even if there is more to send.
 const CHUNK: usize = 32 << 10;
@@ -69,10 +68,15 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
     let now = Instant::now();
     let deadline = now + options.timeout.unwrap_or_else(default_timeout).min(LONGEST);
     let final_bookmark = deadline.checked_sub(FINAL_BOOKMARK_LEAD).filter(|at| *at > now);
+    // The first alarm sets the timers.
+    subscription.queue.alarm().wake();
     let stream = Watch {
         call: Arc::clone(call),
         resource: Arc::clone(target.resource),
         output,
+        shares_lines: output.form == Form::Plain
+            && target.resource.custom.is_none()
+            && Arc::ptr_eq(target.resource, target.registry.resource()),
         position: subscription.revision,
         initial: Some(std::mem::take(&mut subscription.initial).into_iter()),
         subscription,
@@ -88,7 +92,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         shutdown: Box::pin(call.state.shutdown.clone().cancelled_owned()),
         done: false,
     };
-    Ok(streaming(output, Body::from_stream(futures::stream::unfold(stream, Watch::next))))
+    Ok(streaming(output, Body::new(stream)))
 }
 
 /// Has the conversion webhook convert all events of a watch to the requested version. If the webhook fails, the
@@ -102,15 +106,17 @@ async fn convert(
     let (call, resource) = (Arc::clone(call), Arc::clone(resource));
     let initial = std::mem::take(&mut subscription.initial);
     subscription.initial = converted(&call, &resource, &selection, initial).await?;
-    let (converted_ones, queue) = mpsc::channel(QUEUE);
+    let (converted_ones, queue) = queue::new();
     let mut given = std::mem::replace(&mut subscription.queue, queue);
     tokio::spawn(async move {
         while let Some(delivery) = given.recv().await {
-            let Ok(deliveries) = converted(&call, &resource, &selection, vec![delivery]).await else {
+            let Ok(deliveries) =
+                converted(&call, &resource, &selection, vec![Arc::unwrap_or_clone(delivery)]).await
+            else {
                 return;
             };
             for delivery in deliveries {
-                if converted_ones.send(delivery).await.is_err() {
+                if !converted_ones.send(Arc::new(delivery)) {
                     return;
                 }
             }
@@ -166,6 +172,8 @@ struct Watch {
     call: Arc<Call>,
     resource: Arc<Resource>,
     output: Output,
+    /// Whether its lines are those of [`Delivery::line`].
+    shares_lines: bool,
     subscription: Subscription,
     /// The events that come first, until all of them are written.
     initial: Option<std::vec::IntoIter<Delivery>>,
@@ -178,28 +186,53 @@ struct Watch {
     next_bookmark: Instant,
     final_bookmark: Option<Instant>,
     deadline: Instant,
-    /// For the next bookmark or the deadline. Like `shutdown` it is kept, so that an event does not register it anew.
+    /// For the next bookmark or the deadline. Like `shutdown` it rings the queue's alarm.
     timer: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     done: bool,
 }
 
-impl Watch {
-    /// The next chunk of the stream.
-    async fn next(mut self) -> Option<(Result<Bytes, std::convert::Infallible>, Self)> {
-        let mut chunk = self.begin();
+impl http_body::Body for Watch {
+    type Data = Bytes;
+    type Error = std::convert::Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let mut chunk = Bytes::from(self.begin());
         while chunk.is_empty() && !self.done {
-            let due = if self.bookmarks { self.next_bookmark.min(self.deadline) } else { self.deadline };
-            if self.timer.deadline() != due {
-                self.timer.as_mut().reset(due);
-            }
-            chunk = tokio::select! {
-                delivery = self.subscription.queue.recv() => self.deliver(delivery?),
-                () = &mut self.timer => if self.bookmarks && due == self.next_bookmark { self.mark() } else { self.end() },
-                () = &mut self.shutdown => self.end(),
+            chunk = match ready!(self.subscription.queue.poll_next(cx)) {
+                Next::Item(delivery) => self.deliver(&delivery),
+                Next::Alarm => self.check_timers().into(),
+                Next::End => self.end().into(),
             };
         }
-        (!chunk.is_empty()).then(|| (Ok(chunk.into()), self))
+        Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk))))
+    }
+}
+
+impl Watch {
+    /// The bookmark or the end that is due; nothing if neither is.
+    fn check_timers(&mut self) -> Vec<u8> {
+        let alarm = self.subscription.queue.alarm();
+        let cx = &mut Context::from_waker(&alarm);
+        let marks = self.bookmarks && self.next_bookmark <= self.deadline;
+        let due = if marks { self.next_bookmark } else { self.deadline };
+        if self.timer.deadline() != due {
+            self.timer.as_mut().reset(due);
+        }
+        if self.shutdown.as_mut().poll(cx).is_ready() {
+            self.end()
+        } else if self.timer.as_mut().poll(cx).is_pending() {
+            Vec::new()
+        } else if marks {
+            // Once more, to set the timer for what follows.
+            alarm.wake_by_ref();
+            self.mark()
+        } else {
+            self.end()
+        }
     }
 
     /// The next chunk of the events that come first, and the bookmark at their end; nothing after that.
@@ -219,16 +252,24 @@ impl Watch {
     }
 
     /// An event, and as many more as are waiting and fit into a chunk.
-    fn deliver(&mut self, first: Delivery) -> Vec<u8> {
-        let mut out = Vec::with_capacity(first.object.size());
-        self.write(&mut out, &first);
-        self.drain(&mut out, CHUNK);
-        out
+    fn deliver(&mut self, first: &Delivery) -> Bytes {
+        let (second, shares_lines) = (self.subscription.queue.try_recv(), self.shares_lines);
+        self.position = self.position.max(first.revision);
+        let mut chunk = || {
+            let mut out = Vec::with_capacity(first.object.size());
+            self.write(&mut out, first);
+            if let Some(second) = &second {
+                self.write(&mut out, second);
+                self.drain(&mut out, CHUNK);
+            }
+            Bytes::from(out)
+        };
+        if shares_lines && second.is_none() { first.line.get_or_init(chunk).clone() } else { chunk() }
     }
 
     fn drain(&mut self, out: &mut Vec<u8>, up_to: usize) {
         while out.len() < up_to
-            && let Ok(delivery) = self.subscription.queue.try_recv()
+            && let Some(delivery) = self.subscription.queue.try_recv()
         {
             self.write(out, &delivery);
         }

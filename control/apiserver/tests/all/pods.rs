@@ -59,6 +59,28 @@ async fn a_pod_is_bound_to_one_node() {
 }
 
 #[tokio::test]
+async fn one_of_several_bindings_wins_and_changes_nothing_else() {
+    let c = cluster().await;
+    c.service_account().await;
+    c.pod("p").await;
+    let (pod, path) = (format!("{PODS}/p"), format!("{PODS}/p/binding"));
+    let [dry, one, two] =
+        ["dry", "one", "two"].map(|node| json!({"metadata": {"name": "p"}, "target": {"name": node}}));
+    let mut expected = c.get(PODS).await.expect(200)["items"][0].take();
+    c.post(&format!("{path}?dryRun=All"), &dry).await.expect(201);
+    let (one, two) = tokio::join!(c.post(&path, &one), c.post(&path, &two));
+    let bound = c.get(&pod).await.expect(200);
+    let (won, lost) = if bound["spec"]["nodeName"] == "one" { (one, two) } else { (two, one) };
+    won.expect(201);
+    lost.refusal(409, "Conflict");
+    for (part, field) in [("spec", "nodeName"), ("metadata", "resourceVersion"), ("status", "conditions")] {
+        expected[part][field] = bound[part][field].clone();
+        assert_eq!(bound[part], expected[part]);
+    }
+    assert_eq!(c.get(PODS).await.expect(200)["items"][0], expected);
+}
+
+#[tokio::test]
 async fn bindings_are_admitted_as_other_writes_and_may_name_the_pod_in_their_body() {
     let c = cluster().await;
     c.service_account().await;

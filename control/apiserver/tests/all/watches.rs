@@ -181,6 +181,28 @@ async fn a_watch_may_be_of_tables() {
 }
 
 #[tokio::test]
+async fn watchers_of_one_selection_get_their_own_forms_and_outlive_each_other() {
+    let c = cluster().await;
+    let mut watches = Vec::new();
+    for kind in ["ConfigMap", "Table", "PartialObjectMetadata", "ConfigMap"] {
+        let form = if kind == "ConfigMap" { String::new() } else { format!(";as={kind};v=v1;g=meta.k8s.io") };
+        watches.push((
+            kind,
+            c.watch_as(&format!("{MAPS}?watch=true"), &format!("application/json{form}")).await,
+        ));
+    }
+    for name in ["first", "second", "third"] {
+        c.config_map(name, json!({})).await;
+        for (kind, watch) in &mut watches {
+            let event = watch.next().await.unwrap();
+            assert_eq!(event["object"]["kind"], *kind);
+            assert!(event.to_string().contains(name), "{event}");
+        }
+        watches.remove(0);
+    }
+}
+
+#[tokio::test]
 async fn watches_end_cleanly_when_the_server_stops() {
     let c = cluster().await;
     let watch = c.watch(&format!("{MAPS}?watch=true")).await;

@@ -1,0 +1,166 @@
+//! The events that wait for one watcher.
+//!
+//! One change may wake thousands of watchers, and most of that time is spent on cache misses. So a queue is one small
+//! allocation, where a channel of tokio has several large ones, and a watcher looks at its timers only when they ring.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker, ready};
+
+use parking_lot::Mutex;
+
+/// A watcher that is so many events behind is cut off; its client lists again.
+const LIMIT: usize = 1024;
+
+struct Shared<T>(Mutex<State<T>>);
+
+struct State<T> {
+    items: VecDeque<T>,
+    waiting: Option<Waker>,
+    /// Whether one of the two ends was dropped.
+    is_closed: bool,
+    has_rung: bool,
+}
+
+impl<T> Shared<T> {
+    /// Changes the state and wakes the receiver.
+    fn change<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> R {
+        let mut state = self.0.lock();
+        let (result, waiting) = (change(&mut state), state.waiting.take());
+        drop(state);
+        waiting.into_iter().for_each(Waker::wake);
+        result
+    }
+}
+
+impl<T> Wake for Shared<T> {
+    fn wake(self: Arc<Self>) {
+        self.change(|state| state.has_rung = true);
+    }
+}
+
+/// The cache's end of a queue.
+pub(crate) struct Sender<T>(Arc<Shared<T>>);
+
+/// The watcher's end of a queue.
+pub(crate) struct Receiver<T>(Arc<Shared<T>>);
+
+/// Why a watcher was woken.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Next<T> {
+    Item(T),
+    /// See [`Receiver::alarm`].
+    Alarm,
+    /// The sender was dropped, and all items are received.
+    End,
+}
+
+/// Makes an empty queue.
+pub(crate) fn new<T>() -> (Sender<T>, Receiver<T>) {
+    let state = State { items: VecDeque::new(), waiting: None, is_closed: false, has_rung: false };
+    let shared = Arc::new(Shared(Mutex::new(state)));
+    (Sender(Arc::clone(&shared)), Receiver(shared))
+}
+
+impl<T> Sender<T> {
+    /// Adds an item. Returns false if the queue is full or its receiver was dropped.
+    pub(crate) fn send(&self, item: T) -> bool {
+        self.0.change(|state| {
+            let has_room = !state.is_closed && state.items.len() < LIMIT;
+            if has_room {
+                state.items.push_back(item);
+            }
+            has_room
+        })
+    }
+}
+
+impl<T: Send + 'static> Receiver<T> {
+    /// A waker for whatever else the watcher waits for: when it is woken, [`Next::Alarm`] comes before any item.
+    pub(crate) fn alarm(&self) -> Waker {
+        Arc::clone(&self.0).into()
+    }
+
+    /// What comes next. A watcher that always finds an item still yields to other tasks.
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Next<T>> {
+        let turn = ready!(tokio::task::coop::poll_proceed(cx));
+        let mut state = self.0.0.lock();
+        let next = if std::mem::take(&mut state.has_rung) {
+            Next::Alarm
+        } else if let Some(item) = state.items.pop_front() {
+            Next::Item(item)
+        } else if state.is_closed {
+            Next::End
+        } else {
+            state.waiting = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        turn.made_progress();
+        Poll::Ready(next)
+    }
+
+    /// The next item; `None` at the end.
+    pub(crate) async fn recv(&mut self) -> Option<T> {
+        loop {
+            match std::future::poll_fn(|cx| self.poll_next(cx)).await {
+                Next::Item(item) => return Some(item),
+                Next::Alarm => {}
+                Next::End => return None,
+            }
+        }
+    }
+
+    /// The next item, if one is waiting.
+    pub(crate) fn try_recv(&mut self) -> Option<T> {
+        self.0.0.lock().items.pop_front()
+    }
+
+    /// Whether the sender was dropped.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.0.lock().is_closed
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        self.0.change(|state| state.is_closed = true);
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.0.change(|state| state.is_closed = true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_full_queue_refuses_more_and_ends_after_its_items() {
+        let (sender, mut receiver) = new();
+        let received = tokio::spawn(async move {
+            let mut all = Vec::new();
+            while let Some(item) = receiver.recv().await {
+                all.push(item);
+            }
+            all
+        });
+        tokio::task::yield_now().await;
+        assert_eq!((0..=LIMIT).find(|item| !sender.send(*item)), Some(LIMIT));
+        drop(sender);
+        assert_eq!(received.await.unwrap(), Vec::from_iter(0..LIMIT));
+    }
+
+    #[test]
+    fn an_alarm_comes_once_and_before_items() {
+        let (sender, mut receiver) = new();
+        sender.send(1);
+        receiver.alarm().wake();
+        let seen = [(); 3].map(|()| receiver.poll_next(&mut Context::from_waker(Waker::noop())));
+        assert_eq!(seen, [Poll::Ready(Next::Alarm), Poll::Ready(Next::Item(1)), Poll::Pending]);
+        drop(receiver);
+        assert!(!sender.send(2));
+    }
+}
