@@ -28,7 +28,7 @@ pub(crate) async fn run(sampan: &Path, wasmtime: Option<&Path>) -> Result<(), Be
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
     create_http_pod(&pods, "web").await?;
     let pod = wait_for_address(&pods).await?;
-    let plain = plain_server().await?;
+    let plain = plain_server()?;
     let (mut of_pod, mut of_plain, mut times) = (Vec::new(), Vec::new(), Vec::new());
     let mut peer = match wasmtime {
         Some(program) => Some((wasmtime_serve(program, directory.path()).await?, Vec::new())),
@@ -94,9 +94,14 @@ async fn wasmtime_serve(program: &Path, directory: &Path) -> Result<(Child, Sock
     Ok((process, address))
 }
 
-async fn plain_server() -> Result<SocketAddr, BenchError> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
+/// Starts hyper on threads of its own, as the pod has them: on the client's threads it would never have to be woken.
+fn plain_server() -> Result<SocketAddr, BenchError> {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
+    listener.set_nonblocking(true)?;
+    // It serves until the benchmark ends.
+    let _threads = Box::leak(Box::new(tokio::runtime::Runtime::new()?)).enter();
+    let listener = TcpListener::from_std(listener)?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             drop(stream.set_nodelay(true));

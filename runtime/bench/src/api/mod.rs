@@ -24,7 +24,8 @@ use peer::Peer;
 
 const CLIENTS: [usize; 3] = [1, 16, 64];
 const WATCHERS: usize = 1_000;
-const CHANGES: usize = 50;
+/// With fewer, the slowest change alone would be the 99th percentile.
+const CHANGES: usize = 1_000;
 const LISTS: [(&str, &str); 3] = [
     ("plain", "application/json"),
     ("table", "application/json;as=Table;v=v1;g=meta.k8s.io"),

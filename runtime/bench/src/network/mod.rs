@@ -4,6 +4,7 @@
 pub(crate) mod services;
 mod site;
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -80,6 +81,7 @@ async fn proxy(site: &Site, Pod(client): &Pod, load: Load) -> Result<(), BenchEr
                  add rule ip peer in ip daddr 10.99.0.1 dnat to 10.42.0.200";
     inside(&site.server.namespace, rules)?;
     let peer = |port| SocketAddr::from(([10, 99, 0, 1], port));
+    let unused = Cell::new(10_u8);
     // An endpoint without a node is always reached through the proxy in user space.
     for (name, node) in [("kernel", Some("server")), ("userspace", None)] {
         let bulk = site.service(&format!("{name}-bulk"), (BACKEND, IPERF).into(), node).await?;
@@ -90,7 +92,9 @@ async fn proxy(site: &Site, Pod(client): &Pod, load: Load) -> Result<(), BenchEr
         })?;
         load.compare(&what("Mbit/s"), "0.7", [peer(IPERF), bulk], |to| load.megabits(client, to))?;
         load.compare(&what("connections per second, none failed"), "10,000", [peer(HTTP), web], |to| {
-            load.requests(client, to, "Connection: close")
+            // The kernel tracks closed connections for two minutes, and those of an earlier round would collide.
+            let client = site.pod(0, unused.replace(unused.get().saturating_add(1)))?;
+            load.requests(&client.0, to, "Connection: close")
         })?;
     }
     Ok(())
