@@ -104,9 +104,9 @@ impl Agent {
             limit: config.mirror_limit,
         })?;
         let local = match config.local_port {
-            Some(port) => {
-                Some(LocalApi::start(&mirror, router.clone(), &directory, port, shutdown.clone()).await?)
-            }
+            Some(port) => Some(
+                LocalApi::start(mirror.clone(), router.clone(), &directory, port, shutdown.clone()).await?,
+            ),
             None => None,
         };
         let clock = SkewOf(Arc::clone(config.endpoint.clock()));

@@ -74,7 +74,7 @@ impl LocalApi {
     /// # Errors
     /// When the port is in use, or the directory cannot be used.
     pub async fn start(
-        mirror: &Mirror,
+        mirror: Arc<Mirror>,
         router: NodeRouter,
         directory: &Path,
         port: u16,
@@ -87,16 +87,12 @@ impl LocalApi {
         let names = ServingNames::new([], [IpAddr::V4(Ipv4Addr::LOCALHOST)]);
         let pki = Pki::load_or_create(&directory.join("local-tls"), names);
         let pki = Arc::new(pki.map_err(|error| failed(error.into()))?);
-        let mut config = Config::new(mirror.storage(), Arc::clone(&pki), address.to_string());
-        config.authorizer = Arc::new(ReadOnly);
-        config.nodes = Some(Arc::new(router));
-        config.mode = Mode::ReadOnlyCopy;
         let kubeconfig = directory.join("kubeconfig.yaml");
         let text = pki.admin_kubeconfig(&format!("https://{address}"));
         file::replace_private(&kubeconfig, text.as_bytes())
             .map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?;
         let server = tokio::spawn(async move {
-            if let Err(error) = serve(listener, config, &pki, shutdown).await {
+            if let Err(error) = serve(listener, &mirror, router, pki, shutdown).await {
                 tracing::error!(error = &*error as &dyn std::error::Error, "the node's local API failed");
             }
         });
@@ -114,8 +110,9 @@ impl LocalApi {
 /// never need.
 async fn serve(
     listener: TcpListener,
-    config: Config,
-    pki: &Pki,
+    mirror: &Mirror,
+    router: NodeRouter,
+    pki: Arc<Pki>,
     shutdown: CancellationToken,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     #[expect(deprecated, reason = "its descriptor must stay the same one, and a listener's does")]
@@ -124,6 +121,10 @@ async fn serve(
         return Ok(());
     }
     pki.renew_due(pki.now())?;
+    let mut config = Config::new(mirror.storage(), pki, listener.get_ref().local_addr()?.to_string());
+    config.authorizer = Arc::new(ReadOnly);
+    config.nodes = Some(Arc::new(router));
+    config.mode = Mode::ReadOnlyCopy;
     let server = ApiServer::new(config).await?;
     Ok(server.serve(TcpListener::from_std(listener.into_inner())?, shutdown).await?)
 }

@@ -10,8 +10,12 @@ use sampan_api::refs::{self, Reference};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::packed::Packed;
+
 /// The prefix of ingresses' keys in a store.
 const INGRESSES: &[u8] = b"/registry/networking.k8s.io/ingresses/";
+/// What an entry takes in the file besides its key and its text, at most, in bytes.
+const OVERHEAD: usize = 64;
 /// A change that matters for a start is written after this time;
 const URGENT_DELAY: Duration = Duration::from_secs(1);
 /// any other after this time.
@@ -21,7 +25,7 @@ const WRITE_DELAY: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Row {
     /// Its JSON, without the resourceVersion.
-    pub(crate) value: Bytes,
+    pub(crate) value: Packed,
     /// The server's resourceVersion.
     pub(crate) revision: u64,
 }
@@ -102,7 +106,7 @@ impl Contents {
     /// The pods.
     pub(crate) fn pods(&self) -> impl Iterator<Item = Value> {
         let pods = self.rows.iter().filter(|(key, _)| matches!(place(key), Some(("pods", ..))));
-        pods.filter_map(|(_, row)| serde_json::from_slice(&row.value).ok())
+        pods.filter_map(|(_, row)| serde_json::from_slice(&row.value.text()).ok())
     }
 
     /// The objects that the pods refer to, and the volumes of their claims.
@@ -121,7 +125,7 @@ impl Contents {
         let ingresses = self.rows.iter().filter(|(key, _)| key.starts_with(INGRESSES));
         let mut found = Vec::new();
         for (_, row) in ingresses {
-            let Ok(ingress) = serde_json::from_slice::<Value>(&row.value) else { continue };
+            let Ok(ingress) = serde_json::from_slice::<Value>(&row.value.text()) else { continue };
             let namespace = ObjectMeta::of(&ingress).namespace().to_owned();
             let tls = ingress.pointer("/spec/tls").and_then(Value::as_array);
             let names = tls.into_iter().flatten().filter_map(|tls| tls.get("secretName")?.as_str());
@@ -133,7 +137,7 @@ impl Contents {
     /// The name of a claim's volume.
     fn volume(&self, namespace: &str, claim: &str) -> Option<String> {
         let key = format!("/registry/core/persistentvolumeclaims/{namespace}/{claim}");
-        let claim: Value = serde_json::from_slice(&self.rows.get(key.as_bytes())?.value).ok()?;
+        let claim: Value = serde_json::from_slice(&self.rows.get(key.as_bytes())?.value.text()).ok()?;
         claim.pointer("/spec/volumeName").and_then(Value::as_str).map(str::to_owned)
     }
 
@@ -164,20 +168,25 @@ impl Contents {
         self
     }
 
+    /// About the size of its file, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let rows = self.rows.iter().map(|(key, row)| key.len() + row.value.len());
+        let tokens = self.tokens.iter().map(|(key, token)| key.len() + token.answer.len());
+        rows.chain(tokens).map(|size| size + OVERHEAD).sum()
+    }
+
     /// The content for the file: everything, but the largest config maps and secrets are left out
     /// until the rest fits into `limit` bytes. Pods are never left out: a pod that is missing in the
     /// mirror would count as deleted.
     pub(crate) fn within(&self, limit: usize) -> Self {
         let mut kept = self.clone();
         kept.left_out.clear();
-        let size = |row: &Row| row.value.len() + 64;
-        let mut total: usize = self.rows.iter().map(|(key, row)| key.len() + size(row)).sum();
-        total += self.tokens.iter().map(|(key, token)| key.len() + token.answer.len() + 64).sum::<usize>();
+        let mut total = self.size();
         let mut large: Vec<(usize, &Bytes)> = self
             .rows
             .iter()
             .filter(|(key, _)| matches!(place(key), Some(("configmaps" | "secrets", ..))))
-            .map(|(key, row)| (key.len() + size(row), key))
+            .map(|(key, row)| (key.len() + row.value.len() + OVERHEAD, key))
             .collect();
         large.sort();
         while total > limit
@@ -198,7 +207,7 @@ mod tests {
     use super::*;
 
     fn row(value: &Value) -> Row {
-        Row { value: value.to_string().into(), revision: 1 }
+        Row { value: Bytes::from(value.to_string()).into(), revision: 1 }
     }
 
     fn contents(objects: &[(&str, Value)]) -> Contents {

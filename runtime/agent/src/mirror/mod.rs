@@ -7,6 +7,7 @@
 //! a server is connected.
 
 mod contents;
+mod packed;
 mod seal;
 mod store;
 
@@ -14,7 +15,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,7 +64,8 @@ pub struct Mirror {
     held: Mutex<Contents>,
     /// The servers' versions of objects that this node has changed since it received them.
     sent: Mutex<BTreeMap<Bytes, Bytes>>,
-    store: Arc<CopyStore>,
+    /// Filled when an API server asks for it.
+    store: OnceLock<Arc<CopyStore>>,
     /// Config maps and secrets that do not exist according to a server.
     absent: Mutex<BTreeSet<Bytes>>,
     /// For each kind that is being listed in pages: the token of the next page, and the objects that no page had yet.
@@ -104,8 +106,6 @@ impl Mirror {
         let seal = Seal::load_or_create(&directory.join("mirror.key"), &config.node)?;
         let path = directory.join("mirror");
         let held = read(&path, &seal);
-        let store = Arc::new(CopyStore::new());
-        store.reset(held.rows.iter().map(|(key, row)| (key.clone(), row.value.clone(), row.revision)));
         let hasher = RandomState::new();
         let saving = Saving { written: hasher.hash_one(&held), ..Saving::default() };
         Ok(Arc::new(Self {
@@ -116,7 +116,7 @@ impl Mirror {
             hasher,
             held: Mutex::new(held),
             sent: Mutex::default(),
-            store,
+            store: OnceLock::new(),
             absent: Mutex::default(),
             lists: Mutex::default(),
             saving: Mutex::new(saving),
@@ -138,14 +138,21 @@ impl Mirror {
 
     /// The objects as a store for an API server.
     pub fn storage(&self) -> Arc<dyn Storage> {
-        self.store.clone()
+        // The lock is held until the store is set, so that it misses no change.
+        let held = self.held.lock();
+        let store = self.store.get_or_init(|| {
+            let store = CopyStore::new();
+            fill(&store, &held);
+            Arc::new(store)
+        });
+        store.clone()
     }
 
     /// One object; `namespace` is empty for cluster-scoped ones.
     pub fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Value> {
         let key = stored::key(resource, namespace, name)?;
         let row = self.held.lock().rows.get(&key).cloned()?;
-        stored::decode(&row.value, row.revision)
+        stored::decode(&row.value.text(), row.revision)
     }
 
     /// All objects of a kind.
@@ -153,7 +160,7 @@ impl Mirror {
         let Some(prefix) = stored::prefix(resource, "") else { return Vec::new() };
         let held = self.held.lock();
         let rows = held.rows.iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));
-        rows.filter_map(|(_, row)| stored::decode(&row.value, row.revision)).collect()
+        rows.filter_map(|(_, row)| stored::decode(&row.value.text(), row.revision)).collect()
     }
 
     /// Whether an object was too large for the file: if it is missing here after a restart, it may still
@@ -176,23 +183,24 @@ impl Mirror {
         }
         sampan_api::meta::remove(&mut object, "managedFields");
         let Some(mut new) = stored::encode(resource, object) else { return };
-        // The encoder's buffers are up to twice as large as the texts.
+        // The encoder's buffer is up to twice as large as the key.
         new.key = Bytes::copy_from_slice(&new.key);
-        new.value = Bytes::copy_from_slice(&new.value);
         let mut held = self.held.lock();
         let old = held.rows.get(&new.key);
         // Responses may come out of order. A new object with the same name is not older, whatever its version.
-        if old.is_some_and(|old| old.revision > new.revision && uid(&old.value) == uid(&new.value)) {
+        if old.is_some_and(|old| old.revision > new.revision && uid(&old.value.text()) == uid(&new.value)) {
             return;
         }
-        let due = contents::urgency(old.map(|old| old.value.as_ref()), Some(&new.value));
+        let due = contents::urgency(old.map(|old| old.value.text()).as_deref(), Some(&new.value));
         let fresh = old.is_none();
         held.left_out.remove(&new.key);
         self.sent.lock().remove(&new.key);
         self.absent.lock().remove(&new.key);
-        held.rows.insert(new.key.clone(), Row { value: new.value.clone(), revision: new.revision });
+        held.rows.insert(new.key.clone(), Row { value: new.value.clone().into(), revision: new.revision });
         drop(held);
-        self.store.put(new.key, new.value, Some(new.revision));
+        if let Some(store) = self.store.get() {
+            store.put(new.key, new.value, Some(new.revision));
+        }
         self.changed(resource, fresh, due);
     }
 
@@ -205,8 +213,10 @@ impl Mirror {
         self.note_absent(resource, &key);
         let Some(old) = held.rows.remove(&key) else { return };
         drop(held);
-        self.store.remove(&key);
-        self.changed(resource, true, contents::urgency(Some(&old.value), None));
+        if let Some(store) = self.store.get() {
+            store.remove(&key);
+        }
+        self.changed(resource, true, contents::urgency(Some(&old.value.text()), None));
     }
 
     fn note_absent(&self, resource: &Resource, key: &Bytes) {
@@ -265,17 +275,19 @@ impl Mirror {
         let key = stored::key(resource, namespace, name)?;
         let mut held = self.held.lock();
         let row = held.rows.get_mut(&key)?;
-        let mut object = stored::decode(&row.value, row.revision)?;
-        let revision = row.revision;
+        let (before, revision) = (row.value.text(), row.revision);
+        let mut object = stored::decode(&before, revision)?;
         change(&mut object);
         sampan_api::meta::set_resource_version(&mut object, revision);
         let new = stored::encode(resource, object.clone()).filter(|new| new.key == key)?;
-        let due = contents::urgency(Some(&row.value), Some(&new.value));
-        if row.value != new.value {
-            let before = std::mem::replace(&mut row.value, new.value.clone());
+        let due = contents::urgency(Some(&before), Some(&new.value));
+        if before != new.value {
+            row.value = new.value.clone().into();
             self.sent.lock().entry(key.clone()).or_insert(before);
             drop(held);
-            self.store.put(key, new.value, None);
+            if let Some(store) = self.store.get() {
+                store.put(key, new.value, None);
+            }
             self.changed(resource, false, due);
         }
         Some(object)
@@ -286,14 +298,15 @@ impl Mirror {
         let key = stored::key(resource, namespace, name)?;
         let row = self.held.lock().rows.get(&key).cloned()?;
         let sent = self.sent.lock().get(&key).cloned();
-        stored::decode(&sent.unwrap_or(row.value), row.revision)
+        stored::decode(&sent.unwrap_or_else(|| row.value.text()), row.revision)
     }
 
     /// Ends the watches of local clients, so that they list the objects again: they may have seen changes that only
     /// this node has. Called when a server can be reached again.
     pub fn refresh_readers(&self) {
-        let held = self.held.lock();
-        self.store.reset(held.rows.iter().map(|(key, row)| (key.clone(), row.value.clone(), row.revision)));
+        if let Some(store) = self.store.get() {
+            fill(store, &self.held.lock());
+        }
     }
 
     /// The newest response to a token request, if there is one, even if the token has expired.
@@ -396,7 +409,9 @@ impl Mirror {
             (saving.due, saving.last) = (None, Some(Instant::now()));
             let mut held = self.held.lock();
             let unused = held.forget_unused();
-            unused.iter().for_each(|key| self.store.remove(key));
+            if let Some(store) = self.store.get() {
+                unused.iter().for_each(|key| store.remove(key));
+            }
             held.within(self.limit).without_leases()
         };
         let own = Arc::clone(self);
@@ -411,7 +426,9 @@ impl Mirror {
         if self.saving.lock().written == hash {
             return Ok(());
         }
-        let plain = postcard::to_stdvec(contents).map_err(std::io::Error::other)?;
+        // A buffer that grows would leave its smaller forms behind.
+        let plain = postcard::to_extend(contents, Vec::with_capacity(contents.size()))
+            .map_err(std::io::Error::other)?;
         file::replace_private(&self.path, &self.seal.seal(plain).map_err(std::io::Error::other)?)?;
         if let Some(first) = contents.left_out.first() {
             tracing::warn!(
@@ -424,6 +441,10 @@ impl Mirror {
         self.saving.lock().written = hash;
         Ok(())
     }
+}
+
+fn fill(store: &CopyStore, held: &Contents) {
+    store.reset(held.rows.iter().map(|(key, row)| (key.clone(), row.value.text(), row.revision)));
 }
 
 /// Reads the file; if it cannot be used, logs a warning and returns nothing.
