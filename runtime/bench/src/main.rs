@@ -193,7 +193,7 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Scheduling => scheduling::run(&args.sampan).await,
         Section::Api => {
             let peer = args.kube_apiserver.as_deref().map(|apiserver| (apiserver, args.etcd.as_path()));
-            api::run(&args.sampan, peer, args.api_pods).await
+            api::run(&args.sampan, peer, args.api_pods)
         }
         Section::IdleServers => rivals::idle_cpu::run(&args.rivals()).await,
         Section::Store => rivals::run(&args.rivals()).await,

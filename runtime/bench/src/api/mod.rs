@@ -35,7 +35,17 @@ const LISTS: [(&str, &str); 3] = [
 const SETTLE: Duration = Duration::from_secs(3);
 
 /// Measures sampan, and then the `peer` (kube-apiserver and etcd) if there is one.
-pub(crate) async fn run(sampan: &Path, peer: Option<(&Path, &Path)>, pods: usize) -> Result<(), BenchError> {
+pub(crate) fn run(sampan: &Path, peer: Option<(&Path, &Path)>, pods: usize) -> Result<(), BenchError> {
+    // The client has one connection. More threads would only contend for its lock, on the server's cores.
+    tokio::task::block_in_place(|| {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(compare(sampan, peer, pods))
+    })
+}
+
+async fn compare(sampan: &Path, peer: Option<(&Path, &Path)>, pods: usize) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
     let node = NodeProcess::control_plane(sampan, directory.path(), &[]).await?;
     let config = node.config().await?;

@@ -18,7 +18,8 @@ pub(crate) async fn run(sampan: &Path, count: usize) -> Result<(), BenchError> {
         Ok::<_, BenchError>(first_answer_on(&site.agent.namespace, create(number).await?)? - begun)
     };
     let memory = async || {
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        // Until the node has written its mirror, and has given the buffer back.
+        tokio::time::sleep(Duration::from_secs(20)).await;
         site.processes.each_ref().map(Member::allocated)
     };
     until_answer(0).await?;
