@@ -20,6 +20,22 @@ def users(test):
     assert "will run as root" in waits(test, "root", "CreateContainerConfigError")
 
 
+@check("AppArmor profiles act; on a machine without AppArmor, a container that names one does not start")
+def apparmor(test):
+    def profile(kind, **more):
+        return {"appArmorProfile": {"type": kind, **more}}
+
+    create(test, "missing", securityContext=profile("Localhost", localhostProfile="missing"))
+    assert "apparmor" in waits(test, "missing", "CreateContainerError").lower()
+    if pathlib.Path("/sys/kernel/security/apparmor").exists():
+        show = "cat /proc/self/attr/current"
+        free = script(show, "free", securityContext=profile("Unconfined"))
+        shown = lines(test, "p", script(show), free, securityContext=profile("RuntimeDefault"))
+        equal(shown, ["cri-containerd.apparmor.d (enforce)", "unconfined"])
+        named = profile("Localhost", localhostProfile="cri-containerd.apparmor.d")
+        equal(lines(test, "named", script(show, securityContext=named), securityContext=profile("Unconfined")), shown[:1])
+
+
 @check("capabilities, seccomp, privileges, a read-only root and sysctls act")
 def privileges(test):
     def may(command):
