@@ -1,6 +1,7 @@
 """Modes, owners and file systems of volumes."""
 
 import subprocess
+import tempfile
 
 from checks import check, equal
 from linux.images import BUSYBOX
@@ -103,3 +104,30 @@ def others(test):
     call = "cd /var/run/secrets/kubernetes.io/serviceaccount; test -s ca.crt && cat token"
     review = test.kind("authentication.k8s.io/v1", "TokenReview").create({"spec": {"token": sh(test, "p", call)}})
     equal(review["status"]["user"]["username"], f"system:serviceaccount:{test.namespace}:default")
+
+
+@check("a claim with volumeMode Block is a raw device in its container, read-only if the pod says so")
+def block(test):
+    with tempfile.NamedTemporaryFile() as disk:
+        disk.truncate(1 << 20)
+        device = subprocess.check_output(["losetup", "--find", "--show", disk.name], text=True).strip()
+    try:
+        size = {"accessModes": ["ReadWriteMany"], "storageClassName": test.unique, "volumeMode": "Block"}
+        node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["second"]}]}
+        spec = {**size, "capacity": {"storage": "1Mi"}, "local": {"path": device}, "nodeAffinity": {"required": {"nodeSelectorTerms": [node]}}}
+        test.kind("v1", "PersistentVolume").create({"metadata": {"name": test.unique}, "spec": spec})
+        test.kind("v1", "PersistentVolumeClaim").create({"metadata": {"name": "c"}, "spec": {**size, "resources": {"requests": {"storage": "1Mi"}}}})
+        text = "test -b /dev/raw && { hostname | dd of=/dev/raw conv=fsync 2>/dev/null; head -n 1 /dev/raw; }"
+        user = script(text, volumeDevices=[{"name": "c", "devicePath": "/dev/raw"}])
+        for name in ("writer", "reader"):
+            volumes = [{"name": "c", "persistentVolumeClaim": {"claimName": "c", "readOnly": name == "reader"}}]
+            equal(lines(test, name, user, volumes=volumes), ["writer"])
+    finally:
+        subprocess.run(["losetup", "--detach", device], check=True)
+
+
+@check("a container takes a variable from a file that an init container wrote")
+def variable_files(test):
+    writer = script("echo \"K='from a file'\" >/v/a.env", "init", mounts={"v": "/v"})
+    env = [{"name": "X", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "a.env", "key": "K"}}}]
+    equal(lines(test, "p", script("echo $X", env=env), initContainers=[writer], volumes=[{"name": "v", "emptyDir": {}}]), ["from a file"])

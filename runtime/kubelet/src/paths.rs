@@ -4,9 +4,11 @@
 //! Data that must not reach the disk (secrets, tokens, `medium: Memory`) is in a tmpfs if the
 //! machine has one with enough space.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::{Mode, OFlags, ResolveFlags};
 use sha2::{Digest, Sha256};
 
 use crate::pod::spec;
@@ -154,4 +156,11 @@ fn is_writable(path: &Path) -> bool {
 
 fn room(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+/// Opens a file that a container made. Links in its path cannot lead outside the volume.
+pub(crate) fn open_beneath(volume: &Path, inside: &Path) -> std::io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    Ok(rustix::fs::openat2(File::open(volume)?, inside, flags, Mode::empty(), resolve)?.into())
 }

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use sampan_client::EventType;
-use sampan_cri::{ContainerConfig, ContainerId, ContainerPort, ImageInfo, LinuxContainer, Mount};
+use sampan_cri::{ContainerConfig, ContainerId, ContainerPort, Device, ImageInfo, LinuxContainer, Mount};
 
-use super::{limits, linux, mixed, termination_message};
+use super::{env_files, limits, linux, mixed, termination_message};
 use crate::context::Context;
 use crate::env::build::{Built, Inputs};
 use crate::env::{self, Wanted};
 use crate::pod::spec;
-use crate::volumes::{MountedVolumes, subpath};
+use crate::volumes::{Mounted, MountedVolumes, subpath};
 
 /// What the configuration of one container is built from.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +46,7 @@ pub async fn build(
         pod,
         facts: &context.facts(request.addresses),
         refs: &refs,
+        files: &env_files::read(container, request.volumes).await?,
         services: &services,
         allocatable: &context.allocatable,
     };
@@ -65,7 +66,7 @@ pub async fn build(
         env: built.env,
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
         mounts,
-        devices: Vec::new(),
+        devices: block_devices(request)?,
         resources: limits::of_container(pod, container.resources.as_ref()),
         ports: container.ports.iter().flatten().filter_map(port).collect(),
         stdin: container.stdin == Some(true),
@@ -110,6 +111,23 @@ fn port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPor
     })
 }
 
+fn volume<'a>(request: Request<'a>, name: &str) -> Result<&'a Mounted, String> {
+    request.volumes.get(name).ok_or_else(|| format!("volume \"{name}\" is not mounted"))
+}
+
+fn block_devices(request: Request<'_>) -> Result<Vec<Device>, String> {
+    let devices = request.container.volume_devices.iter().flatten().map(|wanted| {
+        let volume = volume(request, &wanted.name)?;
+        Ok(Device {
+            resource: wanted.name.clone(),
+            host_path: volume.path.clone(),
+            container_path: wanted.device_path.clone().into(),
+            permissions: if volume.read_only { "r" } else { "rwm" }.to_owned(),
+        })
+    });
+    devices.collect()
+}
+
 fn mounts(context: &Context, request: Request<'_>, built: &Built) -> Result<Vec<Mount>, String> {
     let mut mounts = Vec::new();
     for (index, wanted) in request.container.volume_mounts.iter().flatten().enumerate() {
@@ -128,10 +146,7 @@ fn mount(
     wanted: &VolumeMount,
     index: usize,
 ) -> Result<Mount, String> {
-    let volume = request
-        .volumes
-        .get(&wanted.name)
-        .ok_or_else(|| format!("volume \"{}\" is not mounted", wanted.name))?;
+    let volume = volume(request, &wanted.name)?;
     let part = match (&wanted.sub_path, &wanted.sub_path_expr) {
         (Some(path), _) if !path.is_empty() => Some(path.clone()),
         (_, Some(expression)) if !expression.is_empty() => Some(sub_path_expr(expression, built)?),

@@ -3,6 +3,7 @@
 
 pub mod container_config;
 pub mod credentials;
+mod env_files;
 mod hook;
 pub mod image;
 mod limits;

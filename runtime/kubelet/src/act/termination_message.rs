@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
 use sampan_cri::{ContainerStatus, Mount};
 
 use crate::context::Context;
+use crate::paths::open_beneath;
 use crate::pod::spec;
 use crate::server::cri_log;
 
@@ -118,14 +118,6 @@ fn tail(file: &Path, inside: Option<&Path>, since: Option<SystemTime>) -> io::Re
     let mut text = Vec::new();
     file.take(MESSAGE_BYTES).read_to_end(&mut text)?;
     Ok(text)
-}
-
-/// Opens a file that a container made. Links in its path cannot lead outside the volume.
-fn open_beneath(volume: &Path, inside: &Path) -> io::Result<File> {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    let file = rustix::fs::openat2(File::open(volume)?, inside, flags, Mode::empty(), resolve)?;
-    Ok(File::from(file))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource,
 
 use super::expand::expand;
 use super::field::{self, PodFacts};
+use super::file::{self, Files};
 use super::refs::Refs;
 use super::resource;
 use crate::pod::resources::Amounts;
@@ -20,6 +21,8 @@ pub struct Inputs<'a> {
     pub facts: &'a PodFacts,
     /// The config maps and secrets that it refers to.
     pub refs: &'a Refs,
+    /// The files that it refers to.
+    pub files: &'a Files,
     /// The variables of services.
     pub services: &'a [(String, String)],
     /// The node's allocatable resources.
@@ -198,8 +201,15 @@ fn from_value_source(
         let missing = format!("couldn't find key {} in Secret {namespace}/{}", reference.key, reference.name);
         return required(found, reference.optional, missing);
     }
-    let field = if source.file_key_ref.is_some() { "valueFrom.fileKeyRef" } else { "valueFrom" };
-    Err(format!("environment variable {variable}: {field} is not supported by this node"))
+    let Some(reference) = &source.file_key_ref else {
+        return Err(format!("environment variable {variable}: valueFrom is not supported by this node"));
+    };
+    let place = format!("file {:?} of volume {:?}", reference.path, reference.volume_name);
+    let found = match inputs.files.get(&(reference.volume_name.clone(), reference.path.clone())) {
+        Some(text) => Ok(file::value(text, &reference.key).map_err(|why| format!("{place}: {why}"))?),
+        None => Err(format!("couldn't find {place}")),
+    };
+    required(found, reference.optional, format!("couldn't find key {} in {place}", reference.key))
 }
 
 fn required(
@@ -240,6 +250,10 @@ mod tests {
             pod: &pod,
             facts: &facts,
             refs: &refs,
+            files: &Files::from([
+                (("v".into(), "a.env".into()), "K='1'".into()),
+                (("v".into(), "bad".into()), "K".into()),
+            ]),
             services: &services,
             allocatable: &Amounts::new(),
         };
@@ -322,15 +336,20 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_is_not_supported_is_named_even_if_it_is_optional() {
-        for optional in [false, true] {
-            let file = json!({ "volumeName": "v", "path": "a.env", "key": "K", "optional": optional });
-            let container = json!({ "name": "a", "env": [
-                { "name": "A", "value": "1" }, { "name": "X", "valueFrom": { "fileKeyRef": file } }
-            ] });
-            let want = "environment variable X: valueFrom.fileKeyRef is not supported by this node";
-            assert_eq!(run(container).unwrap_err(), want);
+    fn an_optional_file_or_key_may_be_missing_but_not_malformed() {
+        let container = |path, key, optional| {
+            let file = json!({ "volumeName": "v", "path": path, "key": key, "optional": optional });
+            json!({ "name": "a", "env": [{ "name": "X", "valueFrom": { "fileKeyRef": file } }] })
+        };
+        assert_eq!(env(container("a.env", "K", false)), ["X=1"]);
+        for (path, key, error) in [
+            ("a.env", "L", r#"couldn't find key L in file "a.env" of volume "v""#),
+            ("b.env", "K", r#"couldn't find file "b.env" of volume "v""#),
+        ] {
+            assert!(env(container(path, key, true)).is_empty());
+            assert_eq!(run(container(path, key, false)).unwrap_err(), error);
         }
+        assert!(run(container("bad", "K", true)).unwrap_err().contains("line 1"));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 pub mod build;
 pub mod expand;
 pub mod field;
+pub mod file;
 pub mod refs;
 pub mod resource;
 

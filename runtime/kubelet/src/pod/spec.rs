@@ -45,6 +45,18 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, &'a Container)> 
     containers(pod).find(|(_, container)| container.name == name)
 }
 
+/// The volumes in the containers' `volumeMounts`.
+pub fn mounted_volumes(pod: &Pod) -> impl Iterator<Item = &str> {
+    containers(pod).flat_map(|(_, one)| one.volume_mounts.iter().flatten()).map(|mount| mount.name.as_str())
+}
+
+/// The volumes in the containers' `volumeDevices`.
+pub fn device_volumes(pod: &Pod) -> impl Iterator<Item = &str> {
+    containers(pod)
+        .flat_map(|(_, one)| one.volume_devices.iter().flatten())
+        .map(|device| device.name.as_str())
+}
+
 /// The pod's name.
 pub fn name(pod: &Pod) -> &str {
     pod.metadata.name.as_deref().unwrap_or_default()

@@ -100,8 +100,23 @@ impl Claims {
         if !volume::is_for(&found, &claim) {
             return Err(format!("persistentvolume \"{volume}\" is bound to another claim than \"{name}\""));
         }
+        check_mode(pod, &wanted.name, &found)?;
         place(&found, node)
     }
+}
+
+fn is_block(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
+}
+
+/// Checks that containers use a raw device as a device, and a file system as a mount.
+fn check_mode(pod: &Pod, name: &str, volume: &PersistentVolume) -> Result<(), String> {
+    let (mode, field) = match is_block(volume) {
+        true if spec::mounted_volumes(pod).any(|used| used == name) => ("Block", "volumeMounts"),
+        false if spec::device_volumes(pod).any(|used| used == name) => ("Filesystem", "volumeDevices"),
+        _ => return Ok(()),
+    };
+    Err(format!("volume {name} has volumeMode {mode}, but is specified in {field}"))
 }
 
 /// The name of the volume that a pod's claim is bound to.
@@ -130,18 +145,24 @@ fn place(found: &PersistentVolume, node: &NodeLabels) -> Result<Place, String> {
         ));
     }
     let spec = found.spec.clone().unwrap_or_default();
-    if spec.volume_mode.as_deref() == Some("Block") {
-        return Err(format!(
-            "persistentvolume \"{name}\" is a raw device (volumeMode: Block), which is not supported"
-        ));
-    }
+    let device = is_block(found).then(|| "BlockDevice".to_owned());
     let own = volume::annotation(found, names::PROVISIONED_BY) == Some(names::LOCAL_PATH);
     let capacity = u64::try_from(volume::capacity(found).value()).ok().filter(|bytes| own && *bytes > 0);
     if let Some(source) = spec.host_path {
-        return Ok(Place { path: source.path, type_: source.type_.unwrap_or_default(), own, capacity });
+        return Ok(Place {
+            path: source.path,
+            type_: device.or(source.type_).unwrap_or_default(),
+            own,
+            capacity,
+        });
     }
     if let Some(source) = spec.local {
-        return Ok(Place { path: source.path, type_: "Directory".to_owned(), own: false, capacity });
+        return Ok(Place {
+            path: source.path,
+            type_: device.unwrap_or_else(|| "Directory".to_owned()),
+            own: false,
+            capacity,
+        });
     }
     let source = source_name(found);
     Err(format!("persistentvolume \"{name}\" is of type \"{source}\"; this node mounts {MOUNTED} only"))
@@ -191,6 +212,17 @@ mod tests {
             ),
         ] {
             assert_eq!(find(spec.clone()), expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_volume_is_used_as_its_mode_says() {
+        let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": [{"name": "files", "mountPath": "/f"}],
+            "volumeDevices": [{"name": "raw", "devicePath": "/dev/a"}]}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        for (mode, expected) in [("Block", [false, true]), ("Filesystem", [true, false])] {
+            let volume = serde_json::from_value(json!({"spec": {"volumeMode": mode}})).unwrap();
+            assert_eq!(["files", "raw"].map(|name| check_mode(&pod, name, &volume).is_ok()), expected);
         }
     }
 }

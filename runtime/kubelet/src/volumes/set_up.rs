@@ -267,12 +267,9 @@ fn secret(
     }
 }
 
-/// The volumes that containers mount; all others are not set up.
+/// The volumes that containers mount or use as devices; all others are not set up.
 pub fn used_volumes(pod: &Pod) -> BTreeSet<&str> {
-    spec::containers(pod)
-        .flat_map(|(_, container)| container.volume_mounts.iter().flatten())
-        .map(|mount| mount.name.as_str())
-        .collect()
+    spec::mounted_volumes(pod).chain(spec::device_volumes(pod)).collect()
 }
 
 /// Carries out the work on the disk.

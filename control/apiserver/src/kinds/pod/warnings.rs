@@ -77,7 +77,7 @@ const POD: &[Row] = &[
 /// not here: a guest has none of it to begin with.
 const CONTAINER: &[Row] = &[
     Row(&["lifecycle", "stopSignal"], When::Filled, NOT_YET),
-    Row(&["volumeDevices"], When::Filled, NOT_YET),
+    Row(&["volumeDevices"], When::Filled, NO_EFFECT),
     Row(&["targetContainerName"], When::Filled, NO_EFFECT),
     Row(&["resources", "claims"], When::Filled, "no driver for devices runs in this cluster: the pod waits"),
     Row(&["securityContext", "privileged"], When::True, NO_EFFECT),
@@ -97,10 +97,6 @@ const MOUNT: &[Row] = &[
     Row(&["mountPropagation"], When::OtherThan("None"), NO_EFFECT),
     Row(&["recursiveReadOnly"], When::OtherThan("Disabled"), NO_EFFECT),
 ];
-
-/// Fields of a variable.
-const VARIABLE: &[Row] =
-    &[Row(&["valueFrom", "fileKeyRef"], When::Present, "is not supported, the container will not start")];
 
 /// Fields of a volume whose source is mounted.
 const VOLUME: &[Row] = &[Row(
@@ -147,9 +143,6 @@ pub(crate) fn of_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
     }
     each_container(spec, path, |container, path| {
         rows(CONTAINER, container, path, &mut out);
-        for (i, variable) in list(container, "env").iter().enumerate() {
-            rows(VARIABLE, variable, &path.child("env").index(i), &mut out);
-        }
         for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
             rows(MOUNT, mount, &path.child("volumeMounts").index(i), &mut out);
         }
@@ -259,8 +252,8 @@ mod tests {
                 "spec.containers[0].resources.limits[hugepages-2Mi]: has no effect for WebAssembly containers",
             ),
             (
-                json!({"containers": [{"env": [{"valueFrom": {"fileKeyRef": {}}}]}]}),
-                "spec.containers[0].env[0].valueFrom.fileKeyRef: is not supported, the container will not start",
+                json!({"containers": [{"volumeDevices": [{"name": "v"}]}]}),
+                "spec.containers[0].volumeDevices: has no effect for WebAssembly containers",
             ),
             (
                 json!({"containers": [{"volumeMounts": [{"mountPropagation": "HostToContainer"}]}]}),

@@ -85,12 +85,6 @@ pub(crate) fn warnings(spec: &Value) -> Vec<String> {
             format!("spec.{source}: volumes of this type are not supported: pods that use it do not start")
         })
         .collect();
-    if text(spec, "volumeMode") == "Block" {
-        out.push(
-            "spec.volumeMode: raw devices are not supported: pods that use the volume do not start"
-                .to_owned(),
-        );
-    }
     if !list(spec, "mountOptions").is_empty() {
         out.push("spec.mountOptions: have no effect on folders of nodes".to_owned());
     }

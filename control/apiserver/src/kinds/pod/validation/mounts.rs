@@ -6,12 +6,12 @@ use sampan_api::field::{FieldError, FieldPath};
 use serde_json::Value;
 
 use crate::validation::checks::{Errors, descending_path, one_of, required};
-use crate::validation::view::{is_set, list, opt_text, part, text};
+use crate::validation::view::{is_set, list, opt_text, part, text, walk};
 
 const PROPAGATION: &[&str] = &["Bidirectional", "HostToContainer", "None"];
 const RECURSIVE_READ_ONLY: &[&str] = &["Disabled", "Enabled", "IfPossible"];
 
-/// A container's `volumeMounts` and `volumeDevices`, against the volumes that are sound.
+/// A container's `volumeMounts`, `volumeDevices` and files of variables, against the volumes that are sound.
 pub(super) fn mounts(
     container: &Value,
     volumes: &BTreeMap<&str, &Value>,
@@ -36,6 +36,21 @@ pub(super) fn mounts(
         recursive_read_only(mount, &all.child("recursiveReadOnly"), out);
     }
     block_devices(container, volumes, &path.child("volumeDevices"), out);
+    variable_files(container, volumes, &path.child("env"), out);
+}
+
+fn variable_files(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &FieldPath, out: &mut Errors) {
+    for (i, variable) in list(container, "env").iter().enumerate() {
+        let name = text(walk(variable, &["valueFrom", "fileKeyRef"]), "volumeName");
+        let path = || path.index(i).child("valueFrom.fileKeyRef.volumeName");
+        match volumes.get(name) {
+            None if !name.is_empty() => out.push(FieldError::not_found(&path(), name)),
+            Some(volume) if part(volume, "emptyDir").is_none() => {
+                out.push(FieldError::invalid(&path(), name, "referenced volume must be of type emptyDir"));
+            }
+            _ => {}
+        }
+    }
 }
 
 fn named(mount: &Value, volumes: &BTreeMap<&str, &Value>, path: &FieldPath, out: &mut Errors) {
@@ -206,6 +221,14 @@ mod tests {
     #[test]
     fn devices_are_claims_and_apart_from_mounts() {
         for (container, expected) in [
+            (
+                json!({"env": [{"valueFrom": {"fileKeyRef": {"volumeName": "pvc"}}}, {},
+                    {"valueFrom": {"fileKeyRef": {"volumeName": "none"}}}]}),
+                vec![
+                    r#"c.env[0].valueFrom.fileKeyRef.volumeName: Invalid value: "pvc": referenced volume must be of type emptyDir"#,
+                    r#"c.env[2].valueFrom.fileKeyRef.volumeName: Not found: "none""#,
+                ],
+            ),
             (json!({"volumeDevices": [{"name": "pvc", "devicePath": "/dev/a"}]}), vec![]),
             (
                 json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/../a"}]}),

@@ -1,0 +1,70 @@
+//! Reads the files from which a container takes variables (`fileKeyRef`). Other containers have written them.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use k8s_openapi::api::core::v1::Container;
+
+use crate::env::file::Files;
+use crate::paths::open_beneath;
+use crate::volumes::MountedVolumes;
+
+/// The largest file, in bytes.
+const LARGEST: u64 = 1 << 20;
+
+/// The files that exist. The error is for the user.
+pub(super) async fn read(container: &Container, volumes: &MountedVolumes) -> Result<Files, String> {
+    let mut files = Files::new();
+    for wanted in
+        container.env.iter().flatten().filter_map(|one| one.value_from.as_ref()?.file_key_ref.as_ref())
+    {
+        // A volume that no container mounts is not set up, and would be empty.
+        let Some(volume) = volumes.get(&wanted.volume_name) else { continue };
+        let (root, path) = (volume.path.clone(), wanted.path.clone());
+        match tokio::task::spawn_blocking(move || text(&root, &path))
+            .await
+            .map_err(io::Error::other)
+            .flatten()
+        {
+            Ok(text) => drop(files.insert((wanted.volume_name.clone(), wanted.path.clone()), text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                return Err(format!("file {:?} of volume {:?}: {error}", wanted.path, wanted.volume_name));
+            }
+        }
+    }
+    Ok(files)
+}
+
+fn text(volume: &Path, path: &str) -> io::Result<String> {
+    let file = open_beneath(volume, Path::new(path))?;
+    let about = file.metadata()?;
+    if !about.is_file() || about.len() > LARGEST {
+        return Err(io::Error::other("it must be a regular file of at most 1 MiB"));
+    }
+    let mut bytes = Vec::new();
+    file.take(LARGEST).read_to_end(&mut bytes)?;
+    sampan_util::text::decode(&bytes).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn only_small_regular_files_inside_the_volume_are_read() {
+        let node = tempfile::tempdir().unwrap();
+        let volume = node.path().join("volume");
+        fs::create_dir_all(volume.join("folder")).unwrap();
+        fs::write(node.path().join("outside"), "K='0'").unwrap();
+        fs::write(volume.join("folder/a"), "\u{feff}K='1'").unwrap();
+        fs::write(volume.join("large"), "#".repeat(2 << 20)).unwrap();
+        std::os::unix::fs::symlink("../outside", volume.join("link")).unwrap();
+        assert_eq!(text(&volume, "folder/a").unwrap(), "K='1'");
+        for path in ["link", "../outside", "folder", "large"] {
+            assert_ne!(text(&volume, path).unwrap_err().kind(), io::ErrorKind::NotFound, "{path}");
+        }
+    }
+}
