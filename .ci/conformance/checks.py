@@ -62,8 +62,11 @@ class Test:
                 pass  # it is gone already
         namespaces = self.client.kind("v1", "Namespace")
         for name in self.made:
-            if namespaces.exists(name):
+            try:
                 namespaces.delete(name)
+            except Refused as refusal:
+                # The check may have deleted it, and it may go at any moment.
+                equal(refusal.code, 404, refusal.message)
 
 
 def equal(found, wanted, what=""):

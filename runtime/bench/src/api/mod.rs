@@ -52,7 +52,8 @@ async fn compare(sampan: &Path, peer: Option<(&Path, &Path)>, pods: usize) -> Re
     Server { name: "sampan", connection: Connection::open(&config).await?, processes: vec![node.id()] }
         .measure(pods)
         .await?;
-    node.stop()?;
+    // This thread must still close the connection, for which the server waits.
+    tokio::task::spawn_blocking(|| node.stop()).await.map_err(std::io::Error::other)??;
     let Some(programs) = peer else { return Ok(()) };
     let (peer, connection) = Peer::start(programs, directory.path(), &config).await?;
     Server { name: "kube-apiserver and etcd", connection, processes: peer.ids() }.measure(pods).await
