@@ -18,6 +18,10 @@ pub(super) async fn read(container: &Container, volumes: &MountedVolumes) -> Res
     for wanted in
         container.env.iter().flatten().filter_map(|one| one.value_from.as_ref()?.file_key_ref.as_ref())
     {
+        let key = (wanted.volume_name.clone(), wanted.path.clone());
+        if files.contains_key(&key) {
+            continue;
+        }
         // A volume that no container mounts is not set up, and would be empty.
         let Some(volume) = volumes.get(&wanted.volume_name) else { continue };
         let (root, path) = (volume.path.clone(), wanted.path.clone());
@@ -26,7 +30,7 @@ pub(super) async fn read(container: &Container, volumes: &MountedVolumes) -> Res
             .map_err(io::Error::other)
             .flatten()
         {
-            Ok(text) => drop(files.insert((wanted.volume_name.clone(), wanted.path.clone()), text)),
+            Ok(text) => drop(files.insert(key, text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
                 return Err(format!("file {:?} of volume {:?}: {error}", wanted.path, wanted.volume_name));

@@ -64,7 +64,7 @@ fn write_file(path: &Path, content: &File) -> io::Result<()> {
     if content.owner.or(content.group).is_some()
         && let Err(error) = std::os::unix::fs::fchown(&file, content.owner, content.group)
     {
-        // So it is in a user namespace without that user. WebAssembly containers read the file all the same.
+        // This fails in a user namespace that lacks the user. WebAssembly containers can still read the file.
         tracing::warn!(path = %path.display(), %error, "a file was not given to its pod's user or group");
     }
     // Setting the mode explicitly makes it independent of the umask.
