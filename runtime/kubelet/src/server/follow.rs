@@ -112,6 +112,17 @@ struct Reader {
     closed: bool,
     /// How many bytes to skip.
     skip: u64,
+    end: End,
+}
+
+/// Where reading ends. Without `follow` that is the log's end at the time of the request: a client may be slower than
+/// the container, and would never reach a later one.
+enum End {
+    Never,
+    /// In the file that follows the rotated one of this name, at this position.
+    After(String, u64),
+    /// In the open file, after so many more bytes.
+    Within(u64),
 }
 
 /// Device and inode.
@@ -122,6 +133,7 @@ impl Reader {
         Self {
             path,
             tail_or_since: Some((options.tail, options.since)),
+            end: if options.follow { End::Never } else { End::Within(0) },
             filter: Filter::new(options),
             next: VecDeque::new(),
             newest: String::new(),
@@ -136,15 +148,25 @@ impl Reader {
     fn read(&mut self) -> std::io::Result<Option<Bytes>> {
         if let Some((tail, since)) = self.tail_or_since.take() {
             let start = log_files::start(&self.path, tail, since)?;
+            if !matches!(self.end, End::Never) {
+                self.end = End::After(start.newest.clone(), start.end);
+            }
             (self.next, self.newest, self.skip) = (start.aside.into(), start.newest, start.skip);
         }
         if self.filter.is_full() || !self.open()? {
             return Ok(None);
         }
         let mut buffer = vec![0; CHUNK];
-        let count = match &mut self.piece {
-            Some(piece) => piece.read(&mut buffer)?,
-            None => 0,
+        let count = match (&mut self.piece, &mut self.end) {
+            (Some(piece), End::Within(left)) => match piece.take(*left).read(&mut buffer)? {
+                0 => return Ok(None),
+                count => {
+                    *left -= count as u64;
+                    count
+                }
+            },
+            (Some(piece), _) => piece.read(&mut buffer)?,
+            (None, _) => 0,
         };
         if count == 0 {
             return Ok(self.advance().then(Bytes::new));
@@ -163,7 +185,7 @@ impl Reader {
             while let Some(name) = self.next.pop_front() {
                 // The oldest file may be deleted at any moment.
                 if let Ok(piece) = Piece::open_aside(&self.path, &name) {
-                    self.begin(piece)?;
+                    self.begin(piece, Some(&name))?;
                     return Ok(true);
                 }
             }
@@ -180,7 +202,7 @@ impl Reader {
             }
             let Some(file) = present else { return Ok(false) };
             (self.present, self.closed) = (Some(identity(&file.metadata()?)), false);
-            self.begin(Piece::Plain(file))?;
+            self.begin(Piece::Plain(file), None)?;
             return Ok(true);
         }
     }
@@ -192,8 +214,14 @@ impl Reader {
         all
     }
 
-    fn begin(&mut self, mut piece: Piece) -> std::io::Result<()> {
+    /// Begins to read the rotated file of this name, or the current one.
+    fn begin(&mut self, mut piece: Piece, name: Option<&String>) -> std::io::Result<()> {
         let skip = std::mem::take(&mut self.skip);
+        if let End::After(rotated, end) = &self.end
+            && name.is_none_or(|name| name > rotated)
+        {
+            self.end = End::Within(end.saturating_sub(skip));
+        }
         match &mut piece {
             Piece::Plain(file) => {
                 file.seek(SeekFrom::Start(skip))?;
@@ -254,10 +282,28 @@ mod tests {
     }
 
     #[test]
+    fn without_follow_lines_after_the_request_are_left_out() {
+        for rotates in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("0.log");
+            append(&dir.path().join("0.log.20260101-000001"), "one");
+            append(&path, "two");
+            let mut reader = Reader::new(path.clone(), LogOptions::default());
+            assert_eq!(reader.read().unwrap().unwrap(), "one\n");
+            append(&path, "three");
+            if rotates {
+                std::fs::rename(&path, dir.path().join("0.log.20260101-000002")).unwrap();
+                append(&path, "four");
+            }
+            assert_eq!(drain(&mut reader), "two\n");
+        }
+    }
+
+    #[test]
     fn a_log_is_followed_across_rotations_without_a_gap() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
-        let mut reader = Reader::new(path.clone(), LogOptions::default());
+        let mut reader = Reader::new(path.clone(), LogOptions { follow: true, ..LogOptions::default() });
         assert_eq!(drain(&mut reader), "", "a log that does not exist yet is empty");
         append(&path, "one");
         assert_eq!(drain(&mut reader), "one\n");
@@ -290,7 +336,7 @@ mod tests {
     fn a_reader_that_lags_behind_by_several_files_misses_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
-        let mut reader = Reader::new(path.clone(), LogOptions::default());
+        let mut reader = Reader::new(path.clone(), LogOptions { follow: true, ..LogOptions::default() });
         append(&path, "one");
         assert_eq!(drain(&mut reader), "one\n");
         append(&path, "two");
@@ -323,7 +369,8 @@ mod tests {
             let want: String = all.split_inclusive('\n').skip(skip).collect();
             assert_eq!(drain(&mut reader), want, "{lines}");
         }
-        let mut reader = Reader::new(path.clone(), LogOptions { tail: Some(1), ..Default::default() });
+        let mut reader =
+            Reader::new(path.clone(), LogOptions { tail: Some(1), follow: true, ..Default::default() });
         assert_eq!(drain(&mut reader), "seven\n");
         append(&path, "eight");
         assert_eq!(drain(&mut reader), "eight\n");

@@ -72,38 +72,54 @@ pub(super) struct Start {
     pub(super) newest: String,
     /// How many bytes of the first file are skipped.
     pub(super) skip: u64,
+    /// The length of the current file, in bytes.
+    pub(super) end: u64,
+}
+
+/// The rotated files and the current one, without a rotation in between.
+fn files(log: &Path) -> io::Result<(Vec<String>, Option<File>)> {
+    loop {
+        let rotated = aside(log);
+        let current = match File::open(log) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened?),
+        };
+        if aside(log).last() == rotated.last() {
+            return Ok((rotated, current));
+        }
+    }
 }
 
 /// The position for the last `tail` lines, or for lines since a time; without both, the beginning of the oldest file.
 pub(super) fn start(log: &Path, tail: Option<u64>, since: Option<Timestamp>) -> io::Result<Start> {
-    let mut aside = aside(log);
+    let (mut aside, current) = files(log)?;
+    let end = current.as_ref().map(File::metadata).transpose()?.map_or(0, |metadata| metadata.len());
     let newest = aside.last().cloned().unwrap_or_default();
     if let Some(since) = since {
         aside.retain(|name| last_written(log, name).is_none_or(|time| time >= since));
     }
-    let Some(mut wanted) = tail else { return Ok(Start { aside, newest, skip: 0 }) };
-    let present = match File::open(log) {
-        Ok(mut file) => last_lines(&mut file, wanted)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(0),
-        Err(error) => return Err(error),
+    let Some(mut wanted) = tail else { return Ok(Start { aside, newest, skip: 0, end }) };
+    let present = match current {
+        Some(file) => last_lines(&file, end, wanted)?,
+        None => Err(0),
     };
     match present {
-        Ok(skip) => return Ok(Start { aside: Vec::new(), newest, skip }),
+        Ok(skip) => return Ok(Start { aside: Vec::new(), newest, skip, end }),
         Err(found) => wanted -= found,
     }
     for (index, name) in aside.iter().enumerate().rev() {
         let found = match Piece::open_aside(log, name) {
-            Ok(Piece::Plain(mut file)) => last_lines(&mut file, wanted)?,
+            Ok(Piece::Plain(file)) => last_lines(&file, file.metadata()?.len(), wanted)?,
             Ok(Piece::Packed(file)) => last_packed_lines(file, wanted)?,
             // The oldest file may be deleted at any moment.
             Err(_) => Err(0),
         };
         match found {
-            Ok(skip) => return Ok(Start { aside: aside.split_off(index), newest, skip }),
+            Ok(skip) => return Ok(Start { aside: aside.split_off(index), newest, skip, end }),
             Err(found) => wanted -= found,
         }
     }
-    Ok(Start { aside, newest, skip: 0 })
+    Ok(Start { aside, newest, skip: 0, end })
 }
 
 fn last_written(log: &Path, name: &str) -> Option<Timestamp> {
@@ -113,10 +129,9 @@ fn last_written(log: &Path, name: &str) -> Option<Timestamp> {
     Timestamp::try_from(metadata.ok()?.modified().ok()?).ok()
 }
 
-/// The position of the last `lines` lines of a file, or the number of its lines if it has fewer. A line that the
+/// The position of the last `lines` lines before `end`, or the number of lines if there are fewer. A line that the
 /// runtime has split counts as several, as in Kubernetes.
-fn last_lines(file: &mut File, lines: u64) -> io::Result<Result<u64, u64>> {
-    let end = file.seek(SeekFrom::End(0))?;
+fn last_lines(mut file: &File, end: u64, lines: u64) -> io::Result<Result<u64, u64>> {
     if lines == 0 {
         return Ok(Ok(end));
     }
@@ -178,12 +193,16 @@ mod tests {
         file.write_all(lines.concat().as_bytes()).unwrap();
         for count in [0_usize, 1, 2, 999, 5000, 6000] {
             let want = if count > 5000 { Err(5000) } else { Ok(lines[..5000 - count].concat().len() as u64) };
-            assert_eq!(last_lines(&mut file, count as u64).unwrap(), want, "{count} lines");
+            assert_eq!(
+                last_lines(&file, file.metadata().unwrap().len(), count as u64).unwrap(),
+                want,
+                "{count} lines"
+            );
             if count > 0 {
                 file.seek(SeekFrom::Start(0)).unwrap();
                 assert_eq!(last_packed_lines(&file, count as u64).unwrap(), want, "{count} lines, packed");
             }
         }
-        assert_eq!(last_lines(&mut tempfile::tempfile().unwrap(), 5).unwrap(), Err(0));
+        assert_eq!(last_lines(&tempfile::tempfile().unwrap(), 0, 5).unwrap(), Err(0));
     }
 }
