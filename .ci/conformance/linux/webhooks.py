@@ -96,6 +96,7 @@ def selectable_fields(test):
     new.patch("a", {"v2": "blue"})
     old.patch("b", {"v1": "red"})
     new.delete_collection(fields="v2=red")
-    events = [watch.next() for _ in range(6)]
-    equal([f"{one['type']} {one['object']['metadata']['name']}" for one in events], ["ADDED a", "ADDED c", "DELETED a", "ADDED b", "DELETED b", "DELETED c"])
+    events = [f"{one['type']} {one['object']['metadata']['name']}" for one in (watch.next() for _ in range(6))]
+    # A collection's objects are deleted in any order.
+    equal(events[:4] + sorted(events[4:]), ["ADDED a", "ADDED c", "DELETED a", "ADDED b", "DELETED b", "DELETED c"])
     equal(len(old.items()), 1)
