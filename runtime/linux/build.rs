@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["cri.proto", "events.proto"], ["proto"])?;
+    let descriptors = protox::compile(["cri.proto", "events.proto", "tasks.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .build_server(std::env::var_os("CARGO_FEATURE_TESTING").is_some())
         .build_transport(false)

@@ -5,7 +5,7 @@ import signal
 from checks import check, equal, eventually, refused
 from linux.images import BOTH, BUSYBOX, NGINX, PRIVATE
 from linux.programs import start_nginx_with_sidecar
-from linux.tools import container, create, get, gone, has, kubectl, lines, sh, start, template, until, waits
+from linux.tools import container, create, get, gone, has, kubectl, lines, script, sh, start, template, until, waits
 
 
 def first(pod):
@@ -23,6 +23,20 @@ def login(test):
         create(test, name, echo, imagePullSecrets=secrets)
         message = waits(test, name, "ErrImagePull", "ImagePullBackOff")
         assert "auth" in message, message
+
+
+@check("a container gets its own stop signal and no other, and is killed if it ignores that")
+def stop_signal(test):
+    # The probe fails as soon as the shell has set its traps.
+    probe = {"exec": {"command": ["test", "!", "-e", "/tmp/set"]}, "periodSeconds": 1, "failureThreshold": 1}
+    cases = ("obeys", "exit 7", 30, 7), ("ignores", ":", 2, 137)
+    for name, action, grace, _ in cases:
+        text = f"trap '{action}' USR1; trap 'exit 8' TERM; touch /tmp/set; while :; do sleep 0.1; done"
+        shell = script(text, lifecycle={"stopSignal": "SIGUSR1"}, livenessProbe=probe)
+        create(test, name, shell, os={"name": "linux"}, restartPolicy="Never", terminationGracePeriodSeconds=grace)
+    for name, _, _, code in cases:
+        ended = until(test, name, lambda status: status["phase"] == "Failed", "its end")
+        equal(first(ended)["state"]["terminated"]["exitCode"], code)
 
 
 @check("an image for both platforms runs as WebAssembly, unless a runtime class says otherwise")

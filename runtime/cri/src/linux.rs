@@ -72,6 +72,8 @@ pub struct LinuxContainer {
     pub groups: Vec<i64>,
     /// Whether the groups in the image's `/etc/group` are left out (`supplementalGroupsPolicy: Strict`).
     pub strict_groups: bool,
+    /// The signal that asks it to stop, such as `SIGQUIT`; `None`: the image's.
+    pub stop_signal: Option<String>,
     /// Whether it must be refused if its program would run as root (`runAsNonRoot`).
     pub not_as_root: bool,
     /// Added capabilities without the prefix `CAP_`; `ALL` means all.

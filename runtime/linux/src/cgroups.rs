@@ -53,9 +53,18 @@ impl Driver {
 /// Files that the runtime writes in each container's group. With version 2, a container that runs out of memory is
 /// killed as a whole, as in Kubernetes, and does not go on without one of its processes.
 pub(crate) fn container_files(root: &Path) -> HashMap<String, String> {
+    let file = has_in_version_2(root, "memory").then(|| ("memory.oom.group".to_owned(), "1".to_owned()));
+    file.into_iter().collect()
+}
+
+/// Whether huge pages can be limited. If not, containerd ignores such limits, but CRI-O fails to create the container.
+pub(crate) fn limits_huge_pages(root: &Path) -> bool {
+    root.join("hugetlb").exists() || has_in_version_2(root, "hugetlb")
+}
+
+fn has_in_version_2(root: &Path, controller: &str) -> bool {
     let controllers = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-    let memory = controllers.split_whitespace().filter(|name| *name == "memory");
-    memory.map(|_| ("memory.oom.group".to_owned(), "1".to_owned())).collect()
+    controllers.split_whitespace().any(|name| name == controller)
 }
 
 /// A page size in bytes as the kernel names it: `2MB`.
@@ -286,6 +295,20 @@ mod tests {
             [Setting::Weight(0), Setting::Quota(Some(25_500)), Setting::Quota(None), Setting::Memory(None)];
         let found = settings.map(|setting| setting.property(Version::V2).unwrap());
         assert_eq!(found, ["CPUWeight=1", "CPUQuota=26%", "CPUQuota=", "MemoryMax=infinity"]);
+    }
+
+    #[test]
+    fn huge_pages_are_limited_only_with_their_controller() {
+        for (file, text, limits) in [
+            ("memory", "", false),
+            ("hugetlb", "", true),
+            ("cgroup.controllers", "cpu memory", false),
+            ("cgroup.controllers", "cpu hugetlb memory", true),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            fs::write(root.path().join(file), text).unwrap();
+            assert_eq!(limits_huge_pages(root.path()), limits, "{file}: {text}");
+        }
     }
 
     #[test]

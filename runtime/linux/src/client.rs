@@ -12,6 +12,7 @@ use tonic::{Code, Response, Status};
 use crate::proto::containerd::events_client::EventsClient;
 use crate::proto::cri::image_service_client::ImageServiceClient;
 use crate::proto::cri::runtime_service_client::RuntimeServiceClient;
+use crate::proto::tasks::tasks_client::TasksClient;
 
 /// The largest response in bytes: a list of many containers.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -54,6 +55,10 @@ impl Client {
 
     pub(crate) fn containerd(&self) -> EventsClient<Channel> {
         EventsClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn tasks(&self) -> TasksClient<Channel> {
+        TasksClient::new(self.channel.clone())
     }
 }
 

@@ -15,7 +15,7 @@ use sampan_cri::{
 use crate::cgroups::{self, Driver};
 use crate::host_ports::Leads;
 use crate::proto::cri;
-use crate::{security, users};
+use crate::{security, signals, users};
 
 /// The owner of a sandbox or container: the data directory of the node that created it. The node ignores all others.
 pub(crate) const OWNER: &str = "sampan.dev/owner";
@@ -116,10 +116,16 @@ pub(crate) fn container(
         .linux
         .huge_pages
         .iter()
+        .filter(|_| cgroups::limits_huge_pages(cgroups::ROOT.as_ref()))
         .map(|(size, limit)| cri::HugepageLimit { page_size: cgroups::page_size(*size), limit: *limit });
     cri::ContainerConfig {
         metadata: Some(cri::ContainerMetadata { name: config.name, attempt: config.attempt }),
-        image: Some(cri::ImageSpec { image: config.image_id.clone(), ..Default::default() }),
+        // CRI-O checks signatures by the name, and refuses a container without it.
+        image: Some(cri::ImageSpec {
+            image: config.image_id.clone(),
+            user_specified_image: config.image.clone(),
+            ..Default::default()
+        }),
         command: config.command,
         args: config.args,
         working_dir: config.working_dir.unwrap_or_default(),
@@ -128,6 +134,12 @@ pub(crate) fn container(
         devices: config.devices.iter().map(device).collect(),
         cdi_devices: config.linux.cdi_devices.into_iter().map(|name| cri::CdiDevice { name }).collect(),
         labels,
+        stop_signal: config
+            .linux
+            .stop_signal
+            .as_deref()
+            .and_then(signals::numbers)
+            .map_or(0, |signal| signal.cri),
         annotations: config
             .linux
             .device_annotations
@@ -140,6 +152,7 @@ pub(crate) fn container(
                 (PORTS.to_owned(), serde_json::to_string(&leads.tcp).unwrap_or_default()),
                 (UDP_PORTS.to_owned(), serde_json::to_string(&leads.udp).unwrap_or_default()),
             ])
+            .chain(config.linux.stop_signal.map(|name| (signals::ANNOTATION.to_owned(), name)))
             .collect(),
         log_path: text(&config.log_path),
         stdin: config.stdin,

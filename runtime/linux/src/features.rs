@@ -1,7 +1,7 @@
 //! What the machine's runtime supports. An old runtime ignores fields that it does not know, so a pod that relies on
 //! one for its security is refused here.
 
-use sampan_cri::{LinuxContainer, LinuxSandbox, RecursiveReadOnly, RuntimeError};
+use sampan_cri::{LinuxContainer, LinuxSandbox, Profile, RecursiveReadOnly, RuntimeError};
 use serde_json::Value;
 
 use crate::calls::{ANSWER, Inner};
@@ -74,6 +74,18 @@ impl Features {
         }
         Ok(())
     }
+}
+
+/// Refuses an AppArmor profile on a machine without AppArmor, where CRI-O would run the container unconfined.
+pub(crate) fn require_apparmor(profile: &Profile) -> Result<(), RuntimeError> {
+    let is_on =
+        || std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"));
+    if matches!(profile, Profile::Unset | Profile::Unconfined) || is_on() {
+        return Ok(());
+    }
+    Err(RuntimeError::Invalid {
+        why: "appArmorProfile cannot be enforced: AppArmor is not enabled on this node".into(),
+    })
 }
 
 fn unsupported(field: &str) -> RuntimeError {

@@ -39,7 +39,7 @@ impl LinuxImages {
         let request = cri::ListContainersRequest { filter: None };
         let all = within(ANSWER, "its containers", client.list_containers(request)).await?.containers;
         let foreign = all.into_iter().filter(|one| !one.labels.contains_key(crate::convert::OWNER));
-        Ok(foreign.map(|container| container.image_ref).collect())
+        Ok(foreign.flat_map(|container| [container.image_ref, container.image_id]).collect())
     }
 }
 

@@ -25,6 +25,7 @@ pub mod proto;
 mod runtime;
 mod sandboxes;
 mod security;
+mod signals;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod users;

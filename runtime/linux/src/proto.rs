@@ -17,3 +17,8 @@ pub mod cri {
 pub mod containerd {
     tonic::include_proto!("containerd.services.events.v1");
 }
+
+/// containerd's own calls for processes.
+pub mod tasks {
+    tonic::include_proto!("containerd.services.tasks.v1");
+}

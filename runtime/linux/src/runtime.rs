@@ -23,7 +23,7 @@ use crate::convert::{self, raw};
 use crate::host_ports::{self, HostPorts};
 use crate::logs::{self, Rotation};
 use crate::proto::cri;
-use crate::{events, exec, hosts, images, inside, users};
+use crate::{events, exec, features, hosts, images, inside, users};
 
 /// How many bytes of a command's output are kept.
 const KEPT_OUTPUT: usize = 64 << 10;
@@ -148,6 +148,7 @@ impl ContainerRuntime for LinuxRuntime {
         let id = raw(&sandbox.0);
         let (made_from, driver) = tokio::try_join!(inner.sandbox_config(id), inner.driver())?;
         let linux = &mut config.linux;
+        features::require_apparmor(&linux.apparmor)?;
         if linux.strict_groups || !linux.recursive_read_only.is_empty() {
             inner.features().await?.adapt(&made_from.linux, linux)?;
         }
@@ -191,6 +192,7 @@ impl ContainerRuntime for LinuxRuntime {
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), RuntimeError> {
+        let grace = Box::pin(self.inner.send_stop_signal(raw(&id.0), grace)).await?;
         let request =
             cri::StopContainerRequest { container_id: raw(&id.0).to_owned(), timeout: seconds(grace) };
         let mut client = self.inner.client.runtime();

@@ -59,6 +59,7 @@ pub(super) fn container(pod: &Pod, container: &Container, machine_memory: i64) -
         selinux: own.se_linux_options.as_ref().or(of_pod.se_linux_options.as_ref()).map(selinux),
         oom_score: oom_score(pod, container, machine_memory),
         strict_groups: of_pod.supplemental_groups_policy.as_deref() == Some("Strict"),
+        stop_signal: container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
         propagation: container.volume_mounts.iter().flatten().filter_map(propagation).collect(),
         recursive_read_only: container
             .volume_mounts

@@ -231,6 +231,10 @@ impl RuntimeService for Mock {
     ) -> Answer<CreateContainerResponse> {
         let CreateContainerRequest { pod_sandbox_id, config, .. } = request.into_inner();
         let config = config.unwrap();
+        // As CRI-O does.
+        if config.image.as_ref().unwrap().user_specified_image.is_empty() {
+            return Err(Status::unknown("the image has no name"));
+        }
         let metadata = config.metadata.clone().unwrap();
         let words: Vec<_> = config.command.iter().map(String::as_str).collect();
         let made = sampan_cri::ContainerConfig {

@@ -13,7 +13,6 @@ use crate::validation::volumes::source_names;
 
 const NO_EFFECT: &str = "has no effect for WebAssembly containers";
 const NO_OWNERS: &str = "has no effect for WebAssembly containers' files, which have no owners";
-const NOT_YET: &str = "is not acted upon yet";
 
 /// When a field counts as used.
 #[derive(Clone, Copy)]
@@ -76,7 +75,7 @@ const POD: &[Row] = &[
 /// What only takes away (`runAsNonRoot`, `allowPrivilegeEscalation: false`, `capabilities.drop`) is
 /// not here: a guest has none of it to begin with.
 const CONTAINER: &[Row] = &[
-    Row(&["lifecycle", "stopSignal"], When::Filled, NOT_YET),
+    Row(&["lifecycle", "stopSignal"], When::Filled, NO_EFFECT),
     Row(&["volumeDevices"], When::Filled, NO_EFFECT),
     Row(&["targetContainerName"], When::Filled, NO_EFFECT),
     Row(&["resources", "claims"], When::Filled, "no driver for devices runs in this cluster: the pod waits"),
