@@ -70,7 +70,7 @@ def empty_dirs(test):
     volumes = [{"name": "disk", "emptyDir": {}}, {"name": "memory", "emptyDir": {"medium": "Memory"}}]
     mounts = {"disk": "/disk", "memory": "/memory"}
     users = [script(f"U={user}; {text}", f"u{user}", mounts=mounts, securityContext={"runAsUser": user}) for user in (0, 1001)]
-    equal(lines(test, "p", *users, volumes=volumes), ["tmpfs", "777 644 666 777", "777 644 666 777"] * 2)
+    equal(lines(test, "p", *users, volumes=volumes), ["tmpfs", "777 644 666 777", "1777 644 666 777"] * 2)
 
 
 @check("optional maps and secrets appear, change and disappear in a running container")

@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use crate::pod::resources::amount;
 use crate::pod::spec;
 
-/// Creates the directory, writable for all users whatever the umask.
-pub fn create(path: &Path) -> io::Result<()> {
+/// Creates the directory, writable for all users whatever the umask. One in memory is sticky, as the root of the tmpfs
+/// that Kubernetes mounts: users cannot remove each other's files.
+pub fn create(path: &Path, in_memory: bool) -> io::Result<()> {
     fs::create_dir_all(path)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o777))
+    fs::set_permissions(path, fs::Permissions::from_mode(if in_memory { 0o1777 } else { 0o777 }))
 }
 
 /// Whether the volume must be in memory, as with every medium but the default.
@@ -68,8 +69,9 @@ mod tests {
     fn all_users_may_write() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x/y");
-        create(&path).unwrap();
-        create(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o777);
+        for (in_memory, mode) in [(false, 0o777), (true, 0o1777)] {
+            create(&path, in_memory).unwrap();
+            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, mode);
+        }
     }
 }

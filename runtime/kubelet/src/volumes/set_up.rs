@@ -335,7 +335,8 @@ fn carry_out(
 fn open_folder(place: &Place) -> Result<(), String> {
     let path = std::path::Path::new(&place.path);
     if place.own && !path.exists() {
-        return empty_dir::create(path).map_err(|error| format!("cannot create {}: {error}", place.path));
+        return empty_dir::create(path, false)
+            .map_err(|error| format!("cannot create {}: {error}", place.path));
     }
     if !path.exists() && place.type_.is_empty() {
         // In Kubernetes the container runtime creates it.
@@ -368,7 +369,7 @@ fn make_empty_dir(
         ));
     }
     let path = in_memory.unwrap_or(on_disk);
-    empty_dir::create(&path).map_err(|error| format!("cannot create {}: {error}", path.display()))?;
+    empty_dir::create(&path, memory).map_err(|error| format!("cannot create {}: {error}", path.display()))?;
     Ok(Mounted { path, read_only: false, content: Content::Written })
 }
 
