@@ -5,11 +5,12 @@ use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::fmt::Debug;
+use std::marker::PhantomData;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use kube::api::ListParams;
+use kube::api::{ListParams, ObjectMeta};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -33,7 +34,10 @@ impl ObjectKey {
 
     /// The key of `object`.
     pub fn of<K: kube::Resource>(object: &K) -> Self {
-        let meta = object.meta();
+        Self::named_by(object.meta())
+    }
+
+    pub(crate) fn named_by(meta: &ObjectMeta) -> Self {
         Self::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
     }
 }
@@ -48,18 +52,38 @@ impl fmt::Display for ObjectKey {
     }
 }
 
+/// An object of any kind. With a cache for each type of object, this file would be compiled some forty times.
+pub(crate) trait Object: Any + Send + Sync {
+    fn metadata(&self) -> &ObjectMeta;
+}
+
+impl<K: kube::Resource + Send + Sync + 'static> Object for K {
+    fn metadata(&self) -> &ObjectMeta {
+        self.meta()
+    }
+}
+
+/// A cached object.
+pub(crate) type Held = Arc<dyn Object>;
+
+/// A cached object as what it is; `None` only for another type than its informer's.
+pub(crate) fn typed<K: Any + Send + Sync>(object: &Held) -> Option<Arc<K>> {
+    (Arc::clone(object) as Arc<dyn Any + Send + Sync>).downcast().ok()
+}
+
 /// Objects that share something, by their address in memory: the cache holds each as long as it is here.
-type Group<K> = HashMap<usize, Arc<K>>;
+type Group = HashMap<usize, Held>;
 
 /// The objects of one kind, with indexes.
-pub(crate) struct Cache<K> {
-    objects: BTreeMap<ObjectKey, Arc<K>>,
+#[derive(Default)]
+pub(crate) struct Cache {
+    objects: BTreeMap<ObjectKey, Held>,
     /// By the UID of the controller.
-    controlled: HashMap<String, Group<K>>,
+    controlled: HashMap<String, Group>,
     /// Those without a controller, by namespace.
-    free: HashMap<String, Group<K>>,
+    free: HashMap<String, Group>,
     /// By the node that a pod is bound to.
-    on_node: HashMap<String, Group<K>>,
+    on_node: HashMap<String, Group>,
     /// The newest revision that any change had.
     revision: u64,
     /// When the list was requested that the cache was last filled from.
@@ -76,7 +100,7 @@ pub struct Written {
 impl Written {
     /// The write, just made, that was answered with `object`.
     pub fn of<K: kube::Resource>(object: &K) -> Self {
-        Self { revision: revision_of(object), at: Instant::now() }
+        Self { revision: revision_of(object.meta()), at: Instant::now() }
     }
 
     /// The newest write among the objects that `api` lists now; `None` if there are none. A client that got no
@@ -96,28 +120,15 @@ impl Written {
     }
 }
 
-impl<K> Default for Cache<K> {
-    fn default() -> Self {
-        Self {
-            objects: BTreeMap::new(),
-            controlled: HashMap::new(),
-            free: HashMap::new(),
-            on_node: HashMap::new(),
-            revision: 0,
-            listed: None,
-        }
-    }
-}
-
-impl<K: kube::Resource + 'static> Cache<K> {
+impl Cache {
     /// Adds an object; returns the former one of the same name.
-    pub(crate) fn insert(&mut self, object: Arc<K>) -> Option<Arc<K>> {
+    pub(crate) fn insert(&mut self, object: Held) -> Option<Held> {
         self.saw(object.as_ref());
-        let old = self.objects.insert(ObjectKey::of(object.as_ref()), object.clone());
+        let old = self.objects.insert(ObjectKey::named_by(object.metadata()), object.clone());
         if let Some(old) = &old {
             self.unindex(old);
         }
-        let address = Arc::as_ptr(&object) as usize;
+        let address = Arc::as_ptr(&object).addr();
         let group = match controller_of(object.as_ref()) {
             Some(uid) => self.controlled.entry(uid.to_owned()).or_default(),
             None => self.free.entry(namespace_of(object.as_ref()).to_owned()).or_default(),
@@ -130,14 +141,14 @@ impl<K: kube::Resource + 'static> Cache<K> {
     }
 
     /// Removes an object.
-    pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<K>> {
+    pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Held> {
         let old = self.objects.remove(key)?;
         self.unindex(&old);
         Some(old)
     }
 
-    fn unindex(&mut self, object: &Arc<K>) {
-        let address = Arc::as_ptr(object) as usize;
+    fn unindex(&mut self, object: &Held) {
+        let address = Arc::as_ptr(object).addr();
         match controller_of(object.as_ref()) {
             Some(uid) => leave(&mut self.controlled, uid, address),
             None => leave(&mut self.free, namespace_of(object.as_ref()), address),
@@ -148,8 +159,8 @@ impl<K: kube::Resource + 'static> Cache<K> {
     }
 
     /// Notes a change's revision.
-    pub(crate) fn saw(&mut self, object: &K) {
-        self.revision = self.revision.max(revision_of(object));
+    pub(crate) fn saw(&mut self, object: &dyn Object) {
+        self.revision = self.revision.max(revision_of(object.metadata()));
     }
 
     /// Notes that the cache agrees with a list that was requested at `started`.
@@ -162,7 +173,7 @@ impl<K: kube::Resource + 'static> Cache<K> {
     }
 }
 
-fn leave<K>(index: &mut HashMap<String, Group<K>>, key: &str, address: usize) {
+fn leave(index: &mut HashMap<String, Group>, key: &str, address: usize) {
     if let Some(group) = index.get_mut(key) {
         group.remove(&address);
         if group.is_empty() {
@@ -172,17 +183,17 @@ fn leave<K>(index: &mut HashMap<String, Group<K>>, key: &str, address: usize) {
 }
 
 /// Revisions are numbers that grow with every write of the cluster.
-fn revision_of<K: kube::Resource>(object: &K) -> u64 {
-    object.meta().resource_version.as_deref().and_then(|text| text.parse().ok()).unwrap_or_default()
+fn revision_of(meta: &ObjectMeta) -> u64 {
+    meta.resource_version.as_deref().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-fn controller_of<K: kube::Resource>(object: &K) -> Option<&str> {
-    let owners = object.meta().owner_references.as_deref()?;
+fn controller_of(object: &dyn Object) -> Option<&str> {
+    let owners = object.metadata().owner_references.as_deref()?;
     owners.iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
 }
 
-fn namespace_of<K: kube::Resource>(object: &K) -> &str {
-    object.meta().namespace.as_deref().unwrap_or_default()
+fn namespace_of(object: &dyn Object) -> &str {
+    object.metadata().namespace.as_deref().unwrap_or_default()
 }
 
 fn node_of(object: &dyn Any) -> Option<&str> {
@@ -192,13 +203,14 @@ fn node_of(object: &dyn Any) -> Option<&str> {
 
 /// Reads an informer's cache. Cheap to clone.
 pub struct Reader<K> {
-    pub(crate) cache: Arc<RwLock<Cache<K>>>,
+    pub(crate) cache: Arc<RwLock<Cache>>,
     pub(crate) synced: watch::Receiver<bool>,
+    pub(crate) kind: PhantomData<fn() -> K>,
 }
 
 impl<K> Clone for Reader<K> {
     fn clone(&self) -> Self {
-        Self { cache: self.cache.clone(), synced: self.synced.clone() }
+        Self { cache: self.cache.clone(), synced: self.synced.clone(), kind: PhantomData }
     }
 }
 
@@ -208,20 +220,21 @@ impl<K> Debug for Reader<K> {
     }
 }
 
-impl<K> Reader<K> {
+impl<K: Any + Send + Sync> Reader<K> {
     /// One object.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.cache.read().objects.get(key).cloned()
+        self.cache.read().objects.get(key).and_then(typed)
     }
 
     /// All objects, by namespace and name.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.cache.read().objects.values().cloned().collect()
+        self.cache.read().objects.values().filter_map(typed).collect()
     }
 
     /// The objects that `wanted` picks, by namespace and name.
     pub fn list_where(&self, mut wanted: impl FnMut(&K) -> bool) -> Vec<Arc<K>> {
-        self.cache.read().objects.values().filter(|k| wanted(k)).cloned().collect()
+        let is_wanted = |object: &&Held| (&***object as &dyn Any).downcast_ref().is_some_and(&mut wanted);
+        self.cache.read().objects.values().filter(is_wanted).filter_map(typed).collect()
     }
 
     /// The objects of one namespace, by name.
@@ -232,7 +245,7 @@ impl<K> Reader<K> {
             .objects
             .range((first, Bound::Unbounded))
             .take_while(|(key, _)| key.namespace == namespace)
-            .map(|(_, object)| object.clone())
+            .filter_map(|(_, object)| typed(object))
             .collect()
     }
 
@@ -250,7 +263,9 @@ impl<K> Reader<K> {
     pub fn on_node(&self, name: &str) -> Vec<Arc<K>> {
         members(&self.cache.read().on_node, name)
     }
+}
 
+impl<K> Reader<K> {
     /// Whether the cache shows a write, or what came after it. A controller that waits for its own
     /// writes never does a thing twice.
     pub fn reflects(&self, write: &Written) -> bool {
@@ -279,8 +294,8 @@ impl<K> Reader<K> {
     }
 }
 
-fn members<K>(index: &HashMap<String, Group<K>>, key: &str) -> Vec<Arc<K>> {
-    index.get(key).map(|group| group.values().cloned().collect()).unwrap_or_default()
+fn members<K: Any + Send + Sync>(index: &HashMap<String, Group>, key: &str) -> Vec<Arc<K>> {
+    index.get(key).map(|group| group.values().filter_map(typed).collect()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -302,7 +317,7 @@ mod tests {
     }
 
     fn reader() -> Reader<CachedPod> {
-        Reader { cache: Arc::default(), synced: watch::Sender::new(false).subscribe() }
+        Reader { cache: Arc::default(), synced: watch::Sender::new(false).subscribe(), kind: PhantomData }
     }
 
     fn names(mut pods: Vec<Arc<CachedPod>>) -> Vec<String> {

@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::fmt::Debug;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::Cache;
+use crate::cache::{Cache, Held, typed};
 pub use crate::cache::{ObjectKey, Reader, Written};
 use crate::list_watch::{Event, list_watch};
 
@@ -55,12 +56,18 @@ type Handler<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
 type Trim<K> = Box<dyn Fn(&mut K) + Send + Sync>;
 
 /// What a list has found so far.
-struct Listing<K> {
+struct Listing {
     started: Instant,
-    objects: HashMap<ObjectKey, Arc<K>>,
+    objects: HashMap<ObjectKey, Held>,
 }
 
-impl<K> Default for Listing<K> {
+impl Listing {
+    fn add(&mut self, object: Held) {
+        self.objects.insert(ObjectKey::named_by(object.metadata()), object);
+    }
+}
+
+impl Default for Listing {
     fn default() -> Self {
         Self { started: Instant::now(), objects: HashMap::new() }
     }
@@ -70,7 +77,7 @@ impl<K> Default for Listing<K> {
 pub struct Informer<K> {
     api: Api<K>,
     fields: String,
-    cache: Arc<RwLock<Cache<K>>>,
+    cache: Arc<RwLock<Cache>>,
     synced: watch::Sender<bool>,
     handlers: Vec<Handler<K>>,
     trim: Option<Trim<K>>,
@@ -112,7 +119,7 @@ where
 
     /// A reader of the cache.
     pub fn reader(&self) -> Reader<K> {
-        Reader { cache: self.cache.clone(), synced: self.synced.subscribe() }
+        Reader { cache: self.cache.clone(), synced: self.synced.subscribe(), kind: PhantomData }
     }
 
     /// Lists and watches until `shutdown`. Failures are logged and retried with back-off.
@@ -122,75 +129,77 @@ where
         shutdown.run_until_cancelled(events).await;
     }
 
-    fn apply(&self, event: Event<K>, listing: &mut Listing<K>) {
-        let trimmed = |mut object| {
+    fn apply(&self, event: Event<K>, listing: &mut Listing) {
+        let trimmed = |mut object| -> Held {
             self.trim.iter().for_each(|trim| trim(&mut object));
             Arc::new(object)
         };
+        let notify = &|old: Option<&Held>, new: Option<&Held>| {
+            let change = match (old.and_then(typed), new.and_then(typed)) {
+                (Some(old), Some(new)) => Change::Updated { old, new },
+                (None, Some(new)) => Change::Added(new),
+                (Some(old), None) => Change::Deleted(old),
+                (None, None) => return,
+            };
+            self.handlers.iter().for_each(|handler| handler(&change));
+        };
         match event {
             Event::ListStarted => *listing = Listing::default(),
-            Event::Listed(object) => drop(listing.objects.insert(ObjectKey::of(&object), trimmed(object))),
+            Event::Listed(object) => listing.add(trimmed(object)),
             Event::ListEnded => {
-                self.replace(std::mem::take(listing));
+                replace(&self.cache, std::mem::take(listing), notify);
                 self.synced.send_replace(true);
             }
-            Event::Put(object) => self.store(trimmed(object)),
-            Event::Deleted(object) => self.remove(&ObjectKey::of(&object), Some(trimmed(object))),
+            Event::Put(object) => store(&self.cache, trimmed(object), notify),
+            Event::Deleted(object) => remove(&self.cache, &trimmed(object), notify),
             Event::Failed => {}
-        }
-    }
-
-    /// Brings the cache to what a list found, in one step: readers never see half of a list.
-    fn replace(&self, listing: Listing<K>) {
-        let mut changes = Vec::new();
-        let mut cache = self.cache.write();
-        let vanished: Vec<ObjectKey> =
-            cache.keys().filter(|key| !listing.objects.contains_key(key)).cloned().collect();
-        changes.extend(vanished.iter().filter_map(|key| cache.remove(key)).map(Change::Deleted));
-        for object in listing.objects.into_values() {
-            let old = cache.insert(object.clone());
-            changes.extend(compare(old, object));
-        }
-        cache.listed(listing.started);
-        drop(cache);
-        changes.iter().for_each(|change| self.notify(change));
-    }
-
-    fn store(&self, object: Arc<K>) {
-        let old = self.cache.write().insert(object.clone());
-        compare(old, object).for_each(|change| self.notify(&change));
-    }
-
-    fn remove(&self, key: &ObjectKey, last: Option<Arc<K>>) {
-        let held = {
-            let mut cache = self.cache.write();
-            last.iter().for_each(|last| cache.saw(last));
-            cache.remove(key)
-        };
-        if let Some(held) = held {
-            self.notify(&Change::Deleted(last.unwrap_or(held)));
-        }
-    }
-
-    fn notify(&self, change: &Change<K>) {
-        for handler in &self.handlers {
-            handler(change);
         }
     }
 }
 
-/// What happened when `new` took the place of `old`.
-fn compare<K: kube::Resource>(old: Option<Arc<K>>, new: Arc<K>) -> impl Iterator<Item = Change<K>> {
-    let changes = match old {
-        None => [None, Some(Change::Added(new))],
-        Some(old) if old.meta().resource_version == new.meta().resource_version => [None, None],
-        // A name used again between two lists: two changes, not one.
-        Some(old) if old.meta().uid != new.meta().uid => {
-            [Some(Change::Deleted(old)), Some(Change::Added(new))]
-        }
-        Some(old) => [None, Some(Change::Updated { old, new })],
+/// Tells the handlers of an object's state before and after a change.
+type Notify<'a> = &'a dyn Fn(Option<&Held>, Option<&Held>);
+
+/// Brings the cache to what a list found, in one step: readers never see half of a list.
+fn replace(cache: &RwLock<Cache>, listing: Listing, notify: Notify<'_>) {
+    let mut cache = cache.write();
+    let vanished: Vec<ObjectKey> =
+        cache.keys().filter(|key| !listing.objects.contains_key(key)).cloned().collect();
+    let removed: Vec<Held> = vanished.iter().filter_map(|key| cache.remove(key)).collect();
+    let stored: Vec<_> = listing.objects.into_values().map(|new| (cache.insert(new.clone()), new)).collect();
+    cache.listed(listing.started);
+    drop(cache);
+    removed.iter().for_each(|old| notify(Some(old), None));
+    stored.iter().for_each(|(old, new)| compare(old.as_ref(), new, notify));
+}
+
+fn store(cache: &RwLock<Cache>, object: Held, notify: Notify<'_>) {
+    let old = cache.write().insert(object.clone());
+    compare(old.as_ref(), &object, notify);
+}
+
+fn remove(cache: &RwLock<Cache>, last: &Held, notify: Notify<'_>) {
+    let held = {
+        let mut cache = cache.write();
+        cache.saw(last.as_ref());
+        cache.remove(&ObjectKey::named_by(last.metadata()))
     };
-    changes.into_iter().flatten()
+    if held.is_some() {
+        notify(Some(last), None);
+    }
+}
+
+/// Tells what happened when `new` took the place of `old`.
+fn compare(old: Option<&Held>, new: &Held, notify: Notify<'_>) {
+    match old.map(|old| old.metadata()) {
+        Some(was) if was.resource_version == new.metadata().resource_version => {}
+        // A name used again between two lists: two changes, not one.
+        Some(was) if was.uid != new.metadata().uid => {
+            notify(old, None);
+            notify(None, Some(new));
+        }
+        _ => notify(old, Some(new)),
+    }
 }
 
 #[cfg(test)]

@@ -281,7 +281,7 @@ fn pod_value(pod: &CachedPod) -> Value {
 }
 
 /// The objects of a namespace as the API has them.
-fn values<K: kube::Resource + Serialize>(reader: &Reader<K>, namespace: &str) -> Vec<Value> {
+fn values<K: Serialize + Send + Sync + 'static>(reader: &Reader<K>, namespace: &str) -> Vec<Value> {
     let objects = reader.in_namespace(namespace);
     objects.iter().filter_map(|object| serde_json::to_value(&**object).ok()).collect()
 }
