@@ -11,88 +11,59 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt as _;
-use futures::future::BoxFuture;
 use http::header::HOST;
 use http::{HeaderValue, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use hyper_util::rt::TokioIo;
+use sampan_http::server::{Protocol, Server, Service};
+use sampan_http::{BodyError, ByteStream};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf};
 use tower::ServiceExt;
-use tower::util::BoxCloneService;
 
 use crate::body::Body;
 
 /// So long may the head of a request take.
 const HEADERS: Duration = Duration::from_secs(30);
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Streams, bodies and services are boxed: hyper would be compiled again for each combination of them.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
 /// Sends a request; the answer's body may stream, and ends when the stream does.
 ///
 /// # Errors
 /// When the stream breaks before the answer, or what comes is no HTTP.
-pub async fn send<S, B>(stream: S, request: Request<B>) -> Result<Response<Body>, hyper::Error>
+pub async fn send<B>(stream: impl ByteStream, request: Request<B>) -> Result<Response<Body>, hyper::Error>
 where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<BoxError>,
+    B: http_body::Body<Data = Bytes, Error: Into<BodyError>> + Send + 'static,
 {
-    send_boxed(Box::new(stream), request.map(Body::new)).await
-}
-
-async fn send_boxed(
-    stream: Box<dyn Stream>,
-    mut request: Request<Body>,
-) -> Result<Response<Body>, hyper::Error> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, driver) = sampan_http::client::http1(Box::new(stream)).await?;
     // Ends with the answer's body, or with the stream.
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::trace!(%error, "a request's stream broke");
-        }
-    });
+    sampan_util::spawn(driver.unwrap_or_else(|error| tracing::debug!(%error, "a request's stream broke")));
+    let mut request = request.map(sampan_http::body);
     request.headers_mut().entry(HOST).or_insert(HeaderValue::from_static("sampan"));
     let response = sender.send_request(request).await?;
     Ok(response.map(Body::new))
 }
 
 /// Serves the one request of a stream.
-pub async fn serve<S, T>(stream: S, service: T)
+pub async fn serve<T>(stream: impl ByteStream, service: T)
 where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     T: tower::Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
     T::Future: Send,
 {
-    serve_boxed(Box::new(stream), BoxCloneService::new(service)).await;
-}
-
-fn serve_boxed(
-    stream: Box<dyn Stream>,
-    service: BoxCloneService<Request<Body>, Response<Body>, Infallible>,
-) -> BoxFuture<'static, ()> {
-    let service = tower::service_fn(move |request: Request<Incoming>| {
+    let service: Service = Box::new(move |request| {
         let upgrade = request.extensions().get::<OnUpgrade>().cloned();
-        service.clone().oneshot(request.map(Body::new)).inspect_ok(|response| {
+        let responding = service.clone().oneshot(request.map(Body::new));
+        Box::pin(async move {
+            let Ok(response) = responding.await;
             if let Some(upgrade) = upgrade.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
-                tokio::spawn(end_refused(upgrade));
+                sampan_util::spawn(end_refused(upgrade));
             }
+            response.map(sampan_http::body)
         })
     });
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADERS).keep_alive(false);
-    let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
-    Box::pin(
-        connection
-            .with_upgrades()
-            .unwrap_or_else(|error| tracing::trace!(%error, "a request's stream broke")),
-    )
+    let mut server = Server::new(Protocol::Http1, HEADERS);
+    server.http1.keep_alive(false);
+    if let Err(error) = server.serve(Box::new(stream), service, Box::pin(std::future::pending())).await {
+        tracing::debug!(%error, "a request's stream broke");
+    }
 }
 
 /// Ends the stream of a refused upgrade. hyper hands it over as after an accepted one; if it were dropped, it would
@@ -117,7 +88,7 @@ where
     T::Future: Send,
 {
     let (near, far) = pipe();
-    tokio::spawn(serve(far, service));
+    sampan_util::spawn(serve(far, service));
     send(near, request).await
 }
 

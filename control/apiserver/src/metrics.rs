@@ -37,7 +37,7 @@ fn handle() -> Option<&'static PrometheusHandle> {
 /// Installs the recorder, and keeps it small until `shutdown`.
 pub(crate) fn start(shutdown: tokio_util::sync::CancellationToken) {
     let Some(handle) = handle() else { return };
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         while tokio::time::timeout(UPKEEP, shutdown.cancelled()).await.is_err() {
             handle.run_upkeep();
         }

@@ -58,7 +58,7 @@ impl Recorder {
             },
             instance: if host.is_empty() { component.to_owned() } else { host.to_owned() },
         };
-        tokio::spawn(writer.run(occurrences));
+        sampan_util::spawn(writer.run(occurrences));
         Self { queue }
     }
 

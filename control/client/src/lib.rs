@@ -28,3 +28,11 @@ pub use workqueue::WorkQueue;
 pub fn from_json<K: serde::de::DeserializeOwned>(json: &serde_json::Value) -> serde_json::Result<K> {
     serde_json::from_str(&json.to_string())
 }
+
+/// [`from_json`] for a pod. The crates that depend on this one reuse the deserialiser that it instantiates.
+///
+/// # Errors
+/// The JSON is no pod.
+pub fn pod_from_json(json: &serde_json::Value) -> serde_json::Result<k8s_openapi::api::core::v1::Pod> {
+    from_json(json)
+}

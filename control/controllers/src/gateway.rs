@@ -159,7 +159,7 @@ where
     let told = Arc::clone(changed);
     informer.on_change(move |_| told.notify_one());
     let reader = informer.reader();
-    tokio::spawn(informer.run(shutdown.clone()));
+    sampan_util::spawn(informer.run(shutdown.clone()));
     reader
 }
 
@@ -174,7 +174,7 @@ fn follow_certificates(
     let told = Arc::clone(changed);
     informer.on_change(move |_| told.notify_one());
     let reader = informer.reader();
-    tokio::spawn(informer.run(shutdown.clone()));
+    sampan_util::spawn(informer.run(shutdown.clone()));
     reader
 }
 

@@ -7,18 +7,17 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, poll_fn};
 use futures::stream::FuturesUnordered;
-use futures::task::AtomicWaker;
 use futures::{FutureExt, StreamExt};
 use hyper::rt::Executor;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use sampan_util::task::in_rounds;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -33,8 +32,6 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How many calls begin before other tasks get their turn: their proposals are sent by then.
 const AT_ONCE: usize = 16;
-/// How often the connection is polled again before other tasks get their turn.
-const ROUNDS: usize = 4;
 
 /// Serves a connection until it ends. From `stop` on, no calls are taken; those under way end.
 pub(crate) async fn serve(stream: Stream, dispatch: Dispatch, stop: CancellationToken) {
@@ -47,7 +44,7 @@ pub(crate) async fn serve(stream: Stream, dispatch: Dispatch, stop: Cancellation
         .serve_connection(TokioIo::new(Opening::new(stream)), dispatch);
     let (mut connection, mut stopped) = (pin!(connection), pin!(stop.cancelled().fuse()));
     let mut running = FuturesUnordered::new();
-    let ended = rounds(|cx| {
+    let ended = in_rounds(poll_fn(|cx| {
         if stopped.poll_unpin(cx).is_ready() {
             connection.as_mut().graceful_shutdown();
         }
@@ -59,7 +56,7 @@ pub(crate) async fn serve(stream: Stream, dispatch: Dispatch, stop: Cancellation
             cx.waker().wake_by_ref();
         }
         Poll::Pending
-    });
+    }));
     if let Err(error) = ended.await {
         tracing::debug!(%error, "a connection of the etcd API broke");
     }
@@ -84,49 +81,6 @@ impl Calls {
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Calls {
     fn execute(&self, call: F) {
         self.0.lock().push_back(Box::pin(call));
-    }
-}
-
-/// Polls again, a few times, what wakes itself: the parts of a connection wake each other all the
-/// time, and a task that is woken while it runs disturbs the other threads.
-async fn rounds<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
-    let again = Arc::new(Again::default());
-    let waker = Waker::from(Arc::clone(&again));
-    poll_fn(|cx| {
-        again.task.take();
-        for _ in 0..ROUNDS {
-            again.again.store(false, Ordering::SeqCst);
-            if let Poll::Ready(done) = poll(&mut Context::from_waker(&waker)) {
-                return Poll::Ready(done);
-            }
-            if !again.again.load(Ordering::SeqCst) {
-                break;
-            }
-        }
-        again.task.register(cx.waker());
-        if again.again.load(Ordering::SeqCst) {
-            cx.waker().wake_by_ref();
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-/// Notes that a part of the connection was woken, and wakes the task unless it is running.
-#[derive(Default)]
-struct Again {
-    again: AtomicBool,
-    task: AtomicWaker,
-}
-
-impl Wake for Again {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.again.store(true, Ordering::SeqCst);
-        self.task.wake();
     }
 }
 

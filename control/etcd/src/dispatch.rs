@@ -116,7 +116,7 @@ async fn routed<B>(routes: Routes, request: Request<B>) -> Answer
 where
     B: http_body::Body<Data = Bytes, Error = hyper::Error> + Send + 'static,
 {
-    let task = AbortOnDropHandle::new(tokio::spawn(routes.oneshot(request)));
+    let task = AbortOnDropHandle::new(sampan_util::spawn(routes.oneshot(request)));
     task.await.unwrap_or_else(|error| Ok(Status::internal(error.to_string()).into_http()))
 }
 

@@ -99,7 +99,7 @@ impl Maintenance for MaintenanceService {
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let (answers, stream) = mpsc::channel(4);
-        tokio::spawn(snapshot(Arc::clone(&self.context), answers));
+        sampan_util::spawn(snapshot(Arc::clone(&self.context), answers));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use sampan_store::Storage;
@@ -117,20 +118,22 @@ impl EtcdServer {
     }
 
     /// Serves until `shutdown`; then requests under way are answered and streams end.
-    pub async fn serve(self, listener: Listener, shutdown: CancellationToken) {
-        let stop = self.context.stop.clone();
-        let _stop = stop.clone().drop_guard();
-        let dispatch = Dispatch::new(&self.context);
-        let connections = TaskTracker::new();
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => {}
-            () = accept(&listener, &dispatch, &connections, &stop) => {}
-        }
-        drop(listener);
-        stop.cancel();
-        connections.close();
-        connections.wait().await;
+    pub fn serve(self, listener: Listener, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let stop = self.context.stop.clone();
+            let _stop = stop.clone().drop_guard();
+            let dispatch = Dispatch::new(&self.context);
+            let connections = TaskTracker::new();
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => {}
+                () = accept(&listener, &dispatch, &connections, &stop) => {}
+            }
+            drop(listener);
+            stop.cancel();
+            connections.close();
+            connections.wait().await;
+        })
     }
 }
 

@@ -210,7 +210,9 @@ impl Gateway {
                 match connection.accept().await {
                     Ok((Purpose::Pod, stream)) => {
                         let (gateway, connection) = (self.clone(), connection.clone());
-                        tokio::spawn(async move { gateway.serve_pod_of(stream, connection, Some(id)).await });
+                        sampan_util::spawn(async move {
+                            gateway.serve_pod_of(stream, connection, Some(id)).await
+                        });
                     }
                     Ok((purpose, stream)) => self.take(purpose, stream, &service),
                     Err(error) => return error.to_string(),
@@ -233,10 +235,10 @@ impl Gateway {
     fn take(&self, purpose: Purpose, stream: Stream, service: &LocalService) {
         match purpose {
             Purpose::Api => {
-                tokio::spawn(http1::serve(stream, service.clone()));
+                sampan_util::spawn(http1::serve(stream, service.clone()));
             }
             Purpose::Control => {
-                tokio::spawn(control::send_servers(stream, self.shared.servers.view()));
+                sampan_util::spawn(control::send_servers(stream, self.shared.servers.view()));
             }
             purpose => tracing::debug!(%purpose, "a node opened a stream that is not for servers"),
         }
@@ -275,7 +277,7 @@ impl Gateway {
         let Some((old, older)) = older else { return id };
         if older.peer().key == peer.key {
             let (gateway, name) = (self.clone(), peer.name.clone());
-            tokio::spawn(async move {
+            sampan_util::spawn(async move {
                 tokio::time::sleep(REPLACED).await;
                 // The node may have closed the newer connection at once.
                 if gateway.shared.nodes.lock().current(&name).is_none_or(|current| current.id != old) {

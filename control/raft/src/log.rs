@@ -221,7 +221,7 @@ impl Shared {
             Way::Inline(inline) => {
                 if let Some(delay) = inline.lock().take(job) {
                     let shared = Arc::downgrade(self);
-                    tokio::spawn(async move {
+                    sampan_util::spawn(async move {
                         tokio::time::sleep(delay).await;
                         if let Some(shared) = shared.upgrade() {
                             shared.write_waiting();

@@ -216,7 +216,7 @@ async fn propose(core: &Core, step: Step, leaving: Leaving) -> Result<(), Troubl
     let raft = core.raft.clone();
     // openraft takes two steps, the second of which must not be left out because the caller has stopped waiting:
     // the group would need the majority of its former voters, too, for good.
-    let changing = tokio::spawn(async move { raft.change_membership(step, stay).await });
+    let changing = sampan_util::spawn(async move { raft.change_membership(step, stay).await });
     let error = match timeout(DECIDE_WITHIN, changing).await {
         Ok(Ok(Ok(done))) => {
             shown(core, done.log_id).await;

@@ -106,7 +106,7 @@ impl Peers for QuicPeers {
         let member = to.id;
         // No caller waits for an answer that comes too late, but it shows that the member is there: on a
         // long way answers may be late again and again, and their connection is sound.
-        let exchange = tokio::spawn(async move {
+        let exchange = sampan_util::spawn(async move {
             timeout(within.max(LATE), peers::exchange(&own, &to, open, message, within)).await
         });
         match timeout(within, exchange).await {

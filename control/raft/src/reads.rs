@@ -58,7 +58,7 @@ impl Reads {
 pub(crate) async fn current_revision(core: &Arc<Core>) -> Result<Revision, StorageError> {
     let (waiter, answer) = oneshot::channel();
     if core.reads.join(waiter) {
-        tokio::spawn(run(Arc::clone(core)));
+        sampan_util::spawn(run(Arc::clone(core)));
     }
     let closing = |_| StorageError::Unavailable { why: "the store is closing".into() };
     Ok(answer.await.map_err(closing)??)

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use sampan_transport::{Connection, PeerIdentity, Purpose, Stream};
@@ -45,7 +46,7 @@ impl RaftStore {
             };
             let Ok((purpose, stream)) = accepted else { return };
             let (core, peer) = (Arc::clone(&self.core), connection.peer().clone());
-            tokio::spawn(async move { serve_stream(&core, purpose, stream, &peer).await });
+            sampan_util::spawn(async move { serve_stream(&core, purpose, stream, &peer).await });
         }
     }
 
@@ -98,33 +99,35 @@ fn admit(core: &Core, from: MemberId, open: &Open) -> Result<(), Refusal> {
     core.directory.admit(open, from)
 }
 
-async fn serve_link(core: &Arc<Core>, from: MemberId, open: &Open, mut link: Link) {
-    if let Err(refusal) = admit(core, from, open) {
-        // A refused member tries again and again: too often for a warning.
-        tracing::debug!(from = format_args!("{from:016x}"), %refusal, "a stream is refused");
-        if link.outgoing.admit(Admit::Refused(refusal)).await.is_ok() {
-            link.outgoing.finish().await;
+fn serve_link<'a>(core: &'a Arc<Core>, from: MemberId, open: &'a Open, mut link: Link) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        if let Err(refusal) = admit(core, from, open) {
+            // A refused member tries again and again: too often for a warning.
+            tracing::debug!(from = format_args!("{from:016x}"), %refusal, "a stream is refused");
+            if link.outgoing.admit(Admit::Refused(refusal)).await.is_ok() {
+                link.outgoing.finish().await;
+            }
+            return;
         }
-        return;
-    }
-    let served = async {
-        link.outgoing.admit(Admit::Accepted { version: core.directory.newest().number() }).await?;
-        match open.kind {
-            Kind::Call => one_call(core, link).await,
-            Kind::Append => appends(core, link).await,
-            Kind::Snapshot => snapshot_stream::receive(core, link).await,
-            Kind::Forward => requests(core, open, link).await,
-            Kind::Volatile => volatile_sync::serve(core, link).await,
+        let served = async {
+            link.outgoing.admit(Admit::Accepted { version: core.directory.newest().number() }).await?;
+            match open.kind {
+                Kind::Call => one_call(core, link).await,
+                Kind::Append => appends(core, link).await,
+                Kind::Snapshot => snapshot_stream::receive(core, link).await,
+                Kind::Forward => requests(core, open, link).await,
+                Kind::Volatile => volatile_sync::serve(core, link).await,
+            }
+        };
+        let served = tokio::select! {
+            biased;
+            () = core.ended.cancelled() => return,
+            served = served => served,
+        };
+        if let Err(error) = served {
+            tracing::debug!(from = format_args!("{from:016x}"), kind = ?open.kind, %error, "a stream ended");
         }
-    };
-    let served = tokio::select! {
-        biased;
-        () = core.ended.cancelled() => return,
-        served = served => served,
-    };
-    if let Err(error) = served {
-        tracing::debug!(from = format_args!("{from:016x}"), kind = ?open.kind, %error, "a stream ended");
-    }
+    })
 }
 
 async fn one_call(core: &Arc<Core>, mut link: Link) -> Result<(), PeerError> {
@@ -250,7 +253,7 @@ async fn next_append(
 async fn requests(core: &Arc<Core>, open: &Open, link: Link) -> Result<(), PeerError> {
     let Link { member, outgoing, mut incoming } = link;
     let (answers, queue) = mpsc::channel(ANSWERS);
-    let writer = tokio::spawn(write_answers(outgoing, queue));
+    let writer = sampan_util::spawn(write_answers(outgoing, queue));
     let turns = Arc::new(Semaphore::new(AT_ONCE));
     let ended = loop {
         let (id, ask) = match incoming.next().await {
@@ -265,7 +268,7 @@ async fn requests(core: &Arc<Core>, open: &Open, link: Link) -> Result<(), PeerE
         }
         let Ok(turn) = Arc::clone(&turns).acquire_owned().await else { break Ok(()) };
         let (core, answers) = (Arc::clone(core), answers.clone());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             let _turn = turn;
             let answer = tokio::select! {
                 biased;

@@ -157,7 +157,7 @@ struct Writer {
 impl Writer {
     fn start(outgoing: Box<dyn Outgoing>) -> Self {
         let (appends, queue) = mpsc::channel(IN_FLIGHT);
-        Self { appends: Some(appends), task: tokio::spawn(write(outgoing, queue)) }
+        Self { appends: Some(appends), task: sampan_util::spawn(write(outgoing, queue)) }
     }
 
     /// Writes an append; `None` where the task has ended. There is room for all that may be out.

@@ -83,7 +83,7 @@ pub(crate) async fn run(core: &Core, txn: Txn) -> Outcome {
         && let Some(core) = core.me.upgrade()
     {
         // The caller may stop waiting; the batch must be finished all the same.
-        tokio::spawn(turns(core));
+        sampan_util::spawn(turns(core));
     }
     let closed = |_| LocalError::Unknown { why: "the store was closed".into() };
     answered.await.map_err(closed)?

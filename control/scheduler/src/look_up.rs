@@ -57,7 +57,7 @@ impl Asking {
         }
         let (look_up, client) = (self.look_up.clone(), client.clone());
         let (image, pod) = (image.to_owned(), pod.clone());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             let looking = async {
                 let look_up = look_up?;
                 look_up.platform(image, secrets(client, &pod).await).await

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -148,17 +149,22 @@ impl Scheduler {
     }
 
     /// Schedules until `shutdown`.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        let (pods, nodes, namespaces) = (self.pods.clone(), self.nodes.clone(), self.namespaces.clone());
-        // Until all lists are in, a full node could look empty.
-        let storage = self.storage.clone();
-        let synced = async {
-            pods.synced().await && nodes.synced().await && namespaces.synced().await && storage.synced().await
-        };
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            _ = synced => self.work(&shutdown).await,
-        }
+    pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (pods, nodes, namespaces) = (self.pods.clone(), self.nodes.clone(), self.namespaces.clone());
+            // Until all lists are in, a full node could look empty.
+            let storage = self.storage.clone();
+            let synced = async {
+                pods.synced().await
+                    && nodes.synced().await
+                    && namespaces.synced().await
+                    && storage.synced().await
+            };
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                _ = synced => self.work(&shutdown).await,
+            }
+        })
     }
 
     async fn work(&mut self, shutdown: &CancellationToken) {
@@ -351,7 +357,7 @@ impl Scheduler {
         metrics::counter!("scheduler_preemption_attempts_total").increment(1);
         let (client, recorder) = (self.client.clone(), self.recorder(&pod.pod));
         let scheduler = scheduler_name(&pod.pod).to_owned();
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             for (other, _) in displaced.into_values() {
                 if let Err(error) = act::clear_nomination(client.clone(), &other).await {
                     tracing::debug!(error = %chain(&error), "a pod's nominated node was not cleared");
@@ -380,7 +386,7 @@ impl Scheduler {
         let recorder = self.recorder(&queued.pod);
         let (client, sender) = (self.client.clone(), self.sender.clone());
         let (pre_binds, bindings) = (framework.pre_binds.clone(), Arc::clone(&self.bindings));
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             let pod = queued.pod.clone();
             for plugin in pre_binds {
                 if let Err(why) = plugin.pre_bind(&pod, &node).await {
@@ -422,7 +428,7 @@ impl Scheduler {
             return;
         }
         let (client, pod) = (self.client.clone(), pod.clone());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             if let Err(error) = act::set_unschedulable(client, &pod, message, nominated.as_deref()).await {
                 tracing::debug!(error = %chain(&error), "the pod's PodScheduled condition was not written");
             }

@@ -225,7 +225,7 @@ impl Hub {
         }
         let inner = Arc::downgrade(&self.inner);
         let advanced = Arc::clone(&self.advanced);
-        *progress = Some(tokio::spawn(async move {
+        *progress = Some(sampan_util::spawn(async move {
             loop {
                 advanced.notified().await;
                 tokio::time::sleep(PROGRESS_AFTER).await;

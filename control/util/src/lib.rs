@@ -1,7 +1,10 @@
-//! Small helpers that several crates share. Nothing here knows the cluster or an async runtime.
+//! Small helpers that several crates share. Nothing here knows the cluster.
 
 pub mod backoff;
 pub mod error;
 pub mod file;
 pub mod hex;
+pub mod task;
 pub mod text;
+
+pub use task::spawn;

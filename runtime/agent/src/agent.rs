@@ -129,8 +129,8 @@ impl Agent {
         let companions = companions(api.client(), Arc::clone(&mirror), link.state());
         let tasks = vec![
             keeper,
-            tokio::spawn(Arc::clone(&mirror).run(shutdown.clone())),
-            tokio::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(companions))),
+            sampan_util::spawn(Arc::clone(&mirror).run(shutdown.clone())),
+            sampan_util::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(companions))),
         ];
         Ok(Self { link, api, mirror, router, local, clock, tasks, shutdown })
     }

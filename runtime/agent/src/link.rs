@@ -149,7 +149,7 @@ impl Link {
         let link = Self { current, state, doubt: Arc::default(), lines };
         let (news, heard) = mpsc::channel(16);
         let keeper = LinkManager { config, known, link: link.clone(), news, heard, next_id: 0 };
-        Ok((link, tokio::spawn(keeper.run(shutdown))))
+        Ok((link, sampan_util::spawn(keeper.run(shutdown))))
     }
 
     /// The current connection.
@@ -307,7 +307,7 @@ impl LinkManager {
                 },
                 () = doubt.notified(), if !asking => {
                     asking = true;
-                    tokio::spawn(ask(held.id, held.connection.clone(), self.news.clone()));
+                    sampan_util::spawn(ask(held.id, held.connection.clone(), self.news.clone()));
                 }
                 step = moving.step() => (held, moving) = self.advance(held, step),
             }
@@ -344,7 +344,7 @@ impl LinkManager {
             Step::Due => {
                 let endpoint = self.config.endpoint.clone();
                 let dialling = async move { reach(&endpoint, &target).await };
-                return (held, Move::Dialling(why, tokio::spawn(dialling)));
+                return (held, Move::Dialling(why, sampan_util::spawn(dialling)));
             }
             Step::Dialled(Ok(connection)) if Some(connection.peer().key) == target.key => connection,
             // The leader has changed meanwhile.
@@ -366,7 +366,7 @@ impl LinkManager {
         };
         let new = self.adopt(connection);
         let drain = self.config.timing.drain;
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             tokio::time::sleep(drain).await;
             held.connection.close("the node has moved to a better connection");
         });
@@ -391,7 +391,7 @@ impl LinkManager {
             since: Timestamp::now(),
         };
         let (router, lines, news) = (self.config.router.clone(), self.link.lines.clone(), self.news.clone());
-        tokio::spawn(tend(id, connection.clone(), router, lines, news));
+        sampan_util::spawn(tend(id, connection.clone(), router, lines, news));
         // The connection is set before the state changes, so that tasks which see the new state find it.
         let before = self.link.current.send_replace(Some(connection.clone()));
         self.link.state.send_modify(|state| {
@@ -515,7 +515,7 @@ async fn tend(
     lines: Lines,
     news: mpsc::Sender<LinkEvent>,
 ) {
-    let listening = tokio::spawn(listen(id, connection.clone(), news.clone()));
+    let listening = sampan_util::spawn(listen(id, connection.clone(), news.clone()));
     let why = loop {
         match connection.accept().await {
             Ok((purpose, stream)) => deliver::take(purpose, stream, &router, Some((&lines, &connection))),

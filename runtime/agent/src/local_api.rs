@@ -91,7 +91,7 @@ impl LocalApi {
         let text = pki.admin_kubeconfig(&format!("https://{address}"));
         file::replace_private(&kubeconfig, text.as_bytes())
             .map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?;
-        let server = tokio::spawn(async move {
+        let server = sampan_util::spawn(async move {
             if let Err(error) = serve(listener, &mirror, router, pki, shutdown).await {
                 tracing::error!(error = &*error as &dyn std::error::Error, "the node's local API failed");
             }

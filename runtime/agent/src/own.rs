@@ -78,9 +78,11 @@ impl OwnNode {
         let shutdown = CancellationToken::new();
         let companions = companions(api.client(), Arc::clone(&mirror), service.state.subscribe());
         let tasks = vec![
-            tokio::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(service.clone().attend()))),
-            tokio::spawn(Arc::clone(&mirror).run(shutdown.clone())),
-            tokio::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(companions))),
+            sampan_util::spawn(drop_output(
+                shutdown.clone().run_until_cancelled_owned(service.clone().attend()),
+            )),
+            sampan_util::spawn(Arc::clone(&mirror).run(shutdown.clone())),
+            sampan_util::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(companions))),
         ];
         Ok(Self { api, mirror, service, tasks, shutdown })
     }

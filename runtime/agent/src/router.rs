@@ -105,7 +105,7 @@ impl NodeRouter {
     pub async fn accept(self) {
         let Some(endpoint) = self.endpoint.get().cloned() else { return };
         while let Some(connection) = endpoint.accept().await {
-            tokio::spawn(self.clone().serve_machine(connection));
+            sampan_util::spawn(self.clone().serve_machine(connection));
         }
     }
 

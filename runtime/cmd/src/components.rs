@@ -33,7 +33,7 @@ impl Components {
     {
         let shutdown = CancellationToken::new();
         // Boxed, so that tokio's code for a task is compiled once for all components.
-        let task = tokio::spawn(component(shutdown.clone()).boxed());
+        let task = sampan_util::spawn(component(shutdown.clone()).boxed());
         self.running.push(Component { name, shutdown, task, stop_timeout });
     }
 

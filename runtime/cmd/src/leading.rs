@@ -27,7 +27,7 @@ pub(crate) async fn while_leading<Work, Fut>(
             () = shutdown.cancelled() => return,
         }
         let leadership = CancellationToken::new();
-        let mut running = tokio::spawn(work(leadership.clone()));
+        let mut running = sampan_util::spawn(work(leadership.clone()));
         let ended = tokio::select! {
             ended = &mut running => Some(ended),
             _ = leading.wait_for(|mine| !*mine) => None,

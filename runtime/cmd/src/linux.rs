@@ -84,7 +84,7 @@ pub(crate) async fn beside(
                 "no Linux containers yet: the container runtime does not respond; it is asked again"
             );
             let runtime = runtime.clone();
-            tokio::spawn(async move {
+            sampan_util::spawn(async move {
                 while connect(&runtime, &gateway).await.is_err() {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

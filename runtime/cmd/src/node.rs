@@ -10,9 +10,9 @@ use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::ingress::Counts;
 use sampan_network::policy::guard;
 use sampan_network::{Cidrs, FarPods, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp};
+use sampan_wasm::WasmRuntime;
 use sampan_wasm::engine::Engines;
 use sampan_wasm::images::ImageStore;
-use sampan_wasm::{RuntimeConfig, WasmRuntime};
 use tokio::sync::watch;
 
 use crate::components::Components;
@@ -263,7 +263,7 @@ fn containers(
         ImageStore::open(&settings.data_dir.join("images"), engines.clone(), settings.compiler.clone())
             .doing(|| "the images cannot be used".to_owned())?;
     let images = Arc::new(images.with_registry(settings.registries.client()));
-    let mut config = RuntimeConfig::new(settings.data_dir.join("runtime"));
+    let mut config = sampan_wasm_hot::runtime_config(settings.data_dir.join("runtime"));
     config.network = network;
     config.rotation = settings.pods.logs;
     config.host_addresses = pods.host_port_addresses();

@@ -234,7 +234,7 @@ pub(crate) fn start(
         routed: around.network.overlay.routed(),
         remote: Some(around.remote),
         report: Arc::new(move |port, reason, text| match reason {
-            WAITS => drop(tokio::spawn(wake(asking.clone(), reference(port), node.clone(), text))),
+            WAITS => drop(sampan_util::spawn(wake(asking.clone(), reference(port), node.clone(), text))),
             _ => recorder.event(&reference(port), EventType::Warning, reason, text),
         }),
     };

@@ -9,7 +9,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use sampan_kubelet::static_pods::{Source, StaticPod, StaticPods};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -168,7 +167,7 @@ fn pod(path: &Path, manifest: &Manifest) -> Result<StaticPod, Vec<String>> {
     for warning in &local.warnings {
         tracing::warn!(file = %path.display(), "static pod: {warning}");
     }
-    let typed = |pod: Value| sampan_client::from_json::<Pod>(&pod).map_err(|error| vec![error.to_string()]);
+    let typed = |pod: Value| sampan_client::pod_from_json(&pod).map_err(|error| vec![error.to_string()]);
     Ok(StaticPod { file: path.to_owned(), written: typed(local.written)?, complete: typed(local.complete)? })
 }
 

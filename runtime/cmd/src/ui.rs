@@ -9,8 +9,9 @@ use sampan_apiserver::{Body, Pages};
 use sampan_util::hex;
 
 const INDEX: &str = include_str!("../../../ui/dist/index.html");
-const STYLE: &str = include_str!("../../../ui/dist/app.css");
-const SCRIPT: &str = include_str!("../../../ui/dist/app.js");
+// Compressed by `build.rs`.
+const STYLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.css.zst"));
+const SCRIPT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.js.zst"));
 
 /// The URL path of the dashboard.
 pub(crate) const PATH: &str = "/ui/";
@@ -30,8 +31,8 @@ pub(crate) fn page(path: &str) -> Option<Response<Body>> {
             response
         }
         "/" | "/index.html" => index(),
-        "/app.css" => file(Body::from(STYLE), "text/css; charset=utf-8"),
-        "/app.js" => file(Body::from(SCRIPT), "text/javascript; charset=utf-8"),
+        "/app.css" => file(zstd::decode_all(STYLE).ok()?.into(), "text/css; charset=utf-8"),
+        "/app.js" => file(zstd::decode_all(SCRIPT).ok()?.into(), "text/javascript; charset=utf-8"),
         _ => return None,
     })
 }

@@ -173,25 +173,25 @@ impl Kubelet {
     async fn start_local_tasks(&self, background: &CancellationToken) {
         let (manager, config) = (&self.manager, &self.manager.context().config);
         let events = config.runtime.events();
-        tokio::spawn(follow_runtime(manager.clone(), events, background.clone()));
-        tokio::spawn(background.clone().run_until_cancelled_owned(manager.clone().run_timers()));
-        tokio::spawn(background.clone().run_until_cancelled_owned(manager.clone().run_probes()));
-        tokio::spawn(storage::run(manager.clone(), config.periods.volume_usage, background.clone()));
+        sampan_util::spawn(follow_runtime(manager.clone(), events, background.clone()));
+        sampan_util::spawn(background.clone().run_until_cancelled_owned(manager.clone().run_timers()));
+        sampan_util::spawn(background.clone().run_until_cancelled_owned(manager.clone().run_probes()));
+        sampan_util::spawn(storage::run(manager.clone(), config.periods.volume_usage, background.clone()));
         let now_and_then = config.periods.volume_usage.saturating_mul(CLAIM_USAGE);
-        tokio::spawn(claim_usage::run(manager.clone(), now_and_then, background.clone()));
+        sampan_util::spawn(claim_usage::run(manager.clone(), now_and_then, background.clone()));
         let images = image_collection::run(manager.context().clone());
-        tokio::spawn(background.clone().run_until_cancelled_owned(images));
+        sampan_util::spawn(background.clone().run_until_cancelled_owned(images));
         if let Some(folder) = config.device_plugin_dir.clone() {
-            tokio::spawn(registration::serve(manager.context().clone(), folder, background.clone()));
+            sampan_util::spawn(registration::serve(manager.context().clone(), folder, background.clone()));
         }
         let mut eviction = EvictionManager::new(manager.clone());
         // The admission of the first pods and the node's first status need these measurements.
         eviction.measure();
-        tokio::spawn(eviction.run(config.periods.node_check, background.clone()));
+        sampan_util::spawn(eviction.run(config.periods.node_check, background.clone()));
         if let Some(source) = config.static_pods.clone() {
             let mut keeper = Keeper::new(manager.clone(), source);
             keeper.step().await;
-            tokio::spawn(background.clone().run_until_cancelled_owned(keeper.run()));
+            sampan_util::spawn(background.clone().run_until_cancelled_owned(keeper.run()));
         }
     }
 
@@ -200,20 +200,20 @@ impl Kubelet {
         let context = self.manager.context().clone();
         let config = &context.config;
         let (client, period) = (config.client.clone(), config.periods.lease);
-        tokio::spawn(lease::run(client, node.clone(), period, background.clone()));
-        tokio::spawn(self.node_informer().run(background.clone()));
+        sampan_util::spawn(lease::run(client, node.clone(), period, background.clone()));
+        sampan_util::spawn(self.node_informer().run(background.clone()));
         if let Some(link) = config.link.clone() {
             let follow = follow_link(self.manager.clone(), link);
-            tokio::spawn(background.clone().run_until_cancelled_owned(follow));
+            sampan_util::spawn(background.clone().run_until_cancelled_owned(follow));
         }
         let objects = context.objects.clone();
         let (period, token) = (config.periods.objects, background.clone());
-        tokio::spawn(async move { objects.run(period, token).await });
+        sampan_util::spawn(async move { objects.run(period, token).await });
         let pods = self.pod_informer();
         let reader = pods.reader();
-        tokio::spawn(pods.run(background.clone()));
+        sampan_util::spawn(pods.run(background.clone()));
         let manager = self.manager.clone();
-        tokio::spawn(background.clone().run_until_cancelled_owned(async move {
+        sampan_util::spawn(background.clone().run_until_cancelled_owned(async move {
             if reader.synced().await {
                 manager.remove_orphans(leftovers);
                 manager.mirrors_complete();
@@ -308,7 +308,7 @@ async fn follow_runtime(manager: Arc<Manager>, mut events: EventStream, shutdown
             Some(ContainerEvent::Started { .. }) => {}
             Some(ContainerEvent::Exited { container, .. }) => {
                 let manager = manager.clone();
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     let runtime = &manager.context().config.runtime;
                     if let Ok(status) = runtime.container_status(&container).await {
                         manager.container_changed(status).await;

@@ -194,7 +194,7 @@ impl Manager {
         for uid in kept.iter().filter(|uid| !known.contains(*uid)) {
             self.release_former_address(uid);
         }
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             for sandbox in orphans {
                 tracing::info!(sandbox = sandbox.0, "removing a sandbox whose pod is gone");
                 crate::act::sandbox::remove(&context, &sandbox).await;

@@ -204,7 +204,7 @@ impl<K: Object> Cache<K> {
         if entry.watch.is_none() && watches < MAX_WATCHES {
             let stop = CancellationToken::new();
             entry.watch = Some(stop.clone());
-            tokio::spawn(watch(self.inner.clone(), key, stop));
+            sampan_util::spawn(watch(self.inner.clone(), key, stop));
         }
     }
 

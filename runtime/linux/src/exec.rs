@@ -3,11 +3,10 @@
 
 use std::io;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{Method, Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty};
-use hyper::client::conn::http1;
+use http_body_util::BodyExt as _;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use sampan_cri::{Input, Output, RuntimeError, Streams, TerminalSizes};
@@ -53,8 +52,9 @@ async fn connect(url: &str) -> io::Result<Upgraded> {
     };
     let stream = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
     stream.set_nodelay(true)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    tokio::spawn(connection.with_upgrades());
+    let (mut sender, connection) =
+        sampan_http::client::http1(Box::new(stream)).await.map_err(io::Error::other)?;
+    sampan_util::spawn(connection);
     let request = Request::builder()
         .method(Method::POST)
         .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
@@ -62,7 +62,7 @@ async fn connect(url: &str) -> io::Result<Upgraded> {
         .header("Connection", "Upgrade")
         .header("Upgrade", "SPDY/3.1")
         .header("X-Stream-Protocol-Version", PROTOCOL)
-        .body(Empty::<Bytes>::new())
+        .body(sampan_http::Body::default())
         .map_err(io::Error::other)?;
     let response = sender.send_request(request).await.map_err(io::Error::other)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -73,7 +73,7 @@ impl LinuxRuntime {
             host_ports: HostPorts::default(),
             events,
         });
-        tokio::spawn(events::follow(Arc::downgrade(&inner)));
+        sampan_util::spawn(events::follow(Arc::downgrade(&inner)));
         Ok(Self { inner })
     }
 

@@ -111,7 +111,7 @@ impl Announcer {
                     now.insert(address);
                     if is_new {
                         tracing::info!(%address, interface, "this node answers for the address from now on");
-                        tokio::spawn(send_announcements(interface, address));
+                        sampan_util::spawn(send_announcements(interface, address));
                     }
                 }
                 Err(why) => tracing::warn!(%address, %why, "this node cannot answer for the address"),

@@ -122,7 +122,7 @@ impl FarPods {
             match timeout(KEPT, listener.accept()).await {
                 Ok(Ok((connection, client))) => {
                     let (remote, node) = (Arc::clone(&self.0.remote), node.clone());
-                    tokio::spawn(async move {
+                    sampan_util::spawn(async move {
                         if let Err(error) = carry(connection, client, &*remote, &node, to).await {
                             tracing::debug!(%client, %to, node, %error, "a connection to another node ended early");
                         }

@@ -8,17 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncWrite};
-
-/// Bytes in both directions. Shutting down the writing side tells the pod that no more data comes, and an end
-/// of file means that the pod has done the same; the other direction stays open. An error means
-/// that the connection is broken, on the pod's side too. Dropping it closes the connection.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
-
-/// A connection to a pod.
-pub type BoxedStream = Box<dyn ByteStream>;
+pub use sampan_http::{BoxedStream, ByteStream};
 
 /// Datagrams to and from one address, as with a connected UDP socket: they may be lost, and arrive
 /// complete or not at all. Dropping it frees the address that the pod sees as the sender.

@@ -1,7 +1,7 @@
 //! CPU time of containers: metering, `limits.cpu`, and fair shares without a limit.
 //!
 //! A guest yields every [`crate::engine::FUEL_YIELD_INTERVAL`] units of fuel; fuel says nothing
-//! about time, so the thread's CPU clock is read around each poll of the guest's future
+//! about time, so the CPU time of each poll of the guest's future is measured
 //! ([`Metered`]) and charged to the container's [`CpuAccount`]:
 //!
 //! - with a limit, the account is a token bucket in nanoseconds of CPU: once it is in debt,
@@ -17,8 +17,9 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
 use sampan_cri::ContainerResources;
+
+use crate::cpu_clock;
 
 /// How much unused CPU time a limited container may use later, as wall time at its rate.
 const BURST: Duration = Duration::from_millis(20);
@@ -32,12 +33,6 @@ const BUSY: u64 = 20_000;
 const WINDOW: Duration = Duration::from_millis(50);
 /// The weight of a container without a CPU request, in thousandths of a core.
 const LEAST_WEIGHT: u64 = 2;
-
-/// CPU time that the calling thread has used.
-fn thread_cpu() -> u64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0)
-}
 
 /// A token bucket of CPU nanoseconds. Pure: the time is an argument, in nanoseconds since some start.
 #[derive(Debug)]
@@ -222,9 +217,7 @@ impl<F: Future> Future for Metered<F> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let before = thread_cpu();
-        let polled = me.inner.as_mut().poll(cx);
-        let used = thread_cpu().saturating_sub(before);
+        let (polled, used) = cpu_clock::measure(|| me.inner.as_mut().poll(cx));
         let debt = me.account.charge(used);
         if polled.is_pending() {
             // A poll of this length ended at a yield point or close to one: the guest is busy.

@@ -48,6 +48,7 @@ impl Guest {
     }
 
     /// The guest's resources.
+    #[inline]
     pub(crate) fn table(&mut self) -> &mut ResourceTable {
         &mut self.table
     }
@@ -65,12 +66,14 @@ impl Guest {
 }
 
 impl WasiView for Guest {
+    #[inline]
     fn ctx(&mut self) -> WasiCtxView<'_> {
         WasiCtxView { ctx: &mut self.wasi, table: &mut self.table }
     }
 }
 
 impl WasiHttpView for Guest {
+    #[inline]
     fn http(&mut self) -> WasiHttpCtxView<'_> {
         WasiHttpCtxView { hooks: &mut self.outgoing, table: &mut self.table, ctx: &mut self.http }
     }

@@ -13,9 +13,7 @@ use std::time::Duration;
 use http::uri::Scheme;
 use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::BodyExt as _;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use sampan_http::BoxedStream;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
@@ -81,9 +79,6 @@ impl WasiHttpHooks for Outgoing {
     }
 }
 
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
 /// Sends a request. A TLS configuration among its extensions replaces the machine's.
 async fn send(net: Arc<PodNet>, mut request: Request<WasiBody>, options: RequestOptions) -> Sent {
     let connect_timeout = options.connect_timeout.unwrap_or(DEFAULT_TIMEOUT);
@@ -91,16 +86,15 @@ async fn send(net: Arc<PodNet>, mut request: Request<WasiBody>, options: Request
     let (stream, remote) = tokio::time::timeout(connect_timeout, connect(&net, request.uri(), trust))
         .await
         .map_err(|_| Error::ConnectionTimeout)??;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, mut connection) = sampan_http::client::http1(stream).await?;
     // HTTP/1.1 requests contain only the path; the Host header is set already.
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     *request.uri_mut() = Uri::try_from(path).map_err(|_| Error::HttpRequestUriInvalid)?;
 
-    let mut connection = Box::pin(connection);
     let mut connected = true;
     let mut response = Box::pin(tokio::time::timeout(
         options.first_byte_timeout.unwrap_or(DEFAULT_TIMEOUT),
-        sender.send_request(request),
+        sender.send_request(request.map(sampan_http::body)),
     ));
     let response = std::future::poll_fn(|cx| {
         if let Poll::Ready(response) = response.as_mut().poll(cx) {
@@ -137,7 +131,7 @@ async fn connect(
     net: &PodNet,
     uri: &Uri,
     trust: Option<Arc<ClientConfig>>,
-) -> Result<(Box<dyn Io>, SocketAddr), Error> {
+) -> Result<(BoxedStream, SocketAddr), Error> {
     let authority = uri.authority().ok_or(Error::HttpRequestUriInvalid)?;
     let tls = uri.scheme() == Some(&Scheme::HTTPS);
     if !tls && uri.scheme() != Some(&Scheme::HTTP) {

@@ -29,6 +29,7 @@ use crate::cpu::Turns;
 use crate::engine::{Engines, HANDLER_INSTANCES};
 use crate::exit::Ended;
 use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
+use crate::hot::HotCode;
 use crate::logs::Rotation;
 use crate::net::{HostNetwork, PodConnectivity, PodNet};
 use crate::node::{self, NodeFacts};
@@ -90,11 +91,14 @@ pub struct RuntimeConfig {
     pub threads: usize,
     /// Whether limits of the machine (`vm.max_map_count`) may be raised.
     pub tune_host: bool,
+    /// The code that each HTTP request runs.
+    pub hot: HotCode,
 }
 
 impl RuntimeConfig {
     /// The default configuration, with records in `directory`.
     #[must_use]
+    #[inline]
     pub fn new(directory: PathBuf) -> Self {
         Self {
             directory,
@@ -104,6 +108,7 @@ impl RuntimeConfig {
             host_addresses: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
             threads: std::thread::available_parallelism().map_or(1, usize::from),
             tune_host: true,
+            hot: HotCode::compiled_by_caller(),
         }
     }
 }
@@ -180,7 +185,7 @@ impl WasmRuntime {
         });
         let past = containers.into_iter().map(|record| (record.id.clone(), Known::Earlier(Box::new(record))));
         let tables = Tables { sandboxes: earlier.collect(), containers: past.collect() };
-        let programs = Programs::new(&engines)
+        let programs = Programs::new(&engines, config.hot)
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
             GuestThreads::start(config.threads).map_err(io_error("starting the guests' threads"))?;

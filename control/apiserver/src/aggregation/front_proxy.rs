@@ -30,7 +30,7 @@ pub(crate) async fn publish(state: &Arc<ServerState>, pki: &Pki) {
     let clients = trusted.borrow_and_update().client_pem.clone();
     tell_all(state, &clients).await;
     let state = Arc::clone(state);
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         let shutdown = state.shutdown.clone();
         let follow = async {
             while trusted.changed().await.is_ok() {

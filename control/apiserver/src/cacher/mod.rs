@@ -64,7 +64,7 @@ impl Caches {
         let by_place = RwLock::new(Arc::new(by_place));
         let caches = Arc::new(Self { storage, by_place, joining, progress });
         let feed = feed::Feed::open(Arc::clone(&caches), newcomers).await?;
-        tokio::spawn(feed.run(shutdown));
+        sampan_util::spawn(feed.run(shutdown));
         Ok(caches)
     }
 

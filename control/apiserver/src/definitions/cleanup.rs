@@ -31,7 +31,7 @@ impl Cleanups {
             return;
         }
         let (state, name, under_way) = (Arc::clone(state), name.to_owned(), self.clone());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             let shutdown = state.shutdown.clone();
             shutdown.run_until_cancelled(run(&state, &name, place.as_deref())).await;
             under_way.0.lock().remove(&name);

@@ -90,7 +90,7 @@ pub(crate) async fn start(state: &Arc<ServerState>, leading: Option<watch::Recei
         cleanups: Cleanups::default(),
     };
     keeper.serve().await;
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         let shutdown = keeper.state.shutdown.clone();
         shutdown.run_until_cancelled(keeper.run()).await;
     });

@@ -67,7 +67,12 @@ pub(crate) async fn start(
     }
     let storage = Arc::new(EncryptedStorage::new(inner, rules));
     if let Some(interval) = reload {
-        tokio::spawn(shutdown.run_until_cancelled_owned(follow(Arc::clone(&storage), file, text, interval)));
+        sampan_util::spawn(shutdown.run_until_cancelled_owned(follow(
+            Arc::clone(&storage),
+            file,
+            text,
+            interval,
+        )));
     }
     Ok(storage)
 }

@@ -52,7 +52,7 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
     let connection = call.upgrade.clone().ok_or_else(|| refusal(UpgradeError::Missing))?;
     let response = agreed.response();
     let shutdown = call.state.shutdown.clone();
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         let forwarding = async {
             let connection = TokioIo::new(connection.await.map_err(io::Error::other)?);
             forward(connection, &agreed, pod, ports).await
@@ -203,7 +203,7 @@ async fn carry(data: Substream, pod: Upgraded, mut errors: Substream) {
         Ok(())
     };
     if let Err(error) = futures::future::try_join(down, up).await {
-        tracing::trace!(%error, "a forwarded connection broke");
+        tracing::debug!(%error, "a forwarded connection broke");
     }
     drop(errors.shutdown().await);
 }

@@ -165,7 +165,7 @@ async fn ask(
 /// Connects the client with what goes on with another protocol.
 pub(super) fn go_on(call: &Call, answer: &mut Response<Body>) {
     let (Some(client), served) = (call.upgrade.clone(), hyper::upgrade::on(answer)) else { return };
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         if let (Ok(client), Ok(served)) = tokio::join!(client, served) {
             let (mut client, mut served) = (TokioIo::new(client), TokioIo::new(served));
             // Either end may break; both then do.

@@ -108,7 +108,7 @@ async fn convert(
     subscription.initial = converted(&call, &resource, &selection, initial).await?;
     let (converted_ones, queue) = queue::new();
     let mut given = std::mem::replace(&mut subscription.queue, queue);
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         while let Some(delivery) = given.recv().await {
             let Ok(deliveries) =
                 converted(&call, &resource, &selection, vec![Arc::unwrap_or_clone(delivery)]).await

@@ -44,7 +44,7 @@ pub(super) fn if_asked(
     let protocol = agreed.protocol;
     let chunks = response.into_body().into_data_stream().scan((), |(), chunk| std::future::ready(chunk.ok()));
     let messages = chunks.flat_map(move |chunk| stream::iter(messages(content, protocol, chunk)));
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         if let Ok(connection) = connection.await {
             websocket::send_all(TokioIo::new(connection), messages).await;
         }

@@ -1,16 +1,12 @@
 //! The TLS listener: connections, HTTP/2 and HTTP/1.1, client certificates, an orderly end.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Request;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use futures::FutureExt as _;
 use rustls::pki_types::CertificateDer;
+use sampan_http::server::{Protocol, Server, Service};
 use sampan_pki::groups::MACHINES;
 use sampan_util::hex;
 use sha2::{Digest, Sha256};
@@ -124,24 +120,19 @@ async fn connection(
     let state = server.state;
     let (caller, http2) = peer(&stream);
     let revoked = revoked(Arc::clone(&state), caller.clone());
-    let service = service_fn(move |request: Request<Incoming>| {
-        let (state, caller) = (Arc::clone(&state), caller.clone());
-        async move { Ok::<_, Infallible>(filters::handle(state, caller, request.map(Body::new)).await) }
+    let service: Service = Box::new(move |request| {
+        let responding = filters::handle(Arc::clone(&state), caller.clone(), request.map(Body::new));
+        Box::pin(responding.map(|response| response.map(sampan_http::body)))
     });
-    let builder = builder(http2);
-    let connection =
-        builder.serve_connection_with_upgrades(TokioIo::new(Batched::new(stream, http2)), service);
-    tokio::pin!(connection);
+    let stream = Box::new(Batched::new(stream, http2));
+    let drained = shutdown.cancelled().then(|()| tokio::time::sleep(DRAIN));
     tokio::select! {
-        ended = connection.as_mut() => return ended,
+        ended = settings(http2).serve(stream, service, Box::pin(shutdown.cancelled())) => return Ok(ended?),
         // Whatever is under way, watches too, ends with the connection.
-        why = revoked => {
-            tracing::info!(%remote, why, "a machine's connection is closed");
-            return Ok(());
-        }
-        () = shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
+        why = revoked => tracing::info!(%remote, why, "a machine's connection is closed"),
+        () = drained => tracing::debug!(%remote, "a connection did not end in time"),
     }
-    timeout(DRAIN, connection).await?
+    Ok(())
 }
 
 /// Waits until the machine at the other end is refused, having been accepted when it connected: one that
@@ -157,17 +148,15 @@ async fn revoked(state: Arc<ServerState>, caller: Caller) -> String {
 }
 
 /// How a connection speaks HTTP: which of the two was agreed on already.
-fn builder(http2: bool) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADERS);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
+fn settings(http2: bool) -> Server {
+    let mut server = Server::new(if http2 { Protocol::Http2 } else { Protocol::Http1 }, HEADERS);
+    server
+        .http2
         .max_concurrent_streams(MAX_STREAMS)
         .max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT);
-    if http2 { builder.http2_only() } else { builder.http1_only() }
+    server
 }
 
 /// The peer's identity, and whether HTTP/2 was agreed on.

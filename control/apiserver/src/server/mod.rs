@@ -10,6 +10,7 @@ mod local;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use ipnet::IpNet;
 use parking_lot::RwLock;
 use sampan_api::status::Status;
@@ -188,71 +189,74 @@ pub struct ApiServer {
 impl ApiServer {
     /// Loads the caches and makes what every cluster has. The server answers from now on, in
     /// process; [`ApiServer::serve`] opens it to the network.
-    pub async fn new(config: Config) -> Result<Self, ServerError> {
-        let Config { storage, pki, audit, nodes, advertise, issuer, authorizer, .. } = config;
-        let (extension, handover, mode) = (config.extension, config.handover, config.mode);
-        let (leading, revocations) = (config.leading, config.revocations);
-        let shutdown = CancellationToken::new();
-        let encrypted = encryption::start(storage, config.encryption, shutdown.clone()).await?;
-        let storage = Arc::clone(&encrypted) as Arc<dyn Storage>;
-        let (private, public) = pki.token_key();
-        let tokens = TokenAuthority::new(&private, &public, &issuer, vec![issuer.clone()])
-            .map_err(|e| ServerError::TokenKey(e.into()))?;
-        let audit = audit.map(|path| audit_log(&path, config.audit_policy.as_deref())).transpose()?;
-        let oidc = config.oidc.map(Oidc::new).transpose().map_err(ServerError::Oidc)?;
-        let ranges = ServiceRanges::new(config.service_ranges.clone());
-        let strategies = kinds::all(&Settings { service_ranges: ranges.clone() });
-        let places = strategies
-            .iter()
-            .filter_map(|(resource, strategy)| Some((resource.storage.clone()?, Arc::clone(strategy))));
-        let caches = Caches::start(Arc::clone(&storage), places, shutdown.clone()).await?;
-        let objects = ObjectReader::new(Arc::clone(&caches), Arc::clone(&storage));
-        let roles = Arc::new(Roles::new(Arc::clone(&caches)));
-        let authorizer = Arc::new(RbacAuthorizer::new(Arc::clone(&roles), authorizer));
-        let authorizer: Arc<dyn Authorizer> = Arc::new(NodeAuthorizer::new(Arc::clone(&caches), authorizer));
-        let webhooks = WebhookClient::new(objects.clone(), nodes.clone());
-        let state = Arc::new(ServerState {
-            catalog: RwLock::new(Arc::new(Catalog::built_in(&encrypted, &caches, strategies, &webhooks))),
-            defined: watch::channel(u64::MAX).0,
-            admission: Admission::new(
-                &objects,
-                &storage,
-                &roles,
-                &authorizer,
-                &webhooks,
-                &ranges,
-                config.is_wasm,
-            ),
-            storage: encrypted,
-            flows: Flows::new(Arc::clone(&caches)),
-            caches,
-            remotes: Remotes::new(objects.clone(), webhooks.clone()),
-            objects,
-            webhooks,
-            authorizer,
-            tokens,
-            oidc,
-            audit,
-            nodes,
-            documents: Documents::default(),
-            figures: config.figures,
-            revocations,
-            extension,
-            pages: config.pages,
-            advertise,
-            shutdown: shutdown.clone(),
-        });
-        metrics::start(shutdown.clone());
-        if mode == Mode::Primary {
-            tokio::spawn(event_ttl::run(storage, leading.clone(), shutdown));
-            definitions::start(&state, leading.clone()).await;
-            bootstrap::run(&state, &config.service_ranges)
-                .await
-                .map_err(|status| ServerError::Bootstrap(Box::new(status)))?;
-            aggregation::publish(&state, &pki).await;
-            tokio::spawn(aggregation::run(Arc::clone(&state), leading));
-        }
-        Ok(Self { state, pki, handover })
+    pub fn new(config: Config) -> BoxFuture<'static, Result<Self, ServerError>> {
+        Box::pin(async move {
+            let Config { storage, pki, audit, nodes, advertise, issuer, authorizer, .. } = config;
+            let (extension, handover, mode) = (config.extension, config.handover, config.mode);
+            let (leading, revocations) = (config.leading, config.revocations);
+            let shutdown = CancellationToken::new();
+            let encrypted = encryption::start(storage, config.encryption, shutdown.clone()).await?;
+            let storage = Arc::clone(&encrypted) as Arc<dyn Storage>;
+            let (private, public) = pki.token_key();
+            let tokens = TokenAuthority::new(&private, &public, &issuer, vec![issuer.clone()])
+                .map_err(|e| ServerError::TokenKey(e.into()))?;
+            let audit = audit.map(|path| audit_log(&path, config.audit_policy.as_deref())).transpose()?;
+            let oidc = config.oidc.map(Oidc::new).transpose().map_err(ServerError::Oidc)?;
+            let ranges = ServiceRanges::new(config.service_ranges.clone());
+            let strategies = kinds::all(&Settings { service_ranges: ranges.clone() });
+            let places = strategies
+                .iter()
+                .filter_map(|(resource, strategy)| Some((resource.storage.clone()?, Arc::clone(strategy))));
+            let caches = Caches::start(Arc::clone(&storage), places, shutdown.clone()).await?;
+            let objects = ObjectReader::new(Arc::clone(&caches), Arc::clone(&storage));
+            let roles = Arc::new(Roles::new(Arc::clone(&caches)));
+            let authorizer = Arc::new(RbacAuthorizer::new(Arc::clone(&roles), authorizer));
+            let authorizer: Arc<dyn Authorizer> =
+                Arc::new(NodeAuthorizer::new(Arc::clone(&caches), authorizer));
+            let webhooks = WebhookClient::new(objects.clone(), nodes.clone());
+            let state = Arc::new(ServerState {
+                catalog: RwLock::new(Arc::new(Catalog::built_in(&encrypted, &caches, strategies, &webhooks))),
+                defined: watch::channel(u64::MAX).0,
+                admission: Admission::new(
+                    &objects,
+                    &storage,
+                    &roles,
+                    &authorizer,
+                    &webhooks,
+                    &ranges,
+                    config.is_wasm,
+                ),
+                storage: encrypted,
+                flows: Flows::new(Arc::clone(&caches)),
+                caches,
+                remotes: Remotes::new(objects.clone(), webhooks.clone()),
+                objects,
+                webhooks,
+                authorizer,
+                tokens,
+                oidc,
+                audit,
+                nodes,
+                documents: Documents::default(),
+                figures: config.figures,
+                revocations,
+                extension,
+                pages: config.pages,
+                advertise,
+                shutdown: shutdown.clone(),
+            });
+            metrics::start(shutdown.clone());
+            if mode == Mode::Primary {
+                sampan_util::spawn(event_ttl::run(storage, leading.clone(), shutdown));
+                definitions::start(&state, leading.clone()).await;
+                bootstrap::run(&state, &config.service_ranges)
+                    .await
+                    .map_err(|status| ServerError::Bootstrap(Box::new(status)))?;
+                aggregation::publish(&state, &pki).await;
+                sampan_util::spawn(aggregation::run(Arc::clone(&state), leading));
+            }
+            Ok(Self { state, pki, handover })
+        })
     }
 
     /// The server as a tower service, for a user of this process: give it to `kube::Client::new`.
@@ -262,13 +266,19 @@ impl ApiServer {
 
     /// Serves TLS connections until `shutdown`; then watches end, requests under way are finished,
     /// and the caches stop.
-    pub async fn serve(&self, listener: TcpListener, shutdown: CancellationToken) -> Result<(), ServerError> {
-        let mut config = self.pki.server_config()?;
-        if let Some(handover) = &self.handover {
-            config.alpn_protocols.push(handover.protocol().to_vec());
-        }
-        listener::serve(self, listener, config, shutdown).await;
-        Ok(())
+    pub fn serve(
+        &self,
+        listener: TcpListener,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'_, Result<(), ServerError>> {
+        Box::pin(async move {
+            let mut config = self.pki.server_config()?;
+            if let Some(handover) = &self.handover {
+                config.alpn_protocols.push(handover.protocol().to_vec());
+            }
+            listener::serve(self, listener, config, shutdown).await;
+            Ok(())
+        })
     }
 
     /// Ends all watches and the caches. Called by [`ApiServer::serve`] when it ends.

@@ -19,7 +19,6 @@ use rand::seq::IndexedRandom;
 use rustls::pki_types::ServerName;
 use sampan_util::error;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -136,7 +135,7 @@ impl WebhookClient {
         serde_json::from_slice(&body).map_err(|error| format!("the answer is no JSON: {error}"))
     }
 
-    async fn connect(&self, place: &Place) -> Result<Box<dyn Connection>, String> {
+    async fn connect(&self, place: &Place) -> Result<sampan_http::BoxedStream, String> {
         let Some((namespace, name)) = &place.service else {
             let connection = TcpStream::connect((place.host.as_str(), place.port)).await;
             return Ok(Box::new(connection.map_err(|error| error.to_string())?));
@@ -159,11 +158,6 @@ impl WebhookClient {
         Ok(Box::new(ports.connect(*port).await?))
     }
 }
-
-/// A way to a webhook.
-trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<C: AsyncRead + AsyncWrite + Send + Unpin> Connection for C {}
 
 #[cfg(test)]
 mod tests {

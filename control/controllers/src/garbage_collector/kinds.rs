@@ -115,7 +115,7 @@ impl Collector {
             let stop = shutdown.child_token();
             let watch = Watch { synced, stop: Some(stop.clone()) };
             self.kinds.state.lock().watched.insert(place(&kind), watch);
-            tokio::spawn(stop.run_until_cancelled_owned(self.clone().follow(kind, synced_sender)));
+            sampan_util::spawn(stop.run_until_cancelled_owned(self.clone().follow(kind, synced_sender)));
         }
     }
 

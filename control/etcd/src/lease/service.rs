@@ -82,7 +82,7 @@ impl Lease for LeaseService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (answers, stream) = mpsc::channel(4);
-        tokio::spawn(keep_alive(Arc::clone(&self.context), request.into_inner(), answers));
+        sampan_util::spawn(keep_alive(Arc::clone(&self.context), request.into_inner(), answers));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 

@@ -46,7 +46,7 @@ impl Watch for WatchService {
         }
         let (answers, stream) = mpsc::channel(QUEUE);
         let session = session::Session::new(Arc::clone(&self.context), answers, require);
-        tokio::spawn(session.run(request.into_inner()));
+        sampan_util::spawn(session.run(request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http::{Method, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -102,7 +101,7 @@ impl Https {
             .uri(path)
             .header(http::header::HOST, format!("{host}:{}", self.port))
             .header(http::header::CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
+            .body(sampan_http::body(Full::new(body)))
             .map_err(|error| self.unreachable(error))?;
         let mut sender = timeout(CONNECT, self.connect())
             .await
@@ -123,7 +122,7 @@ impl Https {
         Err(JoinError::Refused { code, message })
     }
 
-    async fn connect(&self) -> Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>, JoinError> {
+    async fn connect(&self) -> Result<sampan_http::client::Http1, JoinError> {
         let addresses: Vec<SocketAddr> = match tokio::net::lookup_host((self.host.as_str(), self.port)).await
         {
             Ok(addresses) => addresses.collect(),
@@ -142,10 +141,9 @@ impl Https {
             .map_err(|_| JoinError::Address(self.url.clone()))?;
         let stream = TlsConnector::from(Arc::clone(&self.tls)).connect(name, stream).await;
         let stream = stream.map_err(|error| self.not_proven(error))?;
-        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.unreachable(error))?;
-        tokio::spawn(connection);
+        let (sender, connection) =
+            sampan_http::client::http1(Box::new(stream)).await.map_err(|error| self.unreachable(error))?;
+        sampan_util::spawn(connection);
         Ok(sender)
     }
 

@@ -15,7 +15,7 @@ const PIPE: usize = 256 << 10;
 /// the part that was sent is not taken for the whole. Snapshots have checksums, too.
 pub(super) fn stream(storage: Arc<dyn Storage>) -> Body {
     let (mut writer, reader) = tokio::io::duplex(PIPE);
-    let written = tokio::spawn(async move { storage.snapshot(&mut writer).await });
+    let written = sampan_util::spawn(async move { storage.snapshot(&mut writer).await });
     let pieces = ReaderStream::with_capacity(reader, PIPE);
     let end = futures::stream::once(async move {
         match written.await {

@@ -50,9 +50,9 @@ impl Lane {
         let Link { member, outgoing, mut incoming } = link;
         let pending = Arc::new(Mutex::new(Pending::default()));
         let (requests, queue) = mpsc::channel(ROOM);
-        let write = tokio::spawn(write(outgoing, queue, Arc::clone(&pending)));
+        let write = sampan_util::spawn(write(outgoing, queue, Arc::clone(&pending)));
         let answers = Arc::clone(&pending);
-        let read = tokio::spawn(async move {
+        let read = sampan_util::spawn(async move {
             while let Ok(Some(Message::Answer { id, answer })) = incoming.next().await {
                 if let Some(waiter) = answers.lock().waiting.remove(&id) {
                     // The caller may have stopped waiting.

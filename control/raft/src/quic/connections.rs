@@ -107,7 +107,7 @@ impl Slot {
     ) -> Result<Held, PeerError> {
         if let Some(held) = self.alive() {
             if self.is_quic_due(&held) {
-                tokio::spawn(prefer_quic(endpoint.clone(), to.clone(), Arc::clone(self)));
+                sampan_util::spawn(prefer_quic(endpoint.clone(), to.clone(), Arc::clone(self)));
             }
             return Ok(held);
         }
@@ -125,7 +125,7 @@ impl Slot {
         }
         let (member, target) = (to.id, target(to, true));
         let (endpoint, slot) = (endpoint.clone(), Arc::clone(self));
-        let task = tokio::spawn(async move {
+        let task = sampan_util::spawn(async move {
             // The last one may have been made a moment ago.
             if let Some(held) = slot.alive() {
                 return Ok(held);

@@ -122,7 +122,7 @@ async fn begin(core: &Arc<Core>, term: u64) -> Result<(), Duration> {
             let leader = Some(core.id);
             core.leadership.send_replace(Leadership { leader, term, mine: true, full: false });
             tracing::info!(term, cluster = %core.cluster(), "this member leads");
-            tokio::spawn(membership::finish(Arc::clone(core)));
+            sampan_util::spawn(membership::finish(Arc::clone(core)));
             return Ok(());
         }
         // Another member leads by now, or soon; or no member has answered this one yet.

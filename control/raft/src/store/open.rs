@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::{EntryPayload, Membership};
 use parking_lot::Mutex;
 use sampan_store::wal::{self, LogId};
@@ -74,74 +75,77 @@ impl RaftStore {
     ///
     /// # Errors
     /// As [`RaftStore::open`].
-    pub async fn open_over(
+    pub fn open_over(
         config: RaftConfig,
         opened: Opened,
         start: Start,
         peers: Arc<dyn Peers>,
-    ) -> Result<Arc<Self>, OpenError> {
-        let options = config::openraft(config.timing)?;
-        let unusable = |error: std::io::Error| OpenError::Log {
-            dir: config.store.dir.display().to_string(),
-            why: error.to_string(),
-        };
-        let Opened { machine, wal, entries } = opened;
-        let machine = Arc::new(machine);
-        let newest = config.store.level;
-        check_level(&entries, newest).map_err(unusable)?;
-        let log = Log::open(wal, entries, &machine).map_err(unusable)?;
-        // Whatever happens from here on, the writer ends before the directory is released.
-        let guard = Guard { log: Some(log.clone()), machine: Arc::clone(&machine) };
-        let members = take_place(&config, start, &log, &machine).await?;
-        log.set_membership(config.member.id, &members);
-        let id = config.member.id;
-        let status = machine.status();
-        let directory = Directory::new(id, status.cluster.0, newest);
-        directory.set_level(status.level);
-        let state_machine = StateMachine::new(id, Arc::clone(&machine), log.clone(), Arc::clone(&directory));
-        let progress = state_machine.progress();
-        let network = Network::new(Arc::clone(&directory), Arc::clone(&peers), &config.store);
-        let raft = openraft::Raft::new(id, options, network, log.clone(), state_machine)
-            .await
-            .map_err(|error| OpenError::Start { why: error.to_string() })?;
-        let core = Arc::new_cyclic(|me| Core {
-            id,
-            raft,
-            machine,
-            log,
-            timing: config.timing,
-            background: config.store.background,
-            forward: Forwarder::new(Arc::clone(&directory), peers),
-            directory,
-            inbox: Inbox::default(),
-            reads: Reads::default(),
-            changes: Changes::default(),
-            absence: Absence::default(),
-            addresses: watch::channel(config.member.addresses).0,
-            leadership: watch::channel(Leadership::default()).0,
-            progress,
-            volatile_turns: VolatileTurns::default(),
-            me: Weak::clone(me),
-            closing: AtomicBool::new(false),
-            ended: CancellationToken::new(),
-        });
-        guard.pass_on();
-        let store = Arc::new(Self { core: Arc::clone(&core), tasks: Mutex::default() });
-        store.begin(&core).await?;
-        Ok(store)
+    ) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
+        Box::pin(async move {
+            let options = config::openraft(config.timing)?;
+            let unusable = |error: std::io::Error| OpenError::Log {
+                dir: config.store.dir.display().to_string(),
+                why: error.to_string(),
+            };
+            let Opened { machine, wal, entries } = opened;
+            let machine = Arc::new(machine);
+            let newest = config.store.level;
+            check_level(&entries, newest).map_err(unusable)?;
+            let log = Log::open(wal, entries, &machine).map_err(unusable)?;
+            // Whatever happens from here on, the writer ends before the directory is released.
+            let guard = Guard { log: Some(log.clone()), machine: Arc::clone(&machine) };
+            let members = take_place(&config, start, &log, &machine).await?;
+            log.set_membership(config.member.id, &members);
+            let id = config.member.id;
+            let status = machine.status();
+            let directory = Directory::new(id, status.cluster.0, newest);
+            directory.set_level(status.level);
+            let state_machine =
+                StateMachine::new(id, Arc::clone(&machine), log.clone(), Arc::clone(&directory));
+            let progress = state_machine.progress();
+            let network = Network::new(Arc::clone(&directory), Arc::clone(&peers), &config.store);
+            let raft = openraft::Raft::new(id, options, network, log.clone(), state_machine)
+                .await
+                .map_err(|error| OpenError::Start { why: error.to_string() })?;
+            let core = Arc::new_cyclic(|me| Core {
+                id,
+                raft,
+                machine,
+                log,
+                timing: config.timing,
+                background: config.store.background,
+                forward: Forwarder::new(Arc::clone(&directory), peers),
+                directory,
+                inbox: Inbox::default(),
+                reads: Reads::default(),
+                changes: Changes::default(),
+                absence: Absence::default(),
+                addresses: watch::channel(config.member.addresses).0,
+                leadership: watch::channel(Leadership::default()).0,
+                progress,
+                volatile_turns: VolatileTurns::default(),
+                me: Weak::clone(me),
+                closing: AtomicBool::new(false),
+                ended: CancellationToken::new(),
+            });
+            guard.pass_on();
+            let store = Arc::new(Self { core: Arc::clone(&core), tasks: Mutex::default() });
+            store.begin(&core).await?;
+            Ok(store)
+        })
     }
 
     async fn begin(&self, core: &Arc<Core>) -> Result<(), OpenError> {
         let follow = Arc::clone(&core.directory).follow(core.raft.server_metrics());
         self.tasks.lock().extend([
-            tokio::spawn(follow),
-            tokio::spawn(leadership::follow(Arc::clone(core))),
-            tokio::spawn(tick::follow(Arc::clone(core))),
-            tokio::spawn(keeper::purge(Arc::clone(core))),
-            tokio::spawn(keeper::forget(Arc::clone(core))),
-            tokio::spawn(level::keep(Arc::clone(core))),
-            tokio::spawn(volatile_sync::keep(Arc::clone(core))),
-            tokio::spawn(membership::announce(Arc::clone(core))),
+            sampan_util::spawn(follow),
+            sampan_util::spawn(leadership::follow(Arc::clone(core))),
+            sampan_util::spawn(tick::follow(Arc::clone(core))),
+            sampan_util::spawn(keeper::purge(Arc::clone(core))),
+            sampan_util::spawn(keeper::forget(Arc::clone(core))),
+            sampan_util::spawn(level::keep(Arc::clone(core))),
+            sampan_util::spawn(volatile_sync::keep(Arc::clone(core))),
+            sampan_util::spawn(membership::announce(Arc::clone(core))),
         ]);
         if !core.log.is_alone() {
             return Ok(());

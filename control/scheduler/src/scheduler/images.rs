@@ -48,7 +48,7 @@ impl Scheduler {
         );
         self.recorder(pod).event(&reference(pod), EventType::Warning, "Misplaced", message);
         let (client, pod) = (self.client.clone(), pod.clone());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             if let Err(error) = act::delete(client, &pod).await {
                 let (namespace, name) = names(&pod);
                 tracing::warn!(error = %chain(&error), "pod {namespace}/{name} stays where it cannot run");

@@ -144,7 +144,7 @@ impl NodeApi {
             api_link: watch::Sender::new(ApiLink::default()),
         };
         let own = Self { shared: Arc::new(shared) };
-        tokio::spawn(follow(Arc::downgrade(&own.shared), link));
+        sampan_util::spawn(follow(Arc::downgrade(&own.shared), link));
         own
     }
 

@@ -75,7 +75,7 @@ impl Packets {
         let (task, inbox) = mpsc::channel(WAITING);
         drop(task.try_send(message));
         peers.insert(node.to_owned(), task);
-        tokio::spawn(Peer::new(self.clone(), node).run(inbox));
+        sampan_util::spawn(Peer::new(self.clone(), node).run(inbox));
     }
 
     /// Whether a connection comes from the machine that the node of that name has now. The certificate alone does not
@@ -112,7 +112,7 @@ impl Packets {
             streams::ask(&connection, &Ask::Line).await?;
         }
         if target.role == Role::Server {
-            tokio::spawn(deliver::serve_line(connection.clone(), self.0.node.clone()));
+            sampan_util::spawn(deliver::serve_line(connection.clone(), self.0.node.clone()));
         }
         Ok(connection)
     }

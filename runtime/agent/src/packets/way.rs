@@ -78,7 +78,7 @@ impl Way {
         let hears = Ear { node: node.to_owned(), overlay: overlay.clone(), news: Arc::clone(&news) };
         let (answers, by_datagram) = (send.clone(), datagrams.clone());
         let (over, guard) = (ended.clone(), ended.clone().drop_guard());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             let datagrams = async {
                 match &by_datagram {
                     Some(connection) => hears.datagrams(connection).await,

@@ -29,7 +29,7 @@ impl OverStream {
         let (read, write) = stream.split();
         let (send, waiting) = mpsc::channel(WAITING);
         // The task ends when this is dropped, and closes the stream.
-        tokio::spawn(write_all(waiting, write));
+        sampan_util::spawn(write_all(waiting, write));
         Self { send, receive: Mutex::new(frame::Reader::new(read, LIMIT)) }
     }
 }

@@ -67,7 +67,7 @@ pub(crate) async fn serve(mut stream: Stream, ask: &Ask, node: &NodeRouter) {
 /// see an orderly end.
 async fn carry(stream: Stream, mut pod: TcpStream) {
     if let Err(error) = super::carry(stream, &mut pod).await {
-        tracing::trace!(%error, "a connection to a pod broke");
+        tracing::debug!(%error, "a connection to a pod broke");
         drop(pod.set_zero_linger());
     }
 }
@@ -138,11 +138,11 @@ pub(crate) fn take(
     let node = node.clone();
     match purpose {
         Purpose::Node => {
-            tokio::spawn(http1::serve(stream, node.service()));
+            sampan_util::spawn(http1::serve(stream, node.service()));
         }
         Purpose::Pod => {
             let beside = beside.map(|(lines, main)| (lines.clone(), main.clone()));
-            tokio::spawn(async move {
+            sampan_util::spawn(async move {
                 match (super::asked(&mut stream).await, beside) {
                     (None, _) => {}
                     (Some(Ask::MakeLine), Some((lines, main))) => {

@@ -74,7 +74,7 @@ impl Direct {
         let mut links = self.0.lock();
         let link = links.entry(node.to_owned()).or_insert_with(|| {
             let (sender, state) = watch::channel(State::Connecting);
-            tokio::spawn(self.clone().keep(packets.clone(), node.to_owned(), sender));
+            sampan_util::spawn(self.clone().keep(packets.clone(), node.to_owned(), sender));
             Link { state, used: Instant::now() }
         });
         link.used = Instant::now();

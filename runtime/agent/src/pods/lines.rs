@@ -64,7 +64,7 @@ impl Lines {
         })?;
         line.carry_many();
         super::ask(&line, &Ask::Line).await?;
-        tokio::spawn(deliver::serve_line(line.clone(), self.0.node.clone()));
+        sampan_util::spawn(deliver::serve_line(line.clone(), self.0.node.clone()));
         made.insert(key, line.clone());
         Ok(line)
     }

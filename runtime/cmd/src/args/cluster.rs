@@ -70,7 +70,7 @@ pub(crate) struct NodeArgs {
     /// How often this node renews its lease
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval, hide = true)]
     pub(crate) node_status_update_frequency: Duration,
-    /// How much to log: error, warn, info, debug, trace, or a filter as of RUST_LOG
+    /// How much to log: error, warn, info, debug, or a filter as of RUST_LOG
     /// [default: warn for dev, else info]
     #[arg(long, env = "SAMPAN_LOG", value_name = "LEVEL")]
     pub(crate) log_level: Option<String>,

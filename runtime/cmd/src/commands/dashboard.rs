@@ -5,22 +5,21 @@
 //! the API needs a token, which is generated at each start and is part of the printed address. The page uses it like
 //! any other bearer token.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, LOCATION, ORIGIN, REFERER};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::TokioIo;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use sampan_apiserver::{Body, take_websocket_token};
+use sampan_http::server::{Protocol, Server, Service};
 use sampan_util::hex;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,6 +28,9 @@ use crate::args::DashboardArgs;
 use crate::error::{CommandError, Doing};
 use crate::server::{self, Stop};
 use crate::{data_dir, logging, ui};
+
+/// How long a browser may take to send the headers of a request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The largest request body: a little more than the API's own limit, so that the API itself reports bodies that are
 /// too large.
@@ -69,22 +71,22 @@ async fn serve(args: DashboardArgs) -> Result<ExitCode, CommandError> {
 async fn accept(listener: TcpListener, dashboard: Arc<Dashboard>) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(connection(stream, Arc::clone(&dashboard)))),
+            Ok((stream, _)) => drop(sampan_util::spawn(connection(stream, Arc::clone(&dashboard)))),
             Err(error) => {
                 tracing::warn!(%error, "a connection cannot be accepted");
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
 }
 
 async fn connection(stream: TcpStream, dashboard: Arc<Dashboard>) {
-    let service = service_fn(move |request| {
+    let service: Service = Box::new(move |request| {
         let dashboard = Arc::clone(&dashboard);
-        async move { Ok::<_, Infallible>(dashboard.answer(request).await) }
+        Box::pin(async move { dashboard.answer(request).await.map(sampan_http::body) })
     });
-    let builder = auto::Builder::new(TokioExecutor::new());
-    if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
+    let server = Server::new(Protocol::Either, HEAD_TIMEOUT);
+    if let Err(error) = server.serve(Box::new(stream), service, Box::pin(std::future::pending())).await {
         tracing::debug!(%error, "a connection broke");
     }
 }
@@ -191,7 +193,7 @@ impl Dashboard {
         if head.status == StatusCode::SWITCHING_PROTOCOLS
             && let (Some(browser), Some(api)) = (browser, head.extensions.remove::<OnUpgrade>())
         {
-            tokio::spawn(async move {
+            sampan_util::spawn(async move {
                 if let (Ok(browser), Ok(api)) = (browser.await, api.await) {
                     // When one side closes its connection, the other is closed too.
                     let copied =

@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn of(store: &Arc<RaftStore>, first: IpAddr, own: SocketAddr) -> ApiService {
     let store = Arc::clone(store);
     let (addresses, servers) = watch::channel(answering(&store, own));
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         while tokio::time::timeout(CHECK_INTERVAL, addresses.closed()).await.is_err() {
             let now = answering(&store, own);
             addresses.send_if_modified(|held| std::mem::replace(held, now.clone()) != now);

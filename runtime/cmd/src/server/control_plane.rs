@@ -345,7 +345,7 @@ fn signer(pki: Arc<Pki>) -> Signer {
 fn root_ca(pki: &Pki) -> watch::Receiver<String> {
     let mut trust = pki.trust();
     let (text, told) = watch::channel(trust.borrow_and_update().server_pem.clone());
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         while trust.changed().await.is_ok() {
             let now = trust.borrow_and_update().server_pem.clone();
             text.send_if_modified(|held| {

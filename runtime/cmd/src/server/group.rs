@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn leading(store: &RaftStore) -> watch::Receiver<bool> {
     let mut leadership = store.leadership();
     let (mine, leading) = watch::channel(leadership.borrow().mine);
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         loop {
             let now = leadership.borrow_and_update().mine;
             mine.send_if_modified(|mine| std::mem::replace(mine, now) != now);

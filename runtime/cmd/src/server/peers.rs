@@ -61,7 +61,7 @@ pub(super) async fn accept(
         };
         let Some(connection) = accepted else { return };
         let (store, gateway) = (Arc::clone(&store), Arc::clone(&gateway));
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             match (connection.peer().role, gateway.get()) {
                 (Role::Server, _) => serve_server(connection, &store, &gateway).await,
                 (Role::Node, Some(gateway)) => gateway.serve(connection).await,
@@ -77,12 +77,12 @@ async fn serve_server(connection: Connection, store: &Arc<RaftStore>, gateway: &
         match purpose {
             Purpose::Raft | Purpose::RaftSnapshot | Purpose::Forward => {
                 let (store, peer) = (Arc::clone(store), connection.peer().clone());
-                tokio::spawn(async move { store.serve_stream(purpose, stream, &peer).await });
+                sampan_util::spawn(async move { store.serve_stream(purpose, stream, &peer).await });
             }
             // The store itself refuses former members; they learn of their removal from the refusal.
             Purpose::Relay => match gateway.get().cloned() {
                 Some(gateway) if gateway.refusal(connection.peer()).is_none() => {
-                    tokio::spawn(async move { gateway.serve_relay(stream).await });
+                    sampan_util::spawn(async move { gateway.serve_relay(stream).await });
                 }
                 _ => drop(stream),
             },
@@ -91,7 +91,7 @@ async fn serve_server(connection: Connection, store: &Arc<RaftStore>, gateway: &
                     // This side only opens streams; the accepting side limits their number.
                     connection.carry_many();
                     let connection = connection.clone();
-                    tokio::spawn(async move { gateway.serve_pod(stream, connection).await });
+                    sampan_util::spawn(async move { gateway.serve_pod(stream, connection).await });
                 }
                 _ => drop(stream),
             },

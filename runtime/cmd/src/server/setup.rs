@@ -67,7 +67,7 @@ pub(super) struct Machines {
 impl Machines {
     fn accept(&self, store: &Arc<RaftStore>) {
         let (endpoint, store) = (self.endpoint.clone(), Arc::clone(store));
-        tokio::spawn(peers::accept(endpoint, store, Arc::clone(&self.gateway), self.accepting.clone()));
+        sampan_util::spawn(peers::accept(endpoint, store, Arc::clone(&self.gateway), self.accepting.clone()));
     }
 }
 

@@ -61,12 +61,12 @@ impl Waiting {
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let store = Arc::downgrade(store);
-        Ok(Self(tokio::spawn(async move {
+        Ok(Self(sampan_util::spawn(async move {
             tokio::time::sleep(FIRST).await;
             let Ok(listener) = TcpListener::from_std(listener) else { return };
             while let (Ok((socket, _)), Some(store)) = (listener.accept().await, store.upgrade()) {
                 let (acceptor, answer) = (acceptor.clone(), answer(&store));
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     if let Ok(Ok(stream)) = tokio::time::timeout(GREETING, acceptor.accept(socket)).await {
                         let service = tower::service_fn(move |_: Request<Body>| {
                             let response = response(&answer);

@@ -4,11 +4,13 @@ use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt as _;
+use sampan_http::server::{Protocol, Server, Service};
 use tokio::net::{UnixListener, UnixStream};
-use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Server;
+use tonic::codegen::Service as _;
 use tonic::{Request, Response, Status};
 
 use super::plugin::Plugin;
@@ -18,17 +20,40 @@ use crate::context::Context;
 use crate::pod::resources::is_extended;
 
 const VERSION: &str = "v1beta1";
+/// How long a plugin may take to begin after it has connected.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Accepts plugins in `folder` until `shutdown`.
 pub(crate) async fn serve(context: Arc<Context>, folder: PathBuf, shutdown: CancellationToken) {
     let service =
         RegistrationServer::new(Registrar { context, folder: folder.clone(), shutdown: shutdown.clone() });
-    let serve = async {
-        let connections = UnixListenerStream::new(listen(&folder).await?);
-        Server::builder().serve_with_incoming(service, connections).await.map_err(io::Error::other)
-    };
-    if let Some(Err(error)) = shutdown.run_until_cancelled(serve).await {
+    if let Some(Err(error)) = shutdown.run_until_cancelled(accept(&folder, service, &shutdown)).await {
         tracing::warn!(folder = %folder.display(), %error, "device plugins cannot register");
+    }
+}
+
+async fn accept(
+    folder: &Path,
+    service: RegistrationServer<Registrar>,
+    shutdown: &CancellationToken,
+) -> io::Result<()> {
+    let listener = listen(folder).await?;
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // Usually the process has no free descriptors.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            continue;
+        };
+        let service = service.clone();
+        let service: Service = Box::new(move |request| {
+            Box::pin(service.clone().call(request).map(|Ok(response)| response.map(sampan_http::body)))
+        });
+        let closing = Box::pin(shutdown.clone().cancelled_owned());
+        sampan_util::spawn(Server::new(Protocol::Either, HEAD_TIMEOUT).serve(
+            Box::new(stream),
+            service,
+            closing,
+        ));
     }
 }
 
@@ -72,7 +97,7 @@ impl Registration for Registrar {
             return refuse(format!("endpoint {endpoint:?} is not a file name"));
         }
         let follow = follow(self.context.clone(), resource, self.folder.join(endpoint));
-        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(follow));
+        sampan_util::spawn(self.shutdown.clone().run_until_cancelled_owned(follow));
         Ok(Response::new(Empty {}))
     }
 }

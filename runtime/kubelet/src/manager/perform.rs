@@ -31,7 +31,7 @@ impl Manager {
             }
             Action::AskRoom => self.ask_room(&slot),
             Action::Resize { name, id, resources } => {
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     let error = resize::resize(&manager.context, &pod, &id, &resources).await.err();
                     manager.handle_event(&slot, Event::Resized { name, id, resources, error });
                 });
@@ -45,16 +45,16 @@ impl Manager {
                 }
             }
             Action::MountVolumes | Action::SyncVolumes => {
-                tokio::spawn(manager.set_volumes_up(slot, pod));
+                sampan_util::spawn(manager.set_volumes_up(slot, pod));
             }
             Action::ReleaseVolumes => {
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     volumes::release(&manager.context, &pod).await;
                     manager.handle_event(&slot, Event::VolumesReleased);
                 });
             }
             Action::CreateSandbox { attempt } => {
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     let event = match sandbox::create(&manager.context, &pod, attempt).await {
                         Some(facts) => Event::SandboxCreated(facts),
                         None => Event::SandboxFailed,
@@ -63,27 +63,29 @@ impl Manager {
                 });
             }
             Action::StopSandbox(facts) => {
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     sandbox::stop(&manager.context, &pod, &facts).await;
                     manager.handle_event(&slot, Event::SandboxStopped);
                 });
             }
             Action::RemoveSandbox(id) => {
-                tokio::spawn(async move { sandbox::remove(&manager.context, &id).await });
+                sampan_util::spawn(async move { sandbox::remove(&manager.context, &id).await });
             }
             Action::Start { name, attempt } => {
                 let cancel = CancellationToken::new();
                 slot.inner.lock().cancels.insert(name.clone(), cancel.clone());
-                tokio::spawn(manager.start(slot, pod, name, attempt, cancel));
+                sampan_util::spawn(manager.start(slot, pod, name, attempt, cancel));
             }
             Action::Stop { name, id, grace } => {
-                tokio::spawn(manager.stop(slot, pod, name, id, grace));
+                sampan_util::spawn(manager.stop(slot, pod, name, id, grace));
             }
             Action::RemoveContainer { name, record } => {
-                tokio::spawn(async move { remove::container(&manager.context, &pod, &name, &record).await });
+                sampan_util::spawn(
+                    async move { remove::container(&manager.context, &pod, &name, &record).await },
+                );
             }
             Action::RemovePod => {
-                tokio::spawn(manager.remove_pod(slot, pod));
+                sampan_util::spawn(manager.remove_pod(slot, pod));
             }
         }
     }

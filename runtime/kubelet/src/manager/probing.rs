@@ -55,7 +55,7 @@ impl Manager {
             (inner.pod.clone(), probes)
         };
         for probe in probes {
-            tokio::spawn(self.clone().run_probe(slot.clone(), pod.clone(), probe));
+            sampan_util::spawn(self.clone().run_probe(slot.clone(), pod.clone(), probe));
         }
     }
 

@@ -50,7 +50,7 @@ impl Subject {
 /// Streams the log with the given options. The stream ends with the file, or with the container if it is followed.
 pub fn stream(subject: Subject, options: LogOptions) -> impl Stream<Item = std::io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(MAX_PENDING_CHUNKS);
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         let failed = sender.clone();
         if let Err(error) = run(subject, options, sender).await {
             failed.send(Err(error)).await.ok();

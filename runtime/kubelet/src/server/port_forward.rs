@@ -39,7 +39,7 @@ pub(super) async fn get(
     };
     match pod {
         Ok(pod) => {
-            tokio::spawn(carry(hyper::upgrade::on(&mut request), pod));
+            sampan_util::spawn(carry(hyper::upgrade::on(&mut request), pod));
             upgrade::switching::<Body>(HeaderValue::from_static(BYTES))
         }
         Err(refusal) => refusal.into_response(),
@@ -110,7 +110,7 @@ async fn carry(upgrade: hyper::upgrade::OnUpgrade, mut pod: TcpStream) {
         Err(error) => Err(std::io::Error::other(error)),
     };
     if let Err(error) = carried {
-        tracing::trace!(%error, "a connection to a pod broke");
+        tracing::debug!(%error, "a connection to a pod broke");
         drop(pod.set_zero_linger());
     }
 }

@@ -91,7 +91,7 @@ fn connect(
     let id = find(manager, namespace, pod, query.uid.as_deref(), container)?;
     let (runtime, response) = (manager.context().config.runtime.clone(), agreed.response::<Body>());
     let connection = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         let served = async {
             let connection = TokioIo::new(connection.await.map_err(io::Error::other)?);
             let run = |session| async {

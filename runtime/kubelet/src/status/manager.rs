@@ -190,7 +190,7 @@ impl StatusManager {
     fn start(&self, uid: &str, entry: &mut Entry) {
         if !entry.busy {
             entry.busy = true;
-            tokio::spawn(self.clone().write(uid.to_owned()));
+            sampan_util::spawn(self.clone().write(uid.to_owned()));
         }
     }
 

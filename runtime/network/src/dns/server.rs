@@ -70,7 +70,7 @@ async fn datagrams(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
             Ok(received) => received,
             Err(error) => {
                 // The kernel also reports here that an earlier response could not be delivered.
-                tracing::trace!(%error, "a query was not received");
+                tracing::debug!(%error, "a query was not received");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -82,7 +82,7 @@ async fn datagrams(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
             // Queries for the cluster's names do not wait for those that were forwarded.
             Begun::Waits(waiting) => {
                 let (resolver, socket) = (resolver.clone(), socket.clone());
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     let answer = waiting.finish(&resolver).await;
                     send(&socket, client, &answer.datagram()).await;
                 });
@@ -104,7 +104,7 @@ async fn connections(resolver: &Arc<Resolver>, listener: &TcpListener) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let resolver = resolver.clone();
-                tokio::spawn(async move {
+                sampan_util::spawn(async move {
                     // On an error the connection is closed; there is no way to send the client the reason.
                     drop(converse(&resolver, stream).await);
                     drop(place);

@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use sampan_http::{Body, client};
 use tokio_rustls::TlsConnector;
 
 use super::body::{BodyError, Download, Upload};
-use super::pool::{Pool, Target};
+use super::pool::{Pool, Shared, Single, Target};
 use super::settings::{BackendProtocol, Settings};
 use crate::Proxy;
 use crate::remote::BoxedStream;
@@ -87,12 +87,13 @@ impl Dialler {
     pub(super) async fn send(
         &self,
         way: &Way<'_>,
-        mut request: Request<Upload>,
+        request: Request<Upload>,
     ) -> Result<Response<Download>, Failure> {
         let mut failed = None;
         // A handler would get the error of a body that is too large, and respond in the ingress's place.
         let is_plain =
             way.speaks == BackendProtocol::Http && !way.is_upgrade && !request.body().may_exceed_limit();
+        let mut request = request.map(sampan_http::body);
         for endpoint in way.port.choose(Via::Shortcut, way.client, Instant::now()) {
             if is_plain && let Some(handler) = self.proxy.handler(&endpoint) {
                 let response =
@@ -150,18 +151,14 @@ impl Dialler {
             };
             match way.speaks {
                 BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
-                    let mut builder = http2::Builder::new(TokioExecutor::new());
-                    builder.timer(TokioTimer::new());
-                    let (sender, connection) =
-                        builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-                    tokio::spawn(async move { note(connection.await) });
+                    let (sender, driver) = client::http2(stream).await.map_err(io::Error::other)?;
+                    sampan_util::spawn(driver.map(note));
                     self.pool.share(target, sender.clone());
                     Ok(Connection::Shared(sender))
                 }
                 BackendProtocol::Http | BackendProtocol::Https => {
-                    let (sender, connection) =
-                        http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-                    tokio::spawn(async move { note(connection.with_upgrades().await) });
+                    let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
+                    sampan_util::spawn(driver.map(note));
                     Ok(Connection::Single(sender, (!way.is_upgrade).then_some(target)))
                 }
             }
@@ -193,8 +190,8 @@ fn note(ended: hyper::Result<()>) {
 
 enum Connection {
     /// An HTTP/1.1 connection, with its key in the pool if it may return there.
-    Single(http1::SendRequest<Upload>, Option<Target>),
-    Shared(http2::SendRequest<Upload>),
+    Single(Single, Option<Target>),
+    Shared(Shared),
 }
 
 impl Connection {
@@ -202,8 +199,8 @@ impl Connection {
     async fn send(
         self,
         by: &Dialler,
-        request: Request<Upload>,
-    ) -> Result<Response<Download>, (Option<Request<Upload>>, Failure)> {
+        request: Request<Body>,
+    ) -> Result<Response<Download>, (Option<Request<Body>>, Failure)> {
         let (answer, lease) = match self {
             Self::Single(mut connection, target) => {
                 let answer = connection.try_send_request(request).await;

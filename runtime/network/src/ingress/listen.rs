@@ -86,7 +86,9 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
             by.opened(kind, port);
             let stop = CancellationToken::new();
             let (by, stopped) = (Arc::clone(by), stop.clone());
-            tokio::spawn(async move { stopped.run_until_cancelled(accept(&by, &listener, kind)).await });
+            sampan_util::spawn(
+                async move { stopped.run_until_cancelled(accept(&by, &listener, kind)).await },
+            );
             State::Open(stop.drop_guard())
         }
         Err(error) => {

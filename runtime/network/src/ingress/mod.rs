@@ -174,7 +174,7 @@ impl IngressProxy {
 
     /// Serves until `shutdown`; requests in progress may then end.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        tokio::spawn(self.follow_gateways().run(shutdown.clone()));
+        sampan_util::spawn(self.follow_gateways().run(shutdown.clone()));
         let mut listeners = Listeners::default();
         let mut serves = false;
         loop {

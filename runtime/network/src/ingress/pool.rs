@@ -5,10 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hyper::client::conn::{http1, http2};
 use parking_lot::Mutex;
+use sampan_http::client;
 
-use super::body::Upload;
 use super::settings::BackendProtocol;
 use crate::service::Place;
 
@@ -33,9 +32,9 @@ impl Target {
 }
 
 /// An HTTP/1.1 connection: one request at a time.
-pub(super) type Single = http1::SendRequest<Upload>;
+pub(super) type Single = client::Http1;
 /// An HTTP/2 connection: many requests at a time.
-pub(super) type Shared = http2::SendRequest<Upload>;
+pub(super) type Shared = client::Http2;
 
 #[derive(Default)]
 struct Held {
@@ -131,7 +130,7 @@ impl Pool {
             return;
         }
         let pool = Arc::downgrade(&self.0);
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             loop {
                 tokio::time::sleep(IDLE / 2).await;
                 let Some(pool) = pool.upgrade() else { return };

@@ -213,7 +213,7 @@ fn upgrade(
 ) -> Response<Download> {
     let Some(client) = client else { return status(StatusCode::BAD_GATEWAY) };
     let backend = hyper::upgrade::on(&mut response);
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         let (client, backend) = match tokio::try_join!(client, backend) {
             Ok(both) => both,
             Err(error) => return tracing::debug!(%error, "a connection did not change its protocol"),

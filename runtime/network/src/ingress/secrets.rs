@@ -60,7 +60,7 @@ impl Secrets {
             }
         });
         let stop = CancellationToken::new();
-        tokio::spawn(informer.run(stop.clone()));
+        sampan_util::spawn(informer.run(stop.clone()));
         stop.drop_guard()
     }
 }

@@ -1,16 +1,11 @@
 //! Serves a client's connection: HTTP/1.1 or HTTP/2, with or without TLS.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Request;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use tokio::io::{AsyncRead, AsyncWrite};
+use sampan_http::BoxedStream;
+use sampan_http::server::{Protocol, Server, Service};
 use tokio::net::TcpStream;
 
 use super::headers::Client;
@@ -48,9 +43,9 @@ impl Inner {
         }
         let client = Client::new(address, port, kind == Kind::Tls);
         match kind {
-            Kind::Plain => self.speak(connection, client).await,
+            Kind::Plain => self.speak(Box::new(connection), client).await,
             Kind::Tls => match tokio::time::timeout(HANDSHAKE, self.tls.accept(connection)).await {
-                Ok(Ok(connection)) => self.speak(connection, client).await,
+                Ok(Ok(connection)) => self.speak(Box::new(connection), client).await,
                 Ok(Err(error)) => {
                     tracing::debug!(client = %client.address, %error, "a TLS handshake with a client failed")
                 }
@@ -61,34 +56,19 @@ impl Inner {
         }
     }
 
-    async fn speak(
-        self: &Arc<Self>,
-        connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        client: Client,
-    ) {
+    async fn speak(self: &Arc<Self>, connection: BoxedStream, client: Client) {
         let address = client.address;
         let shared = Arc::new((Arc::clone(self), client));
-        let service = service_fn(move |request: Request<Incoming>| {
+        let service: Service = Box::new(move |request| {
             let shared = Arc::clone(&shared);
-            // Boxed, because hyper moves the future several times.
             Box::pin(async move {
                 let (by, client) = &*shared;
-                Ok::<_, Infallible>(by.respond(request, client).await)
+                by.respond(request, client).await.map(sampan_http::body)
             })
         });
-        let mut builder = auto::Builder::new(TokioExecutor::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD);
-        builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS);
-        let mut serving =
-            std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(connection), service));
-        let ended = tokio::select! {
-            ended = serving.as_mut() => ended,
-            () = self.stopping.cancelled() => {
-                serving.as_mut().graceful_shutdown();
-                serving.await
-            }
-        };
-        if let Err(error) = ended {
+        let mut server = Server::new(Protocol::Either, HEAD);
+        server.http2.max_concurrent_streams(STREAMS);
+        if let Err(error) = server.serve(connection, service, Box::pin(self.stopping.cancelled())).await {
             tracing::debug!(client = %address, %error, "a client's connection ended early");
         }
     }

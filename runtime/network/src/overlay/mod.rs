@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use kube::Api;
 use parking_lot::RwLock;
 use sampan_client::Informer;
@@ -140,7 +141,7 @@ impl Overlay {
                     && self.0.has_others()
                     && let Some(waiting) = self.0.waiting.lock().take()
                 {
-                    tokio::spawn(self.clone().carry(Arc::clone(&links), waiting, shutdown.clone()));
+                    sampan_util::spawn(self.clone().carry(Arc::clone(&links), waiting, shutdown.clone()));
                 }
             }
         };
@@ -148,43 +149,45 @@ impl Overlay {
     }
 
     /// Transports packets between the machine's interface and the links to other nodes.
-    async fn carry(
+    fn carry(
         self,
         links: Arc<dyn PacketLinks>,
         waiting: mpsc::Receiver<Bytes>,
         shutdown: CancellationToken,
-    ) {
-        let mut told = false;
-        let device = loop {
-            match Device::open(self.0.cluster, self.0.own, MTU) {
-                Ok(device) => break device,
-                Err(why) if !told => {
-                    tracing::warn!(why, "pods of other nodes are reached through Services only");
-                    told = true;
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut told = false;
+            let device = loop {
+                match Device::open(self.0.cluster, self.0.own, MTU) {
+                    Ok(device) => break device,
+                    Err(why) if !told => {
+                        tracing::warn!(why, "pods of other nodes are reached through Services only");
+                        told = true;
+                    }
+                    Err(_) => {}
                 }
-                Err(_) => {}
+                if tokio::time::timeout(AGAIN, shutdown.cancelled()).await.is_ok() {
+                    return;
+                }
+            };
+            self.set_has_interface(true);
+            let reading = device.read(|packets| {
+                let Some(ends) = packets.first().and_then(|first| packet::complete(first)) else { return };
+                let nodes = self.nodes();
+                // Only packets from this node's own pods are sent; this machine is no router for other senders.
+                if let Some(node) = nodes.of(ends.to).filter(|_| self.0.own.contains(ends.from)) {
+                    links.send(&node.name, packets);
+                }
+            });
+            let least = if self.0.own.has_ipv6() { LEAST_IPV6_MTU } else { LEAST_MTU };
+            tokio::select! {
+                error = reading => tracing::error!(%error, "the interface to other nodes' pods is gone"),
+                () = device.write(waiting) => {}
+                () = follow_mtu(&device, least, links.mtu()) => {}
+                () = shutdown.cancelled() => {}
             }
-            if tokio::time::timeout(AGAIN, shutdown.cancelled()).await.is_ok() {
-                return;
-            }
-        };
-        self.set_has_interface(true);
-        let reading = device.read(|packets| {
-            let Some(ends) = packets.first().and_then(|first| packet::complete(first)) else { return };
-            let nodes = self.nodes();
-            // Only packets from this node's own pods are sent; this machine is no router for other senders.
-            if let Some(node) = nodes.of(ends.to).filter(|_| self.0.own.contains(ends.from)) {
-                links.send(&node.name, packets);
-            }
-        });
-        let least = if self.0.own.has_ipv6() { LEAST_IPV6_MTU } else { LEAST_MTU };
-        tokio::select! {
-            error = reading => tracing::error!(%error, "the interface to other nodes' pods is gone"),
-            () = device.write(waiting) => {}
-            () = follow_mtu(&device, least, links.mtu()) => {}
-            () = shutdown.cancelled() => {}
-        }
-        self.set_has_interface(false);
+            self.set_has_interface(false);
+        })
     }
 }
 

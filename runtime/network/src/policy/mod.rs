@@ -270,8 +270,8 @@ impl Known {
             pods: pods.reader(),
             _watching: stop.clone().drop_guard(),
         };
-        tokio::spawn(namespaces.run(stop.clone()));
-        tokio::spawn(pods.run(stop));
+        sampan_util::spawn(namespaces.run(stop.clone()));
+        sampan_util::spawn(pods.run(stop));
         known
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn answer(connection: std::net::TcpStream, port: &ServicePort) {
     // With two families, each pod is two endpoints.
     let ipv4 = endpoints.iter().filter(|endpoint| endpoint.address.is_ipv4()).count();
     let text = text(&port.name.namespace, &port.name.service, ipv4.max(endpoints.len() - ipv4));
-    tokio::spawn(async move {
+    sampan_util::spawn(async move {
         if let Ok(Err(error)) = tokio::time::timeout(TIME, exchange(connection, &text)).await {
             tracing::debug!(%error, "a health check ended early");
         }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
@@ -269,39 +270,42 @@ impl Proxy {
     }
 
     /// Accepts and forwards connections until `shutdown`; then closes everything.
-    pub async fn run(self, shutdown: CancellationToken) {
-        let inner = &self.0;
-        let (mut addresses, mut announced) = (inner.config.addresses.clone(), inner.config.announced.clone());
-        let mut routed = inner.config.routed.clone();
-        let mut troubled = inner.troubled.subscribe();
-        let mut policies = inner.config.policies.changes();
-        let mut again = tokio::time::interval(TRY_AGAIN);
-        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut firewall = tokio::time::interval(FIREWALL_CHECK);
-        // Until then, clients wait in the sockets' queues.
-        shutdown.run_until_cancelled(inner.config.policies.known()).await;
-        while !shutdown.is_cancelled() {
-            let has_trouble = *troubled.borrow_and_update();
-            tokio::select! {
-                () = shutdown.cancelled() => break,
-                ready = inner.sockets.ready() => match ready {
-                    Ok(ready) => inner.serve(ready).await,
-                    Err(error) => {
-                        tracing::error!(%error, "services are not served");
-                        tokio::time::sleep(TRY_AGAIN).await;
-                    }
-                },
-                Ok(()) = addresses.changed() => inner.address_changed(),
-                Ok(()) = announced.changed() => inner.address_changed(),
-                Ok(()) = routed.changed() => inner.offload_all(),
-                _ = troubled.changed() => {}
-                Ok(()) = policies.changed() => inner.policies_changed(),
-                _ = again.tick(), if has_trouble => inner.try_again(),
-                _ = firewall.tick() => inner.offload.lock().check_firewall(),
-                () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_over()),
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let inner = &self.0;
+            let (mut addresses, mut announced) =
+                (inner.config.addresses.clone(), inner.config.announced.clone());
+            let mut routed = inner.config.routed.clone();
+            let mut troubled = inner.troubled.subscribe();
+            let mut policies = inner.config.policies.changes();
+            let mut again = tokio::time::interval(TRY_AGAIN);
+            again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut firewall = tokio::time::interval(FIREWALL_CHECK);
+            // Until then, clients wait in the sockets' queues.
+            shutdown.run_until_cancelled(inner.config.policies.known()).await;
+            while !shutdown.is_cancelled() {
+                let has_trouble = *troubled.borrow_and_update();
+                tokio::select! {
+                    () = shutdown.cancelled() => break,
+                    ready = inner.sockets.ready() => match ready {
+                        Ok(ready) => inner.serve(ready).await,
+                        Err(error) => {
+                            tracing::error!(%error, "services are not served");
+                            tokio::time::sleep(TRY_AGAIN).await;
+                        }
+                    },
+                    Ok(()) = addresses.changed() => inner.address_changed(),
+                    Ok(()) = announced.changed() => inner.address_changed(),
+                    Ok(()) = routed.changed() => inner.offload_all(),
+                    _ = troubled.changed() => {}
+                    Ok(()) = policies.changed() => inner.policies_changed(),
+                    _ = again.tick(), if has_trouble => inner.try_again(),
+                    _ = firewall.tick() => inner.offload.lock().check_firewall(),
+                    () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_over()),
+                }
             }
-        }
-        inner.close();
+            inner.close();
+        })
     }
 }
 

@@ -3,9 +3,11 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::AsFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use sampan_util::task::when_woken;
 use tokio::net::TcpStream;
 
 use super::copy::both_ways;
@@ -67,7 +69,7 @@ impl Inner {
         let Some(first) = candidates.next() else { return reset_on_close(connection.as_fd()) };
         let Some(connection) = self.hand_over(connection, client, &first) else { return };
         let inner = self.clone();
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             if let Err(error) = inner.carry(connection, client, &port, first, candidates).await {
                 tracing::debug!(service = %port.name, %client, %error, "a connection ended early");
             }
@@ -132,10 +134,15 @@ impl Inner {
                 Dialled::Stream(mut pod) => both_ways(&mut client, &mut pod).await,
             }
         };
+        let cut_off = pin!(async {
+            tokio::select! {
+                () = relay.end.cancelled() => "its endpoint was deleted",
+                () = forbidden => "a network policy no longer allows it",
+            }
+        });
         let ended = tokio::select! {
             ended = copying => ended,
-            () = relay.end.cancelled() => Err(io::Error::other("its endpoint was deleted")),
-            () = forbidden => Err(io::Error::other("a network policy no longer allows it")),
+            why = when_woken(cut_off) => Err(io::Error::other(why)),
         };
         if ended.is_err() {
             reset_on_close(client.as_fd());

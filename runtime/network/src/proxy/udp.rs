@@ -233,7 +233,7 @@ impl Inner {
         let token = match carrier {
             None => Some(self.sockets.add(Arc::new(Socket::Answers(flow.clone())))?),
             Some(carrier) => {
-                tokio::spawn(carrier.carry(Arc::downgrade(&flow)));
+                sampan_util::spawn(carrier.carry(Arc::downgrade(&flow)));
                 None
             }
         };

@@ -58,7 +58,7 @@ impl Inner {
     /// Holds a connection until the front has an endpoint, and then forwards it there.
     pub(super) fn keep(self: &Arc<Self>, connection: std::net::TcpStream, client: SocketAddr, front: &Front) {
         let (inner, front) = (self.clone(), *front);
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             match inner.first_endpoint(|table| table.find(&front).cloned()).await {
                 Some(_) => inner.begin(connection, client, &front),
                 None => reset_on_close(connection.as_fd()),

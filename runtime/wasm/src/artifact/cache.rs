@@ -6,7 +6,6 @@
 //! A large module may first be compiled by the baseline compiler. That code is not kept: the optimising compiler follows
 //! in the background, one module at a time, and delays no compilation for which a pod waits.
 
-use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,7 +28,7 @@ const LARGE: u64 = 4 << 20;
 /// Where a module's bytes are.
 #[derive(Clone, Debug)]
 pub enum ModuleBytes {
-    /// In this program.
+    /// In this program, as a Zstandard frame that states their number.
     Embedded(&'static [u8]),
     /// In a file that does not change.
     File(PathBuf),
@@ -42,18 +41,20 @@ impl ModuleBytes {
     ///
     /// # Errors
     /// Those of the file system.
-    pub fn read(&self) -> io::Result<Cow<'static, [u8]>> {
+    pub fn read(&self) -> io::Result<Vec<u8>> {
         match self {
-            Self::Embedded(bytes) => Ok(Cow::Borrowed(bytes)),
-            Self::File(path) => std::fs::read(path).map(Cow::Owned),
-            Self::Memory(bytes) => Ok(Cow::Owned(bytes.to_vec())),
+            Self::Embedded(bytes) => zstd::decode_all(*bytes),
+            Self::File(path) => std::fs::read(path),
+            Self::Memory(bytes) => Ok(bytes.to_vec()),
         }
     }
 
     /// Their number; zero if the file cannot be read.
-    fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self {
-            Self::Embedded(bytes) => bytes.len() as u64,
+            Self::Embedded(bytes) => {
+                zstd::zstd_safe::get_frame_content_size(bytes).ok().flatten().unwrap_or(0)
+            }
             Self::File(path) => std::fs::metadata(path).map_or(0, |found| found.len()),
             Self::Memory(bytes) => bytes.len() as u64,
         }

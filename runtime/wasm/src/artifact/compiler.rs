@@ -125,13 +125,16 @@ impl CompilerProcess {
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
         let (input, bytes) = match module {
-            ModuleBytes::Embedded(bytes) => (Stdio::piped(), *bytes),
-            ModuleBytes::Memory(bytes) => (Stdio::piped(), &bytes[..]),
+            ModuleBytes::Embedded(_) => {
+                let unpacked = module.read().map_err(|error| ArtifactError::Damaged(error.to_string()))?;
+                (Stdio::piped(), unpacked.into())
+            }
+            ModuleBytes::Memory(bytes) => (Stdio::piped(), bytes.clone()),
             ModuleBytes::File(path) => {
                 let (path, digest) = (path.clone(), *digest);
                 let opened = tokio::task::spawn_blocking(move || open_verified(&path, &digest)).await;
                 let opened = opened.map_err(|error| ArtifactError::Damaged(error.to_string())).flatten()?;
-                (Stdio::from(opened), &[][..])
+                (Stdio::from(opened), bytes::Bytes::new())
             }
         };
         let spare = spare::memory(Path::new("/"));
@@ -140,7 +143,7 @@ impl CompilerProcess {
             self.command(digest, tier, output, memory, threads(spare)).stdin(input).spawn().map_err(
                 |error| ArtifactError::Compiler(format!("starting {}: {error}", self.program.display())),
             )?;
-        let (status, message) = supervise(&mut child, bytes, stage)
+        let (status, message) = supervise(&mut child, &bytes, stage)
             .await
             .map_err(|error| ArtifactError::Compiler(error.to_string()))?;
         interpret(status, &message, memory)

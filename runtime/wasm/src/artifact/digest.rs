@@ -23,6 +23,12 @@ pub enum DigestError {
     Malformed(String),
 }
 
+impl From<[u8; 32]> for Digest {
+    fn from(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+}
+
 impl Digest {
     /// The digest of bytes.
     #[must_use]

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request, Response};
 use parking_lot::Mutex;
@@ -213,7 +214,7 @@ impl Handler {
         let work = worker::work(self.clone(), id, job);
         let work = Metered::new(work, self.container.cpu.clone());
         let gone = self.gone.clone();
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             tokio::select! {
                 biased;
                 () = gone.cancelled() => {}
@@ -223,27 +224,29 @@ impl Handler {
     }
 
     /// Creates an instance with its store.
-    async fn instantiate(
-        &self,
-        program: &Program,
+    fn instantiate<'a>(
+        &'a self,
+        program: &'a Program,
         deadline: Instant,
-    ) -> wasmtime::Result<(Store<Guest>, Proxy)> {
-        let Run::Handler(pre) = &program.run else {
-            return Err(wasmtime::Error::msg("the image is no HTTP handler"));
-        };
-        let slot = tokio::time::timeout_at(deadline, self.slots.clone().acquire_owned()).await;
-        let Ok(Ok(slot)) = slot else { return Err(ExpirationError.into()) };
-        let launch = self.container.launch(&self.records, &self.program).await?;
-        let wasi = launch.wasi(&self.container.net, self.container.streams(Stdin::closed()))?.build();
-        let engine = match pre {
-            ProxyPre::P2(pre) => pre.engine(),
-            ProxyPre::P3(pre) => pre.engine(),
-        };
-        let mut store = Store::new(engine, Guest::new(wasi, self.container.clone(), Some(slot)));
-        store.limiter(Guest::memory_limiter);
-        fuel(&mut store)?;
-        let proxy = pre.instantiate_async(&mut store).await?;
-        Ok((store, proxy))
+    ) -> BoxFuture<'a, wasmtime::Result<(Store<Guest>, Proxy)>> {
+        Box::pin(async move {
+            let Run::Handler(pre) = &program.run else {
+                return Err(wasmtime::Error::msg("the image is no HTTP handler"));
+            };
+            let slot = tokio::time::timeout_at(deadline, self.slots.clone().acquire_owned()).await;
+            let Ok(Ok(slot)) = slot else { return Err(ExpirationError.into()) };
+            let launch = self.container.launch(&self.records, &self.program).await?;
+            let wasi = launch.wasi(&self.container.net, self.container.streams(Stdin::closed()))?.build();
+            let engine = match pre {
+                ProxyPre::P2(pre) => pre.engine(),
+                ProxyPre::P3(pre) => pre.engine(),
+            };
+            let mut store = Store::new(engine, Guest::new(wasi, self.container.clone(), Some(slot)));
+            store.limiter(Guest::memory_limiter);
+            fuel(&mut store)?;
+            let proxy = pre.instantiate_async(&mut store).await?;
+            Ok((store, proxy))
+        })
     }
 
     /// Logs an instance's failure, and ends the container if it was out of memory.

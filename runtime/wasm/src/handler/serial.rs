@@ -84,6 +84,7 @@ impl Instance {
 
 impl Handler {
     /// Runs the guest for a request as far as it gets without waiting, and leaves the rest to a new task.
+    #[inline]
     pub(super) fn submit_serial(self: &Arc<Self>, job: Job) -> Result<(), Failure> {
         let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), Counted(self.clone()));
         if others >= self.settings.max_instances + self.settings.max_waiting {
@@ -95,7 +96,7 @@ impl Handler {
             return Ok(());
         }
         let handler = self.clone();
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             tokio::select! {
                 biased;
                 () = handler.gone.cancelled() => {}
@@ -117,7 +118,7 @@ impl Handler {
         let mut idle = self.serial.idle.lock();
         idle.instances.push(instance);
         if !std::mem::replace(&mut idle.is_swept, true) {
-            tokio::spawn(self.clone().sweep());
+            sampan_util::spawn(self.clone().sweep());
         }
     }
 
@@ -149,7 +150,7 @@ impl Counted {
         let idle = handler.serial.idle.lock().instances.pop();
         let mut instance = match idle {
             Some(instance) => instance,
-            None => match Box::pin(handler.instantiate(handler.program.fastest(), job.deadline)).await {
+            None => match handler.instantiate(handler.program.fastest(), job.deadline).await {
                 Ok((store, proxy)) => Instance { store, proxy, served: 0, expires: None },
                 Err(error) => return handler.failed(&error),
             },

@@ -1,21 +1,20 @@
 //! The network side of a handler: listening sockets, connections, and their end.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, select};
 use http::header::{CONNECTION, HOST, HeaderValue, RETRY_AFTER};
 use http::{Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
+use sampan_http::server::{Protocol, Server, Service};
+use sampan_util::task::{requeue, when_woken};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use wasmtime_wasi::sockets::SocketAddrUse;
@@ -79,21 +78,6 @@ impl Listeners {
     }
 }
 
-/// The state of a connection's orderly end.
-#[derive(Clone, Copy, PartialEq)]
-enum Closing {
-    No,
-    /// It is closed at this time, unless a request comes before.
-    At(Instant),
-    Begun,
-}
-
-impl Closing {
-    fn time(self) -> Instant {
-        if let Self::At(time) = self { time } else { Instant::now() }
-    }
-}
-
 /// The requests and responses that a connection has carried.
 struct Activity(Mutex<Counts>);
 
@@ -128,6 +112,13 @@ impl Activity {
     fn idle_from(&self) -> Instant {
         let passed = self.0.lock();
         if passed.names_unserved || passed.under_way > 0 { passed.last } else { passed.last + MIN_IDLE }
+    }
+
+    /// Waits until then; a request that comes meanwhile moves that time.
+    async fn idle(&self) {
+        while self.idle_from() > Instant::now() {
+            tokio::time::sleep_until(self.idle_from()).await;
+        }
     }
 }
 
@@ -204,64 +195,56 @@ impl Handler {
         let _ = stream.set_nodelay(true);
         let handler = self.clone();
         self.connections.spawn(async move {
-            let net = Arc::clone(&handler.container.net);
-            tokio::select! {
-                () = handler.serve_connection(stream) => {}
-                () = net.until_forbidden(remote, MadeBy::Remote) => {}
-            }
+            let cut_off = pin!(async {
+                tokio::select! {
+                    () = handler.gone.cancelled() => {}
+                    () = handler.container.net.until_forbidden(remote, MadeBy::Remote) => {}
+                }
+            });
+            select(pin!(handler.serve_connection(stream)), when_woken(cut_off)).await;
         });
     }
 
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
+    async fn serve_connection(self: &Arc<Self>, stream: TcpStream) {
         let stop = &self.container.stop;
-        let activity = Arc::new(Activity::default());
-        let (handler, shared) = (self.clone(), activity.clone());
-        let service = service_fn(move |request: Request<Incoming>| {
-            let (handler, activity) = (handler.clone(), shared.clone());
+        let shared = Arc::new((self.clone(), Activity::default()));
+        let of_service = shared.clone();
+        let service: Service = Box::new(move |request| {
+            let shared = of_service.clone();
             let request = request.map(|body| body.map_err(wasmtime_wasi_http::Error::from).boxed_unsync());
-            async move {
-                let old = request.version() < Version::HTTP_2;
+            Box::pin(async move {
+                let ((handler, activity), old) = (&*shared, request.version() < Version::HTTP_2);
                 activity.begin(old);
                 let mut response = handler.respond(request).await;
+                // Under load, the responses of several connections are then written in a row: a client on this machine
+                // is woken once for all of them, and a wake-up costs as much as a short guest.
+                requeue().await;
                 if old && handler.container.stop.is_cancelled() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 activity.end();
-                Ok::<_, Infallible>(response)
-            }
+                response.map(sampan_http::body)
+            })
         });
-        let mut builder = auto::Builder::new(TokioExecutor::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-        builder.http2().timer(TokioTimer::new()).max_concurrent_streams(100);
-        let stream = TokioIo::new(Socket::new(stream, stop.clone()));
-        let mut connection = std::pin::pin!(builder.serve_connection(stream, service));
-        let mut closing = Closing::No;
-        loop {
-            tokio::select! {
-                biased;
-                ended = connection.as_mut() => {
-                    if let Err(error) = ended {
-                        tracing::debug!(%error, "a connection ended early");
-                    }
-                    return;
-                }
-                () = self.gone.cancelled() => return,
-                () = stop.cancelled(), if closing == Closing::No => closing = Closing::At(activity.idle_from()),
-                () = tokio::time::sleep_until(closing.time()), if matches!(closing, Closing::At(_)) => {
-                    // A request may have come since.
-                    let idle_from = activity.idle_from();
-                    if idle_from > Instant::now() {
-                        closing = Closing::At(idle_from);
-                    } else {
-                        closing = Closing::Begun;
-                        connection.as_mut().graceful_shutdown();
-                    }
-                }
-            }
+        let closing = Box::pin(async {
+            stop.cancelled().await;
+            shared.1.idle().await;
+        });
+        let mut server = Server::new(Protocol::Either, HEAD_TIMEOUT);
+        server.http2.max_concurrent_streams(100);
+        if let Err(error) = server.serve(Box::new(Socket::new(stream, stop.clone())), service, closing).await
+        {
+            tracing::debug!(%error, "a connection ended early");
         }
     }
 
-    pub(super) async fn respond(self: &Arc<Self>, request: Request<WasiBody>) -> Response<WasiBody> {
+    /// Responds to a request, with an error's status if the guest does not.
+    pub(super) fn respond(self: &Arc<Self>, request: Request<WasiBody>) -> BoxFuture<'_, Response<WasiBody>> {
+        (self.program.hot.respond)(self, request)
+    }
+
+    /// The body of [`Self::respond`]; see [`crate::hot`].
+    pub(crate) async fn answer(self: &Arc<Self>, request: Request<WasiBody>) -> Response<WasiBody> {
         let request = match self.normalise(request) {
             Ok(request) => request,
             Err(why) => return plain(StatusCode::BAD_REQUEST, why),
@@ -279,6 +262,7 @@ impl Handler {
     }
 
     /// Changes a request to the form that `wasi:http` needs: with an authority.
+    #[inline]
     fn normalise(&self, request: Request<WasiBody>) -> Result<Request<WasiBody>, &'static str> {
         let (mut parts, body) = request.into_parts();
         let host = match (parts.uri.authority(), parts.headers.get(HOST)) {

@@ -59,7 +59,7 @@ impl Lifecycle {
     fn declare(&self, ready: bool, container: &Container) {
         let Some(at) = self.state.lock().declare(ready, Instant::now()) else { return };
         let (events, pod) = (self.events.clone(), container.record().pod().clone());
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             tokio::time::sleep_until(at).await;
             // This fails if no receiver exists.
             let _ = events.send(ContainerEvent::Readiness { pod });

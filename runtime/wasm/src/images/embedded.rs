@@ -16,35 +16,36 @@ pub(crate) struct Embedded {
     pub config: ImageConfig,
 }
 
+/// What `build.rs` made of a module.
 macro_rules! module {
     ($file:literal) => {
-        include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/", $file))
+        include_bytes!(concat!(env!("OUT_DIR"), "/", $file))
     };
 }
 
 /// Name, program and module. The toolbox has no program of its own: the container's command names one. Without
 /// a command the image's name does, including the name of an image that the toolbox replaces.
 static MODULES: [(&str, &[&str], Flavor, &[u8]); 3] = [
-    ("docker.io/sampan/hello:latest", &["hello"], Flavor::CommandP2, module!("hello.wasm")),
-    ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http.wasm")),
-    (crate::toolbox::IMAGE, &[], Flavor::CommandP2, module!("toolbox.wasm")),
+    ("docker.io/sampan/hello:latest", &["hello"], Flavor::CommandP2, module!("hello")),
+    ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http")),
+    (crate::toolbox::IMAGE, &[], Flavor::CommandP2, module!("toolbox")),
 ];
 
 static IMAGES: LazyLock<Vec<Embedded>> = LazyLock::new(|| {
-    let image = |(name, program, flavor, bytes): &(&'static str, &[&str], Flavor, &'static [u8])| Embedded {
-        name,
-        module: ModuleSource {
-            digest: Digest::of(bytes),
-            flavor: *flavor,
-            bytes: ModuleBytes::Embedded(bytes),
-        },
-        size: bytes.len() as u64,
-        config: ImageConfig {
-            entrypoint: program.iter().map(|word| (*word).to_owned()).collect(),
-            ..ImageConfig::default()
-        },
+    let image = |(name, program, flavor, packed): &(&'static str, &[&str], Flavor, &'static [u8])| {
+        let (digest, frame) = packed.split_first_chunk()?;
+        let bytes = ModuleBytes::Embedded(frame);
+        Some(Embedded {
+            name,
+            size: bytes.len(),
+            module: ModuleSource { digest: Digest::from(*digest), flavor: *flavor, bytes },
+            config: ImageConfig {
+                entrypoint: program.iter().map(|word| (*word).to_owned()).collect(),
+                ..ImageConfig::default()
+            },
+        })
     };
-    MODULES.iter().map(image).collect()
+    MODULES.iter().filter_map(image).collect()
 });
 
 /// All of them.
@@ -59,14 +60,11 @@ mod tests {
     use crate::images::Reference;
 
     #[test]
-    fn embedded_modules_have_the_stated_flavor() {
+    fn embedded_modules_have_the_stated_flavor_digest_and_size() {
         for image in all() {
-            assert_eq!(
-                detect(&image.module.bytes.read().unwrap()),
-                Ok(image.module.flavor),
-                "{}",
-                image.name
-            );
+            let bytes = image.module.bytes.read().unwrap();
+            assert_eq!((Digest::of(&bytes), bytes.len() as u64), (image.module.digest, image.size));
+            assert_eq!(detect(&bytes), Ok(image.module.flavor), "{}", image.name);
             assert_eq!(image.name.parse::<Reference>().unwrap().to_string(), image.name);
         }
     }

@@ -174,7 +174,7 @@ fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
             let guest = store.data_mut();
             guest.table().get(&network)?;
             let net = guest.net().clone();
-            let answer = tokio::spawn(async move { net.resolve(&name).await });
+            let answer = sampan_util::spawn(async move { net.resolve(&name).await });
             let stream: Resource<Resolution> = guest.table().push(Resolution(State::Asked(answer)))?;
             Ok((Ok::<_, ErrorCode>(stream),))
         },

@@ -119,7 +119,7 @@ impl Inner {
     fn optimise(self: &Arc<Self>, config: &ContainerConfig, program: &Arc<Program>) {
         let (image, id, artifacts) = (config.image.clone(), config.image_id.clone(), self.artifacts.clone());
         let (inner, program) = (Arc::downgrade(self), Arc::downgrade(program));
-        tokio::spawn(async move {
+        sampan_util::spawn(async move {
             let replaced = artifacts.optimised(&id).await.and_then(|optimised| {
                 let Some((inner, program)) = inner.upgrade().zip(program.upgrade()) else { return Ok(()) };
                 inner.programs.replace(&program, &optimised).map_err(|error| format!("{error:#}"))

@@ -115,11 +115,11 @@ async fn a_module_is_compiled_once_by_a_process_and_found_ever_after() {
 #[tokio::test]
 async fn embedded_bytes_reach_the_compiler_too() {
     let bench = Bench::new();
-    let bytes: &'static [u8] = Vec::leak(module(3));
+    let bytes = &module(3);
     let source = ModuleSource {
         digest: Digest::of(bytes),
         flavor: Flavor::CoreP1,
-        bytes: ModuleBytes::Embedded(bytes),
+        bytes: ModuleBytes::Embedded(zstd::bulk::compress(bytes, 1).unwrap().leak()),
     };
     bench.cache(bench.counted()).load(&source).await.unwrap();
     assert_eq!(bench.starts(), 1);

@@ -74,7 +74,7 @@ impl Kms {
 
     /// Follows the plugin's health and key for as long as the provider is in use.
     pub(super) fn follow(self: &Arc<Self>) {
-        tokio::spawn(poll(Arc::downgrade(self)));
+        sampan_util::spawn(poll(Arc::downgrade(self)));
     }
 
     /// Asks for the plugin's status, and makes a new seed if the plugin has a new key.

@@ -8,8 +8,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{Either, select};
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::net::TcpStream;
 
@@ -111,13 +109,13 @@ fn refused(status: &Status, limit: Duration) -> ProbeResult {
 async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<HealthCheckResponse, Status> {
     let unavailable =
         |error: &dyn std::error::Error| Status { code: 14, message: sampan_util::error::chain(error) };
-    let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let handshake = sampan_http::client::http2(Box::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|error| unavailable(&error))?;
     let request = Request::post(format!("http://{authority}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", "kube-probe")
-        .body(Full::new(framed(&HealthCheckRequest { service: service.to_owned() })));
+        .body(sampan_http::body(Full::new(framed(&HealthCheckRequest { service: service.to_owned() }))));
     let request = request.map_err(|error| unavailable(&error))?;
     let exchange = async {
         let response = sender.send_request(request).await.map_err(|error| unavailable(&error))?;
@@ -139,7 +137,7 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<Healt
             }
         }
     };
-    match select(pin!(exchange), pin!(connection)).await {
+    match select(pin!(exchange), connection).await {
         Either::Left((answer, _)) => answer,
         Either::Right((_, exchange)) => exchange.await,
     }
@@ -173,6 +171,7 @@ mod tests {
     use http_body_util::StreamBody;
     use hyper::body::{Frame, Incoming};
     use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
 
     use super::*;
 

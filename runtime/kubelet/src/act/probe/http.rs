@@ -11,10 +11,8 @@ use http::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
-use tokio::io::{AsyncRead, AsyncWrite};
+use sampan_http::BoxedStream;
 use url::Url;
 
 use super::{ProbeResult, target, tls};
@@ -175,23 +173,19 @@ async fn connect_and_send(
     request: Request<Empty<Bytes>>,
 ) -> Result<Response, String> {
     let stream = target::dial(name, port).await?;
-    let response = if scheme == "https" {
-        let stream = tls::connect(name, stream).await?;
-        exchange(stream, request).await
-    } else {
-        exchange(stream, request).await
-    };
-    response.map_err(|error| sampan_util::error::chain(&error))
+    let stream: BoxedStream =
+        if scheme == "https" { Box::new(tls::connect(name, stream).await?) } else { Box::new(stream) };
+    exchange(stream, request.map(sampan_http::body)).await.map_err(|error| sampan_util::error::chain(&error))
 }
 
 /// Sends one request on a stream and reads its response, without spawning a task.
 async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-    request: Request<Empty<Bytes>>,
+    stream: BoxedStream,
+    request: Request<sampan_http::Body>,
 ) -> Result<Response, hyper::Error> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) = sampan_http::client::http1(stream).await?;
     let response = async { read(sender.send_request(request).await?).await };
-    match select(pin!(response), pin!(connection)).await {
+    match select(pin!(response), connection).await {
         Either::Left((response, _)) => response,
         Either::Right((_, response)) => response.await,
     }
