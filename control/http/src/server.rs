@@ -15,7 +15,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use sampan_util::task::when_woken;
 
 use crate::preface::Begun;
-use crate::{Body, BoxedStream, Executor};
+use crate::streams::{self, Bodies};
+pub use crate::streams::{Streams, Trickling};
+use crate::{Body, BoxedStream};
 
 /// Responds to the requests of one connection.
 pub type Service = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send>;
@@ -47,7 +49,8 @@ pub struct Server {
     /// Those for HTTP/1.1.
     pub http1: http1::Builder,
     /// Those for HTTP/2.
-    pub http2: http2::Builder<Executor>,
+    pub http2: http2::Builder<Streams>,
+    bodies: Bodies,
     protocol: Protocol,
     head_timeout: Duration,
 }
@@ -56,10 +59,11 @@ impl Server {
     /// A client has `head_timeout` to show its protocol, and as long for the headers of each HTTP/1.1 request.
     #[must_use]
     pub fn new(protocol: Protocol, head_timeout: Duration) -> Self {
-        let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(Executor));
+        let (streams, bodies) = streams::new();
+        let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(streams));
         http1.timer(TokioTimer::new()).header_read_timeout(head_timeout);
         http2.timer(TokioTimer::new());
-        Self { http1, http2, protocol, head_timeout }
+        Self { http1, http2, bodies, protocol, head_timeout }
     }
 
     /// Serves a connection until it ends or switches to another protocol. Once `closing` has completed, the requests
@@ -86,20 +90,18 @@ impl Server {
     }
 
     fn speak<'a>(
-        &self,
+        self,
         stream: BoxedStream,
         is_http2: bool,
         service: Service,
         closing: impl Future<Output = ()> + Send + Unpin + 'a,
     ) -> BoxFuture<'a, hyper::Result<()>> {
         let stream = TokioIo::new(stream);
-        let service = service_fn(move |request| service(request).map(Ok::<_, Infallible>));
+        let service =
+            service_fn(move |request| service(request).inspect(streams::note).map(Ok::<_, Infallible>));
         if is_http2 {
-            finish(
-                self.http2.serve_connection(stream, service),
-                closing,
-                http2::Connection::graceful_shutdown,
-            )
+            let connection = self.http2.serve_connection(stream, service);
+            Box::pin(self.bodies.beside(finish(connection, closing, http2::Connection::graceful_shutdown)))
         } else {
             let connection = self.http1.serve_connection(stream, service).with_upgrades();
             finish(connection, closing, http1::UpgradeableConnection::graceful_shutdown)
@@ -126,7 +128,8 @@ fn finish<'a, C: Future + Send + 'a>(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use http_body_util::{BodyExt as _, Full};
+    use http_body::Frame;
+    use http_body_util::{BodyExt as _, Full, StreamBody};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
     use tokio::task::JoinHandle;
     use tokio::time::{Instant, sleep};
@@ -167,6 +170,49 @@ mod tests {
             assert_eq!(response.collect().await.unwrap().to_bytes(), version);
             drop(served.await.unwrap());
         }
+    }
+
+    #[tokio::test]
+    async fn trickling_bodies_are_sent_by_their_connection_and_end_with_it() {
+        let (near, far) = tokio::io::duplex(1000);
+        let events = tokio::sync::watch::Sender::new(());
+        let source = events.clone();
+        // Each piece names the task that has made it.
+        let service: Service = Box::new(move |_| {
+            let pieces = futures::stream::unfold(source.subscribe(), |mut events| async move {
+                events.changed().await.ok()?;
+                Some((Ok::<_, Infallible>(Frame::data(Bytes::from(tokio::task::id().to_string()))), events))
+            });
+            let response =
+                Response::builder().extension(Trickling).body(crate::body(StreamBody::new(pieces)));
+            Box::pin(async { response.unwrap() })
+        });
+        let mut server = Server::new(Protocol::Http2, SECOND);
+        server.http2.max_concurrent_streams(1000);
+        let served =
+            sampan_util::spawn(server.serve(Box::new(far), service, Box::pin(std::future::pending())));
+        let (mut sender, driver) = client::http2(Box::new(near)).await.unwrap();
+        sampan_util::spawn(driver);
+        let mut bodies = Vec::new();
+        for _ in 0..500 {
+            let request = Request::get("http://a/").body(Body::default()).unwrap();
+            bodies.push(sender.send_request(request).await.unwrap().into_body());
+        }
+        for _ in 0..3 {
+            events.send_replace(());
+            for body in &mut bodies {
+                assert_eq!(
+                    body.frame().await.unwrap().unwrap().into_data().unwrap(),
+                    served.id().to_string()
+                );
+            }
+        }
+        bodies.truncate(400);
+        while events.receiver_count() > 400 {
+            tokio::task::yield_now().await;
+        }
+        served.abort();
+        events.closed().await;
     }
 
     #[tokio::test(start_paused = true)]
