@@ -14,6 +14,7 @@ pub(crate) mod queue;
 mod replay;
 mod selection;
 mod state;
+mod texts;
 mod watcher;
 
 use std::collections::HashMap;

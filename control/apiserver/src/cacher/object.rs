@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::outline;
 use super::packed::Packed;
+use super::texts::Texts;
 use crate::strategy::Strategy;
 use crate::validation::view::member;
 
@@ -18,19 +19,23 @@ use crate::validation::view::member;
 /// deleted object.
 #[derive(Debug)]
 pub(crate) struct Object {
-    key: Box<str>,
     revision: u64,
     tail: Packed,
     /// Where the metadata ends in `tail`.
     metadata_end: usize,
-    labels: Box<[(Box<str>, Box<str>)]>,
-    /// Values of the strategy's field labels, in their order.
-    fields: Box<[Box<str>]>,
-    /// What it refers to, as `plural/name`, a line each.
-    references: Box<str>,
-    /// The API version of the stored object, if a webhook converts between the versions of its kind.
-    version: Option<Box<str>>,
+    /// The texts at [`KEY`], [`REFERENCES`], [`VERSION`] and from [`FIELDS`] on; then name and value of each label.
+    texts: Texts,
+    /// The index of the first label in `texts`.
+    labels: usize,
 }
+
+const KEY: usize = 0;
+/// What the object refers to, as `plural/name`, a line each.
+const REFERENCES: usize = 1;
+/// See [`Object::version`]; empty for none.
+const VERSION: usize = 2;
+/// Values of the strategy's field labels, in their order.
+const FIELDS: usize = 3;
 
 impl Object {
     /// From the bytes in the store.
@@ -47,7 +52,7 @@ impl Object {
 
     /// An object that has no revision yet.
     pub(crate) fn new(strategy: &dyn Strategy, key: &str, value: &Value) -> Self {
-        Self::of_outline(strategy, key, value, &[], strategy.references(value).join("\n").into())
+        Self::of_outline(strategy, key, value, &[], &strategy.references(value).join("\n"))
     }
 
     /// The object as `edit` leaves it, without a revision; `None` if that returns false. `edit` gets an [`outline`].
@@ -62,7 +67,7 @@ impl Object {
         self.write(&mut text, None, self.revision);
         let mut value = outline::parse(std::str::from_utf8(&text).ok()?, opaque)?;
         edit(&mut value)
-            .then(|| Self::of_outline(strategy, &self.key, &value, opaque, self.references.clone()))
+            .then(|| Self::of_outline(strategy, self.key(), &value, opaque, self.text(REFERENCES)))
     }
 
     fn of_outline(
@@ -70,15 +75,21 @@ impl Object {
         key: &str,
         value: &Value,
         opaque: &[&str],
-        references: Box<str>,
+        references: &str,
     ) -> Self {
-        let labels = ObjectMeta::of(value).labels();
-        let text = |v: &Value| v.as_str().unwrap_or_default().into();
-        let labels = labels.into_iter().flatten().map(|(k, v)| (k.as_str().into(), text(v))).collect();
-        let fields = strategy.field_labels().iter().map(|l| strategy.field_value(value, l).into()).collect();
-        let version = strategy.stored_version(value);
+        let version = strategy.stored_version(value).unwrap_or_default();
+        let fields: Vec<_> = strategy.field_labels().iter().map(|l| strategy.field_value(value, l)).collect();
+        let labels = ObjectMeta::of(value).labels().into_iter().flatten();
+        let texts = [key, references, &version]
+            .into_iter()
+            .chain(fields.iter().map(AsRef::as_ref))
+            .chain(labels.flat_map(|(name, value)| [name, value.as_str().unwrap_or_default()]));
         let (tail, metadata_end) = tail(value, opaque);
-        Self { key: key.into(), revision: 0, tail, metadata_end, labels, fields, references, version }
+        Self { revision: 0, tail, metadata_end, texts: texts.collect(), labels: FIELDS + fields.len() }
+    }
+
+    fn text(&self, index: usize) -> &str {
+        self.texts.get(index).unwrap_or_default()
     }
 
     /// The object with the revision at which it was stored.
@@ -102,7 +113,7 @@ impl Object {
 
     /// Where the object lies among those of its kind: `namespace/name`, or the name alone.
     pub(crate) fn key(&self) -> &str {
-        &self.key
+        self.text(KEY)
     }
 
     /// The revision of its last change.
@@ -112,22 +123,23 @@ impl Object {
 
     /// The API version of the stored object, if a webhook converts between the versions of its kind.
     pub(crate) fn version(&self) -> Option<&str> {
-        self.version.as_deref()
+        Some(self.text(VERSION)).filter(|version| !version.is_empty())
     }
 
     /// Its name.
     pub(crate) fn name(&self) -> &str {
-        self.key.rsplit_once('/').map_or(&self.key, |(_, name)| name)
+        self.key().rsplit_once('/').map_or(self.key(), |(_, name)| name)
     }
 
     /// Its namespace; empty where it has none.
     pub(crate) fn namespace(&self) -> &str {
-        self.key.rsplit_once('/').map_or("", |(namespace, _)| namespace)
+        self.key().rsplit_once('/').map_or("", |(namespace, _)| namespace)
     }
 
     /// A label's value.
     pub(crate) fn label(&self, name: &str) -> Option<&str> {
-        self.labels.iter().find(|(key, _)| &**key == name).map(|(_, value)| &**value)
+        let at = (self.labels..).step_by(2).find(|at| self.texts.get(*at).is_none_or(|key| key == name))?;
+        self.texts.get(at + 1)
     }
 
     /// The value of a field label.
@@ -137,14 +149,14 @@ impl Object {
             "metadata.namespace" => Some(self.namespace()),
             other => {
                 let at = strategy.field_labels().iter().position(|l| *l == other)?;
-                self.fields.get(at).map(|value| &**value)
+                self.texts.get(FIELDS + at).filter(|_| FIELDS + at < self.labels)
             }
         }
     }
 
     /// Whether it refers to this object of its namespace.
     pub(crate) fn refers_to(&self, plural: &str, name: &str) -> bool {
-        self.references.lines().any(|line| line.split_once('/') == Some((plural, name)))
+        self.text(REFERENCES).lines().any(|line| line.split_once('/') == Some((plural, name)))
     }
 
     /// Roughly how many bytes it takes.
@@ -253,16 +265,8 @@ mod tests {
 
     fn written(value: Value) -> Value {
         let (tail, metadata_end) = tail(&value, &[]);
-        let object = Object {
-            key: "ns/a".into(),
-            revision: 3,
-            tail,
-            metadata_end,
-            labels: [].into(),
-            fields: [].into(),
-            references: "".into(),
-            version: None,
-        };
+        let object =
+            Object { revision: 3, tail, metadata_end, texts: ["ns/a"].into_iter().collect(), labels: FIELDS };
         object.to_value(Some(TypeMeta { api_version: "v1", kind: "Pod" }), 7)
     }
 
