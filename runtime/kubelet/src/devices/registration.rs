@@ -39,10 +39,13 @@ async fn accept(
 ) -> io::Result<()> {
     let listener = listen(folder).await?;
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            // Usually the process has no free descriptors.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            continue;
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept connections of device plugins");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                continue;
+            }
         };
         let service = service.clone();
         let service: Service = Box::new(move |request| {
