@@ -34,6 +34,7 @@ pub mod service;
 mod service_range;
 mod stand_in;
 mod sysctl;
+mod threads;
 
 pub use announce::Announcer;
 pub use cidrs::{Cidrs, Family, InvalidCidrs};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::FutureExt as _;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
@@ -39,7 +39,28 @@ pub(super) enum Failure {
     TooLarge,
     /// The endpoint closed the connection early.
     #[error("the endpoint broke off")]
-    Broken(#[source] hyper::Error),
+    Broken(#[source] sampan_http::BodyError),
+}
+
+impl Failure {
+    /// No endpoint is left to try; the last one, if there was one, failed like this.
+    pub(super) fn of_last(failed: Option<io::Error>) -> Self {
+        match failed {
+            Some(error) if error.kind() == io::ErrorKind::TimedOut => Self::TimedOut,
+            Some(error) => Self::Unreachable(error),
+            None => Self::NoEndpoint,
+        }
+    }
+
+    /// The status for the client.
+    pub(super) fn status(&self) -> StatusCode {
+        match self {
+            Self::NoEndpoint => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unreachable(_) | Self::Broken(_) => StatusCode::BAD_GATEWAY,
+            Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        }
+    }
 }
 
 impl From<hyper::Error> for Failure {
@@ -51,7 +72,7 @@ impl From<hyper::Error> for Failure {
             }
             source = cause.source();
         }
-        Self::Broken(error)
+        Self::Broken(error.into())
     }
 }
 
@@ -68,7 +89,7 @@ pub(super) struct Way<'a> {
 /// Sends requests to endpoints.
 pub(super) struct Dialler {
     pub(super) proxy: Proxy,
-    pool: Pool,
+    pub(super) pool: Pool,
     tls: Option<TlsConnector>,
 }
 
@@ -118,11 +139,7 @@ impl Dialler {
                 Err(error) => failed = Some(error),
             }
         }
-        match failed {
-            Some(error) if error.kind() == io::ErrorKind::TimedOut => Err(Failure::TimedOut),
-            Some(error) => Err(Failure::Unreachable(error)),
-            None => Err(Failure::NoEndpoint),
-        }
+        Err(Failure::of_last(failed))
     }
 
     fn waiting(&self, way: &Way<'_>, target: &Target) -> Option<Connection> {
@@ -140,32 +157,35 @@ impl Dialler {
         }
     }
 
-    async fn connect(&self, way: &Way<'_>, endpoint: &Endpoint, target: Target) -> io::Result<Connection> {
+    /// Connects to an endpoint, with TLS if the backend speaks that.
+    pub(super) async fn open(&self, way: &Way<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
         let connecting = async {
             let stream = self.proxy.connect(way.port, endpoint).await?;
-            let stream = match way.speaks {
-                BackendProtocol::Https | BackendProtocol::Http2Tls => {
-                    self.encrypt(stream, endpoint, way.speaks).await?
-                }
-                BackendProtocol::Http | BackendProtocol::Http2 => stream,
-            };
             match way.speaks {
-                BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
-                    let (sender, driver) = client::http2(stream).await.map_err(io::Error::other)?;
-                    sampan_util::spawn(driver.map(note));
-                    self.pool.share(target, sender.clone());
-                    Ok(Connection::Shared(sender))
+                BackendProtocol::Https | BackendProtocol::Http2Tls => {
+                    self.encrypt(stream, endpoint, way.speaks).await
                 }
-                BackendProtocol::Http | BackendProtocol::Https => {
-                    let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
-                    sampan_util::spawn(driver.map(note));
-                    Ok(Connection::Single(sender, (!way.is_upgrade).then_some(target)))
-                }
+                BackendProtocol::Http | BackendProtocol::Http2 => Ok(stream),
             }
         };
-        tokio::time::timeout(way.settings.connect, connecting)
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        tokio::time::timeout(way.settings.connect, connecting).await?
+    }
+
+    async fn connect(&self, way: &Way<'_>, endpoint: &Endpoint, target: Target) -> io::Result<Connection> {
+        let stream = self.open(way, endpoint).await?;
+        match way.speaks {
+            BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
+                let (sender, driver) = client::http2(stream).await.map_err(io::Error::other)?;
+                sampan_util::spawn(driver.map(note));
+                self.pool.share(target, sender.clone());
+                Ok(Connection::Shared(sender))
+            }
+            BackendProtocol::Http | BackendProtocol::Https => {
+                let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
+                sampan_util::spawn(driver.map(note));
+                Ok(Connection::Single(sender, (!way.is_upgrade).then_some(target)))
+            }
+        }
     }
 
     async fn encrypt(

@@ -75,6 +75,11 @@ impl Gateways {
         self.0.is_empty()
     }
 
+    /// Whether any rule is for a host, which is in lower case and has no port.
+    pub(super) fn serve(&self, host: &str, tls: bool) -> bool {
+        self.0.iter().any(|ready| ready.rule.tls == tls && host_matches(&ready.rule.host, host))
+    }
+
     /// The rule that applies to a request; `host` is in lower case and has no port.
     pub(super) fn find(&self, parts: &request::Parts, host: &str, tls: bool) -> Option<&Ready> {
         self.0.iter().find(|ready| ready.rule.tls == tls && ready.is_for(parts, host))

@@ -34,21 +34,25 @@ static X_FORWARDED: [HeaderName; 7] = [
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) address: IpAddr,
-    /// The same as a header's value.
-    address_text: HeaderValue,
+    address_text: String,
     /// The port of the proxy that it connected to.
-    port: HeaderValue,
+    port: String,
     pub(super) tls: bool,
 }
 
 impl Client {
     pub(super) fn new(address: IpAddr, port: u16, tls: bool) -> Self {
-        let text = HeaderValue::try_from(address.to_canonical().to_string());
-        Self { address, address_text: text.unwrap_or(HeaderValue::from_static("")), port: port.into(), tls }
+        Self { address, address_text: address.to_canonical().to_string(), port: port.to_string(), tls }
     }
 
-    fn scheme(&self) -> &'static str {
-        if self.tls { "https" } else { "http" }
+    /// The headers that tell a backend about this client, and about the host that it has asked for.
+    pub(super) fn forwarded<'a>(
+        &'a self,
+        host: &'a [u8],
+    ) -> impl Iterator<Item = (&'static HeaderName, &'a [u8])> {
+        let scheme: &[u8] = if self.tls { b"https" } else { b"http" };
+        let address = self.address_text.as_bytes();
+        X_FORWARDED.iter().zip([address, address, host, self.port.as_bytes(), scheme, scheme, scheme])
     }
 }
 
@@ -78,8 +82,27 @@ pub(super) fn wants_upgrade(parts: &request::Parts) -> bool {
 
 /// Whether it is a gRPC call, which needs HTTP/2. gRPC-Web does not.
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
-    rest.is_some_and(|rest| !rest.starts_with(b"-web"))
+    headers.get(CONTENT_TYPE).is_some_and(|value| is_grpc_type(value.as_bytes()))
+}
+
+/// The same by the value of `Content-Type`.
+pub(super) fn is_grpc_type(value: &[u8]) -> bool {
+    value.strip_prefix(b"application/grpc").is_some_and(|rest| !rest.starts_with(b"-web"))
+}
+
+/// Whether a header is valid for one connection only.
+pub(super) fn is_hop_by_hop(name: &str) -> bool {
+    is_among(&HOP_BY_HOP, name)
+}
+
+/// Whether a backend gets a client's header as it is.
+pub(super) fn is_passed_on(name: &str) -> bool {
+    static REPLACED: [HeaderName; 2] = [HOST, FORWARDED];
+    !(is_among(&REPLACED, name) || is_hop_by_hop(name) || is_among(&X_FORWARDED, name))
+}
+
+fn is_among(names: &[HeaderName], name: &str) -> bool {
+    names.iter().any(|known| name.eq_ignore_ascii_case(known.as_str()))
 }
 
 /// Removes headers of the connection, including those that `Connection` names.
@@ -109,10 +132,15 @@ pub(super) fn forward(
 ) -> Option<()> {
     let upgrade = wants_upgrade(parts).then(|| parts.headers.get(UPGRADE).cloned()).flatten();
     let trailers = parts.headers.get(TE).is_some_and(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    let asked = HeaderValue::from_str(self::host(parts).unwrap_or_default()).ok()?;
+    let asked = self::host(parts).unwrap_or_default().to_owned();
     let headers = &mut parts.headers;
     clean(headers);
-    set_forwarded(headers, client, asked);
+    // Those that the client sent are replaced.
+    headers.reserve(X_FORWARDED.len());
+    for (name, value) in client.forwarded(asked.as_bytes()) {
+        headers.insert(name, HeaderValue::from_bytes(value).ok()?);
+    }
+    headers.remove(FORWARDED);
     let target: PathAndQuery = match (path, parts.uri.query()) {
         (Some(path), Some(query)) => format!("{path}?{query}").parse().ok()?,
         (Some(path), None) => path.parse().ok()?,
@@ -141,25 +169,6 @@ pub(super) fn forward(
     }
     parts.uri = Uri::from_parts(uri).ok()?;
     Some(())
-}
-
-/// Sets the `X-Forwarded-*` headers. Those that the client sent are replaced.
-fn set_forwarded(headers: &mut HeaderMap, client: &Client, host: HeaderValue) {
-    let scheme = || HeaderValue::from_static(client.scheme());
-    let values = [
-        client.address_text.clone(),
-        client.address_text.clone(),
-        host,
-        client.port.clone(),
-        scheme(),
-        scheme(),
-        scheme(),
-    ];
-    headers.reserve(values.len());
-    for (name, value) in X_FORWARDED.iter().zip(values) {
-        headers.insert(name, value);
-    }
-    headers.remove(FORWARDED);
 }
 
 /// Joins cookies: HTTP/2 allows a header for each, HTTP/1.1 only one for all.

@@ -7,7 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use futures::FutureExt as _;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Inner;
@@ -74,7 +75,9 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
         }
         other => other,
     };
+    let thread = by.dialler.proxy.threads().first();
     let listening = opened.and_then(|listener| {
+        let _entered = thread.enter();
         let port = listener.local_addr()?.port();
         Ok((TcpListener::from_std(listener)?, port))
     });
@@ -86,9 +89,8 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
             by.opened(kind, port);
             let stop = CancellationToken::new();
             let (by, stopped) = (Arc::clone(by), stop.clone());
-            sampan_util::spawn(
-                async move { stopped.run_until_cancelled(accept(&by, &listener, kind)).await },
-            );
+            let accepting = async move { stopped.run_until_cancelled(accept(&by, &listener, kind)).await };
+            thread.spawn(accepting.map(drop).boxed());
             State::Open(stop.drop_guard())
         }
         Err(error) => {
@@ -109,10 +111,15 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
 
 async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
     loop {
-        match listener.accept().await {
-            Ok((connection, client)) => {
-                drop(by.connections.spawn(Arc::clone(by).serve(connection, client, kind)))
-            }
+        let accepted = listener.accept().await.and_then(|(connection, client)| {
+            let (connection, thread) = (connection.into_std()?, by.dialler.proxy.threads().next());
+            let _entered = thread.enter();
+            let serving = Arc::clone(by).serve(TcpStream::from_std(connection)?, client, kind);
+            thread.spawn(by.connections.track_future(serving).boxed());
+            Ok(())
+        });
+        match accepted {
+            Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections to ingresses");

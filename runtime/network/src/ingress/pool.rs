@@ -3,17 +3,19 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_http::client;
 
+use super::relay::Peer;
 use super::settings::BackendProtocol;
 use crate::service::Place;
 
 /// An idle connection is closed after this time.
 const IDLE: Duration = Duration::from_secs(30);
-/// How many idle connections are kept for each endpoint.
+/// How many idle connections are kept for each endpoint and thread.
 const MAX_IDLE: usize = 64;
 
 /// The key of a connection: the same address may be another pod on another node.
@@ -22,12 +24,14 @@ pub(super) struct Target {
     node: Option<Arc<str>>,
     address: SocketAddr,
     speaks: BackendProtocol,
+    /// The thread that reads and writes it: only that one uses it.
+    thread: ThreadId,
 }
 
 impl Target {
     pub(super) fn new(place: &Place, address: SocketAddr, speaks: BackendProtocol) -> Self {
         let node = if let Place::Node(node) = place { Some(Arc::clone(node)) } else { None };
-        Self { node, address, speaks }
+        Self { node, address, speaks, thread: thread::current().id() }
     }
 }
 
@@ -40,13 +44,15 @@ pub(super) type Shared = client::Http2;
 struct Held {
     singles: HashMap<Target, Vec<(Single, Instant)>>,
     shared: HashMap<Target, (Shared, Instant)>,
+    /// The HTTP/1.1 connections of [`super::relay`].
+    peers: HashMap<Target, Vec<(Peer, Instant)>>,
     /// Whether a task that closes idle connections is running.
     swept: bool,
 }
 
 impl Held {
     fn is_empty(&self) -> bool {
-        self.singles.is_empty() && self.shared.is_empty()
+        self.singles.is_empty() && self.shared.is_empty() && self.peers.is_empty()
     }
 }
 
@@ -90,6 +96,27 @@ impl Pool {
         // The other side is least likely to be closing the connection that was used last.
         let at = waiting.iter().rposition(|(connection, _)| connection.is_ready())?;
         Some(waiting.swap_remove(at).0)
+    }
+
+    /// The same for the relay.
+    pub(super) fn take_peer(&self, target: &Target) -> Option<Peer> {
+        loop {
+            let (mut peer, _) = self.0.lock().peers.get_mut(target)?.pop()?;
+            if peer.is_usable() {
+                return Some(peer);
+            }
+        }
+    }
+
+    /// Adds an idle connection of the relay.
+    pub(super) fn give_peer(&self, target: Target, peer: Peer) {
+        let mut held = self.0.lock();
+        let waiting = held.peers.entry(target).or_default();
+        if waiting.len() < MAX_IDLE {
+            waiting.push((peer, Instant::now()));
+        }
+        drop(held);
+        self.sweep();
     }
 
     /// The HTTP/2 connection for all requests.
@@ -137,6 +164,10 @@ impl Pool {
                 let mut held = pool.lock();
                 held.singles.retain(|_, waiting| {
                     waiting.retain(|(connection, since)| !connection.is_closed() && since.elapsed() < IDLE);
+                    !waiting.is_empty()
+                });
+                held.peers.retain(|_, waiting| {
+                    waiting.retain_mut(|(peer, since)| since.elapsed() < IDLE && peer.is_usable());
                     !waiting.is_empty()
                 });
                 held.shared.retain(|_, (connection, used)| !connection.is_closed() && used.elapsed() < IDLE);

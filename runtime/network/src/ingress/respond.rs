@@ -1,5 +1,6 @@
 //! Handles one request: finds its rule, forwards it to the backend, returns the response.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -19,24 +20,29 @@ use super::dial::{Failure, Way};
 use super::gateway::Ready;
 use super::headers::{self, Client};
 use super::routes::{Backend, Route, Routes};
-use super::settings::{BackendProtocol, Settings};
+use super::settings::{BackendProtocol, Redirect, Settings};
 use crate::proxy::both_ways;
 use crate::service::ServicePort;
 
-/// What happens to a request.
-enum Verdict {
-    /// The proxy answers it with a status.
-    Status(StatusCode),
-    /// The proxy redirects the client.
-    Redirect(StatusCode, String),
-    /// It is forwarded to a backend.
-    Ask,
+/// The media type of [`status_text`].
+pub(super) const STATUS_TYPE: &str = "text/plain; charset=utf-8";
+
+/// What the log says of a request.
+pub(super) struct Logged {
+    begun: Instant,
+    host: String,
+    asked: String,
+}
+
+impl Logged {
+    pub(super) fn new(host: String, method: &str, target: impl Display) -> Self {
+        Self { begun: Instant::now(), host, asked: format!("{method} {target}") }
+    }
 }
 
 impl Inner {
     /// Handles one request.
     pub(super) async fn respond(&self, request: Request<Incoming>, client: &Client) -> Response<Download> {
-        let begun = Instant::now();
         let (parts, body) = request.into_parts();
         let written = headers::host(&parts).unwrap_or_default().to_owned();
         let host = headers::bare(&written);
@@ -50,19 +56,25 @@ impl Inner {
             self.counts.add(&ObjectKey::new("", ""), StatusCode::NOT_FOUND);
             return status(StatusCode::NOT_FOUND);
         };
-        let asked = route.settings.logged.then(|| format!("{} {}", parts.method, parts.uri));
-        let response = match self.judge(&parts, &host, &routes, route, client) {
-            Verdict::Status(code) => status(code),
-            Verdict::Redirect(code, to) => redirect(code, &to),
-            Verdict::Ask => self.ask(route, parts, body, (&written, client)).await,
+        let logged =
+            route.settings.logged.then(|| Logged::new(host.clone(), parts.method.as_str(), &parts.uri));
+        let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
+        let response = match self.judge((parts.uri.path(), target), &host, &routes, route, client) {
+            Some(own) => own,
+            None => self.ask(route, parts, body, (&written, client)).await,
         };
-        if let Some(asked) = asked {
-            let (ingress, status, client) = (&route.ingress, response.status().as_u16(), client.address);
+        self.note(route, client, response.status(), logged);
+        response
+    }
+
+    /// Counts a response, and logs it if its ingress asks for that.
+    pub(super) fn note(&self, route: &Route, client: &Client, status: StatusCode, logged: Option<Logged>) {
+        if let Some(Logged { begun, host, asked }) = logged {
+            let (ingress, status, client) = (&route.ingress, status.as_u16(), client.address);
             let milliseconds = begun.elapsed().as_millis();
             tracing::info!(%ingress, %client, host, asked, status, milliseconds, "request");
         }
-        self.counts.add(&route.ingress, response.status());
-        response
+        self.counts.add(&route.ingress, status);
     }
 
     /// Responds to a request as a rule of the Gateway API says.
@@ -85,21 +97,21 @@ impl Inner {
         response
     }
 
-    /// Decides by the rule's settings what happens to a request.
-    fn judge(
+    /// The proxy's own response, if the rule's settings refuse or redirect a request. `target` is path and query.
+    pub(super) fn judge(
         &self,
-        parts: &request::Parts,
+        (path, target): (&str, &str),
         host: &str,
         routes: &Routes,
         route: &Route,
         client: &Client,
-    ) -> Verdict {
+    ) -> Option<Response<Download>> {
         let settings = &*route.settings;
         if settings.closed {
-            return Verdict::Status(StatusCode::SERVICE_UNAVAILABLE);
+            return Some(status(StatusCode::SERVICE_UNAVAILABLE));
         }
         if !settings.admits(client.address.to_canonical()) {
-            return Verdict::Status(StatusCode::FORBIDDEN);
+            return Some(status(StatusCode::FORBIDDEN));
         }
         let has_tls = settings.to_tls && routes.certificate(host).is_some();
         if !client.tls
@@ -107,17 +119,12 @@ impl Inner {
             && let Some(port) = self.tls_port()
         {
             let port = if port == 443 { String::new() } else { format!(":{port}") };
-            let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-            return Verdict::Redirect(StatusCode::PERMANENT_REDIRECT, format!("https://{host}{port}{path}"));
+            return Some(redirect(StatusCode::PERMANENT_REDIRECT, &format!("https://{host}{port}{target}")));
         }
-        if let Some(redirect) = &settings.redirect {
-            let code = StatusCode::from_u16(redirect.status).unwrap_or(StatusCode::FOUND);
-            return Verdict::Redirect(code, redirect.to.clone());
+        if let Some(Redirect { to, status }) = &settings.redirect {
+            return Some(redirect(StatusCode::from_u16(*status).unwrap_or(StatusCode::FOUND), to));
         }
-        match &settings.root {
-            Some(root) if parts.uri.path() == "/" => Verdict::Redirect(StatusCode::FOUND, root.clone()),
-            _ => Verdict::Ask,
-        }
+        settings.root.as_ref().filter(|_| path == "/").map(|root| redirect(StatusCode::FOUND, root))
     }
 
     async fn ask(
@@ -172,7 +179,7 @@ impl Inner {
             Err(failure) => {
                 let (ingress, service) = (&route.ingress, &port.name);
                 tracing::debug!(%ingress, %service, error = %chain(&failure), "a request failed");
-                status(code(&failure))
+                status(failure.status())
             }
         }
     }
@@ -194,15 +201,6 @@ fn speaks(settings: &Settings, port: &ServicePort, parts: &request::Parts) -> Ba
         BackendProtocol::Http2
     } else {
         settings.speaks
-    }
-}
-
-fn code(failure: &Failure) -> StatusCode {
-    match failure {
-        Failure::NoEndpoint => StatusCode::SERVICE_UNAVAILABLE,
-        Failure::Unreachable(_) | Failure::Broken(_) => StatusCode::BAD_GATEWAY,
-        Failure::TimedOut => StatusCode::GATEWAY_TIMEOUT,
-        Failure::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
     }
 }
 
@@ -232,11 +230,15 @@ fn upgrade(
     Response::from_parts(parts, Download::Text(None))
 }
 
+/// The body of a response of the proxy itself.
+pub(super) fn status_text(code: StatusCode) -> String {
+    format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default())
+}
+
 fn status(code: StatusCode) -> Response<Download> {
-    let text = format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default());
-    let mut response = Response::new(Download::Text(Some(Bytes::from(text))));
+    let mut response = Response::new(Download::Text(Some(Bytes::from(status_text(code)))));
     *response.status_mut() = code;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(STATUS_TYPE));
     response
 }
 

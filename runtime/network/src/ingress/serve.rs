@@ -14,7 +14,7 @@ use super::{Inner, proxy_protocol};
 /// The time limit for a client's TLS handshake, and for a PROXY header.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// The time limit for receiving the headers of a request.
-const HEAD: Duration = Duration::from_secs(75);
+pub(super) const HEAD: Duration = Duration::from_secs(75);
 /// How many requests may be in progress on one HTTP/2 connection.
 const STREAMS: u32 = 250;
 
@@ -58,6 +58,13 @@ impl Inner {
 
     async fn speak(self: &Arc<Self>, connection: BoxedStream, client: Client) {
         let address = client.address;
+        let connection = match self.relay(connection, &client).await {
+            Ok(Some(connection)) => connection,
+            Ok(None) => return,
+            Err(error) => {
+                return tracing::debug!(client = %address, %error, "a client's connection ended early");
+            }
+        };
         let shared = Arc::new((Arc::clone(self), client));
         let service: Service = Box::new(move |request| {
             let shared = Arc::clone(&shared);

@@ -161,9 +161,13 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// `60`, `60s`.
+/// `60`, `60s`. More than a century counts as that: the clock cannot name every later time.
 fn seconds(text: &str) -> Option<Duration> {
-    text.strip_suffix('s').unwrap_or(text).parse().ok().map(Duration::from_secs)
+    text.strip_suffix('s')
+        .unwrap_or(text)
+        .parse()
+        .ok()
+        .map(|count: u64| Duration::from_secs(count.min(u32::MAX.into())))
 }
 
 /// `8m`, `512k`, `0`.
@@ -207,6 +211,11 @@ mod tests {
             ("proxy-body-size", "8m", Settings { largest_body: Some(8 << 20), ..usual.clone() }),
             ("proxy-body-size", "0", usual.clone()),
             ("proxy-read-timeout", "3600", Settings { read: Duration::from_secs(3600), ..usual.clone() }),
+            (
+                "proxy-read-timeout",
+                &u64::MAX.to_string(),
+                Settings { read: Duration::from_secs(u32::MAX.into()), ..usual.clone() },
+            ),
             ("proxy-connect-timeout", "2s", Settings { connect: Duration::from_secs(2), ..usual.clone() }),
             ("backend-protocol", "GRPC", Settings { speaks: BackendProtocol::Http2, ..usual.clone() }),
             ("auth-url", "http://a", Settings { closed: true, ..usual.clone() }),

@@ -124,15 +124,15 @@ async fn say(mut request: Request<Incoming>) -> Response<Text> {
     Response::new(Text(Some(said.into())))
 }
 
-struct Harness {
-    http: SocketAddr,
-    https: SocketAddr,
+pub(super) struct Harness {
+    pub(super) http: SocketAddr,
+    pub(super) https: SocketAddr,
     proxy: Proxy,
-    inner: Arc<Inner>,
+    pub(super) inner: Arc<Inner>,
 }
 
 /// An ingress that serves these, with a service `web` at these endpoints.
-async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
+pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap()]);
     let config = ProxyConfig {
         node: "here".into(),
@@ -191,7 +191,7 @@ async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
     Harness { http: http.1, https: https.1, proxy, inner }
 }
 
-async fn listener() -> (TcpListener, SocketAddr) {
+pub(super) async fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     (listener, address)
@@ -212,7 +212,7 @@ fn put(proxy: &Proxy, endpoints: &[SocketAddr]) {
 }
 
 /// An ingress for all paths of one host.
-fn to_web(host: &str, annotations: &Value) -> Value {
+pub(super) fn to_web(host: &str, annotations: &Value) -> Value {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     json!({"annotations": annotations, "rules": [{"host": host, "http": {"paths": [
         {"path": "/", "pathType": "Prefix", "backend": backend},

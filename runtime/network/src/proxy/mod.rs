@@ -29,10 +29,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -45,6 +47,7 @@ use crate::service::{
     At, CachedService, CachedSlice, Changes, Endpoint, Front, Place, PortName, Protocol, ServicePort,
     ServiceTable, Via,
 };
+use crate::threads::Threads;
 use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
 pub(crate) use copy::both_ways;
 use fronts::Fronts;
@@ -102,6 +105,9 @@ pub struct Proxy(Arc<Inner>);
 
 struct Inner {
     config: ProxyConfig,
+    threads: Threads,
+    /// The runtime in which the proxy was made, and which runs the connections between machines.
+    home: Handle,
     table: RwLock<ServiceTable>,
     /// The fronts; the lock makes changes one at a time.
     fronts: Mutex<Fronts>,
@@ -139,15 +145,19 @@ impl std::os::fd::AsFd for Socket {
 }
 
 impl Proxy {
-    /// A proxy without services. Must be called inside a tokio runtime, which runs the proxy's tasks.
+    /// A proxy without services. Must be called inside a tokio runtime. It forwards on threads of its own.
     ///
     /// # Errors
-    /// When the kernel has no free descriptor.
+    /// When the kernel has no free descriptor, or refuses another thread.
     pub fn new(config: ProxyConfig) -> std::io::Result<Self> {
+        let (threads, home) = (Threads::start()?, Handle::current());
+        let sockets = Sockets::new(threads.first())?;
         let inner = Inner {
+            threads,
+            home,
             table: RwLock::new(ServiceTable::new(&config.node)),
             fronts: Mutex::default(),
-            sockets: Sockets::new()?,
+            sockets,
             moved: RwLock::default(),
             offload: Mutex::default(),
             has_linux_pods: AtomicBool::new(config.mode == ProxyMode::Kernel),
@@ -264,6 +274,11 @@ impl Proxy {
         })
     }
 
+    /// The threads that forward connections.
+    pub(crate) fn threads(&self) -> &Threads {
+        &self.0.threads
+    }
+
     /// The handler in this process that serves an endpoint.
     pub(crate) fn handler(&self, endpoint: &Endpoint) -> Option<LocalHandler> {
         self.0.is_own_pod(endpoint).then(|| self.0.config.local_pods.handler(endpoint.address))?
@@ -283,17 +298,12 @@ impl Proxy {
             let mut firewall = tokio::time::interval(FIREWALL_CHECK);
             // Until then, clients wait in the sockets' queues.
             shutdown.run_until_cancelled(inner.config.policies.known()).await;
+            let serving = shutdown.clone().run_until_cancelled_owned(Arc::clone(inner).serve());
+            let serving = inner.threads.first().spawn(serving.map(drop).boxed());
             while !shutdown.is_cancelled() {
                 let has_trouble = *troubled.borrow_and_update();
                 tokio::select! {
                     () = shutdown.cancelled() => break,
-                    ready = inner.sockets.ready() => match ready {
-                        Ok(ready) => inner.serve(ready).await,
-                        Err(error) => {
-                            tracing::error!(%error, "services are not served");
-                            tokio::time::sleep(TRY_AGAIN).await;
-                        }
-                    },
                     Ok(()) = addresses.changed() => inner.address_changed(),
                     Ok(()) = announced.changed() => inner.address_changed(),
                     Ok(()) = routed.changed() => inner.offload_all(),
@@ -304,6 +314,7 @@ impl Proxy {
                     () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_over()),
                 }
             }
+            drop(serving.await);
             inner.close();
         })
     }
@@ -345,8 +356,21 @@ impl Inner {
         port.admits(front.at, client) || self.via(front, client) == Via::Shortcut
     }
 
-    /// Handles all sockets with data. It waits only if the machine has no free descriptors.
-    async fn serve(self: &Arc<Self>, ready: Vec<(sockets::Token, Arc<Socket>)>) {
+    /// Accepts connections and forwards datagrams, for ever.
+    async fn serve(self: Arc<Self>) {
+        loop {
+            match self.sockets.ready().await {
+                Ok(ready) => self.handle(ready).await,
+                Err(error) => {
+                    tracing::error!(%error, "services are not served");
+                    tokio::time::sleep(TRY_AGAIN).await;
+                }
+            }
+        }
+    }
+
+    /// Handles all sockets with data. Then other tasks get their turn; longer if the machine has no free descriptors.
+    async fn handle(self: &Arc<Self>, ready: Vec<(sockets::Token, Arc<Socket>)>) {
         let mut exhausted = false;
         for (token, socket) in ready {
             match socket.as_ref() {
@@ -358,6 +382,7 @@ impl Inner {
         if exhausted {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        sampan_util::task::requeue().await;
     }
 
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut ServiceTable) -> Changes) {
@@ -407,5 +432,6 @@ impl Inner {
         *self.offload.lock() = Offload::Off;
         self.relays.end_all();
         self.end_flows(|_| true);
+        self.threads.stop();
     }
 }

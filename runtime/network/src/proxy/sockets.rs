@@ -15,13 +15,14 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::runtime::Handle;
 
 /// How many connections may wait to be accepted.
 const BACKLOG: i32 = 4096;
 /// How many ready sockets are handled in one step.
 const BATCH: usize = 64;
 
-/// Sockets with their purpose. Must be created inside a tokio runtime.
+/// Sockets with their purpose.
 pub(super) struct Sockets<T> {
     epoll: AsyncFd<OwnedFd>,
     held: Mutex<Held<T>>,
@@ -37,7 +38,9 @@ struct Held<T> {
 pub(super) struct Token(u64);
 
 impl<T: AsFd> Sockets<T> {
-    pub(super) fn new() -> io::Result<Self> {
+    /// No sockets yet; `runtime` is the one that will wait for them.
+    pub(super) fn new(runtime: &Handle) -> io::Result<Self> {
+        let _entered = runtime.enter();
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         #[expect(deprecated, reason = "its descriptor must stay the same one, and an `OwnedFd` does")]
         let epoll = AsyncFd::with_interest(epoll, Interest::READABLE)?;

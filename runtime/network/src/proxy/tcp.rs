@@ -7,8 +7,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use sampan_util::task::when_woken;
 use tokio::net::TcpStream;
+use tokio_util::context::TokioContext;
 
 use super::copy::both_ways;
 use super::sockets::reset_on_close;
@@ -69,11 +71,12 @@ impl Inner {
         let Some(first) = candidates.next() else { return reset_on_close(connection.as_fd()) };
         let Some(connection) = self.hand_over(connection, client, &first) else { return };
         let inner = self.clone();
-        sampan_util::spawn(async move {
+        let carrying = async move {
             if let Err(error) = inner.carry(connection, client, &port, first, candidates).await {
                 tracing::debug!(service = %port.name, %client, %error, "a connection ended early");
             }
-        });
+        };
+        self.threads.next().spawn(carrying.boxed());
     }
 
     fn hand_over(
@@ -162,20 +165,21 @@ impl Inner {
         let client = client.filter(|client| {
             client.is_loopback() && endpoint.address.ip().is_loopback() && self.may_show(*client, endpoint)
         });
+        let at_home = |connecting| TokioContext::new(connecting, self.home.clone());
         let dialling = async {
             match (&endpoint.place, &self.config.remote) {
                 (Place::Node(node), Some(remote)) => {
                     if let Some(client) = client {
-                        match remote.connect_from(node, endpoint.address, client).await {
+                        match at_home(remote.connect_from(node, endpoint.address, client)).await {
                             // That node does not know this one's range yet.
                             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                             connected => return connected.map(Dialled::Stream),
                         }
                     }
-                    return remote.connect(node, endpoint.address).await.map(Dialled::Stream);
+                    return at_home(remote.connect(node, endpoint.address)).await.map(Dialled::Stream);
                 }
                 (Place::Unknown, Some(remote)) if port.name.is_api() => {
-                    if let Ok(api) = remote.api().await {
+                    if let Ok(api) = at_home(remote.api()).await {
                         return Ok(Dialled::Stream(api));
                     }
                 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_client::ObjectKey;
 use tokio::sync::mpsc;
@@ -233,7 +234,7 @@ impl Inner {
         let token = match carrier {
             None => Some(self.sockets.add(Arc::new(Socket::Answers(flow.clone())))?),
             Some(carrier) => {
-                sampan_util::spawn(carrier.carry(Arc::downgrade(&flow)));
+                self.home.spawn(carrier.carry(Arc::downgrade(&flow)).boxed());
                 None
             }
         };

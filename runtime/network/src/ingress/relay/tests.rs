@@ -1,0 +1,216 @@
+//! The test is both client and backend, and writes their bytes itself.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::*;
+use crate::ingress::tests::{Harness, listener, start, to_web};
+
+const GET: &str = "GET / HTTP/1.1\r\nhost: a.b\r\n\r\n";
+const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+
+/// An ingress, and the socket of its only endpoint.
+async fn ingress(annotations: Value) -> (Harness, TcpListener) {
+    let (pod, address) = listener().await;
+    (start(&[to_web("a.b", &annotations)], &[address]).await, pod)
+}
+
+async fn send(stream: &mut TcpStream, text: &str) {
+    stream.write_all(text.as_bytes()).await.unwrap();
+}
+
+async fn client(by: &Harness, text: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(by.http).await.unwrap();
+    send(&mut stream, text).await;
+    stream
+}
+
+async fn until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        text.push(stream.read_u8().await.unwrap().into());
+    }
+    text
+}
+
+async fn head(stream: &mut (impl AsyncRead + Unpin)) -> String {
+    until(stream, "\r\n\r\n").await
+}
+
+/// The next connection to the endpoint, behind the head of its first request.
+async fn accept(pod: &TcpListener) -> TcpStream {
+    let mut stream = pod.accept().await.unwrap().0;
+    head(&mut stream).await;
+    stream
+}
+
+async fn rest(mut stream: TcpStream) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.unwrap();
+    text
+}
+
+/// What backend and client get, in a form in which the order of headers does not count.
+async fn messages(method: &str, response: &str, by_hyper: bool) -> (BTreeSet<String>, String) {
+    let (by, pod) = ingress(json!({})).await;
+    let stream = TokioIo::new(TcpStream::connect(by.http).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let mut ask = async |host: &str| {
+        let request = http::Request::builder().method(method).uri("/a%20b?c=d");
+        let request = request.header("accept", "*/*").header("host", host).header("x-scheme", "forged");
+        sender.ready().await.unwrap();
+        let response = sender.send_request(request.body(Full::new(&b""[..])).unwrap()).await.unwrap();
+        let (mut parts, body) = response.into_parts();
+        assert!(parts.headers.remove("date").is_some());
+        let headers: BTreeSet<_> = parts.headers.iter().map(|header| format!("{header:?}")).collect();
+        format!("{} {headers:?} {:?}", parts.status, body.collect().await.unwrap().to_bytes())
+    };
+    if by_hyper {
+        assert!(ask("unknown").await.starts_with("404"));
+    }
+    let answering = async {
+        let mut stream = pod.accept().await.unwrap().0;
+        let got = head(&mut stream).await;
+        send(&mut stream, response).await;
+        got
+    };
+    let (got, answer) = tokio::join!(answering, ask("A.b"));
+    // Only the relay moves this header to the front.
+    assert_eq!(got.lines().nth(1) != Some("host: A.b"), by_hyper, "{got}");
+    let port = format!("x-forwarded-port: {}", by.http.port());
+    (got.replace(&port, "port").lines().map(str::to_owned).collect(), answer)
+}
+
+#[tokio::test]
+async fn relay_and_hyper_give_the_same_messages() {
+    let large = format!("1 200 OK|content-length: 900000||{}", "012345678".repeat(100_000));
+    for (method, response) in [
+        ("GET", "1 200 OK|Content-Length: 2|Set-Cookie: a|Set-Cookie: b|Connection: x-own|X-Own: 1||ok"),
+        ("HEAD", "1 200 OK|content-length: 7||"),
+        ("DELETE", "1 204 No Content||"),
+        ("GET", "1 200 OK|transfer-encoding: chunked||1;a|a|2|bc|0|sum: 3||"),
+        ("GET", "0 404 Not Found||until the end"),
+        ("GET", "1 103 Early Hints|link: a||HTTP/1.1 200 OK|content-length: 1||a"),
+        ("GET", "1 200 OK|content-length: 1|content-length: 2||ab"),
+        ("GET", "1 no status||"),
+        ("GET", "1 200 OK|unfinished: "),
+        ("GET", &large),
+    ] {
+        let response = format!("HTTP/1.{}", response.replace('|', "\r\n"));
+        let (relayed, by_hyper) =
+            (messages(method, &response, false).await, messages(method, &response, true).await);
+        assert!(relayed == by_hyper, "{:.500}", format!("{relayed:?} {by_hyper:?}"));
+    }
+}
+
+#[tokio::test]
+async fn requests_that_were_sent_ahead_are_not_lost_when_hyper_takes_over() {
+    let (by, pod) = ingress(json!({})).await;
+    let chunked = "PUT /2 HTTP/1.1\r\nhost: a.b\r\ntransfer-encoding: chunked\r\n\r\n2\r\nde\r\n0\r\n\r\n";
+    let mut client = client(&by, "PUT /1 HTTP/1.1\r\nho").await;
+    send(&mut client, &format!("st: a.b\r\ncontent-length: 3\r\n\r\nabc{GET}{chunked}")).await;
+    let mut first = accept(&pod).await;
+    assert_eq!(until(&mut first, "c").await, "abc");
+    send(&mut first, OK).await;
+    assert!(head(&mut first).await.starts_with("GET / "));
+    send(&mut first, OK).await;
+    let mut second = accept(&pod).await;
+    assert_eq!(head(&mut second).await, "2\r\nde\r\n0\r\n\r\n");
+    send(&mut second, OK).await;
+    for _ in 0..3 {
+        assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
+    }
+    assert_eq!(by.inner.counts.list(), [("ns/i".to_owned(), 200, 3)]);
+}
+
+#[tokio::test]
+async fn only_an_idempotent_request_is_sent_again_after_an_idle_connection_broke() {
+    let (by, pod) = ingress(json!({})).await;
+    let mut client = client(&by, &format!("{GET}{GET}{}", GET.replace("GET", "POST"))).await;
+    for _ in 0..2 {
+        let mut backend = accept(&pod).await;
+        send(&mut backend, OK).await;
+        head(&mut backend).await;
+    }
+    for status in ["200", "200", "502"] {
+        assert_eq!(head(&mut client).await.split(' ').nth(1), Some(status));
+    }
+}
+
+#[tokio::test]
+async fn what_a_backend_sends_beyond_its_response_reaches_no_client() {
+    let (by, pod) = ingress(json!({})).await;
+    let mut client = client(&by, &GET.repeat(2)).await;
+    let mut first = accept(&pod).await;
+    send(&mut first, &format!("{OK}HTTP/1.1 418 Surplus\r\ncontent-length: 0\r\n\r\n")).await;
+    send(&mut accept(&pod).await, OK).await;
+    for _ in 0..2 {
+        assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
+    }
+}
+
+#[tokio::test]
+async fn a_body_is_streamed_and_ends_early_when_either_side_leaves() {
+    let (by, pod) = ingress(json!({})).await;
+    let begun = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\none\r\n";
+    for client_leaves in [true, false] {
+        let (mut client, mut backend) = (client(&by, GET).await, accept(&pod).await);
+        send(&mut backend, begun).await;
+        until(&mut client, "one\r\n").await;
+        let (leaving, staying) = if client_leaves { (client, backend) } else { (backend, client) };
+        drop(leaving);
+        assert_eq!(rest(staying).await, "");
+    }
+    let (impatient, backend) = (client(&by, GET).await, accept(&pod).await);
+    drop(impatient);
+    assert_eq!(rest(backend).await, "");
+}
+
+#[tokio::test]
+async fn a_response_that_takes_too_long_is_given_up() {
+    let (by, pod) = ingress(json!({"nginx.ingress.kubernetes.io/proxy-read-timeout": "1"})).await;
+    let client = client(&by, "GET / HTTP/1.1\r\nhost: a.b\r\nconnection: close\r\n\r\n").await;
+    assert_eq!(rest(accept(&pod).await).await, "");
+    assert!(rest(client).await.ends_with("\r\n\r\n504 Gateway Timeout\n"));
+}
+
+#[tokio::test]
+async fn an_ingress_that_stops_finishes_its_requests() {
+    let (by, pod) = ingress(json!({})).await;
+    let (idle, busy) = (client(&by, "").await, client(&by, GET).await);
+    let mut backend = accept(&pod).await;
+    by.inner.stopping.cancel();
+    assert_eq!(rest(idle).await, "");
+    send(&mut backend, OK).await;
+    let answer = rest(busy).await;
+    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("connection: close"), "{answer}");
+}
+
+#[tokio::test]
+async fn a_client_with_tls_is_served_too() {
+    let (by, pod) = ingress(json!({})).await;
+    let tls = tokio_rustls::TlsConnector::from(Arc::new(crate::ingress::dial::client_config().unwrap()));
+    let stream = TcpStream::connect(by.https).await.unwrap();
+    let mut client = tls.connect("a.b".try_into().unwrap(), stream).await.unwrap();
+    client.write_all(GET.as_bytes()).await.unwrap();
+    let mut backend = pod.accept().await.unwrap().0;
+    assert!(head(&mut backend).await.contains("x-forwarded-proto: https"));
+    send(&mut backend, OK).await;
+    assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_limit_moves_both_ways() {
+    for (first, then) in [(5, 9), (9, 5)] {
+        let at = Instant::now();
+        Timer::new(at + Duration::from_secs(first)).until(at + Duration::from_secs(then)).await;
+        assert_eq!(at.elapsed().as_secs(), then);
+    }
+}

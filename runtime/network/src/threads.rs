@@ -1,0 +1,86 @@
+//! The threads on which proxy and ingress forward connections.
+//!
+//! Forwarding a request is four short system calls. A runtime that moves tasks between threads spends as much again on
+//! waking them, so each of these threads is an event loop of its own, and a connection stays on one. There is one for
+//! every two cores: the pods need the others. Traffic and the control plane do not delay each other either.
+
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// There are no more threads than this.
+const MOST: usize = 8;
+
+/// See the module's description. Dropping it ends the threads and their tasks.
+pub(crate) struct Threads {
+    first: Handle,
+    others: Vec<Handle>,
+    turn: AtomicUsize,
+    stop: DropGuard,
+}
+
+impl Threads {
+    /// Starts as many as suit this machine.
+    pub(crate) fn start() -> io::Result<Self> {
+        Self::exactly((std::thread::available_parallelism().map_or(1, usize::from) / 2).min(MOST))
+    }
+
+    fn exactly(count: usize) -> io::Result<Self> {
+        let stop = CancellationToken::new().drop_guard();
+        let start = |_| {
+            let (started, stop) = (std::sync::mpsc::channel(), stop.token().clone());
+            // The runtime is made on its thread, because it may not be dropped inside another one.
+            std::thread::Builder::new().name("sampan-network".to_owned()).spawn(move || {
+                match Builder::new_current_thread().enable_all().build() {
+                    Ok(runtime) => {
+                        drop(started.0.send(Ok(runtime.handle().clone())));
+                        runtime.block_on(stop.cancelled());
+                    }
+                    Err(error) => drop(started.0.send(Err(error))),
+                }
+            })?;
+            started.1.recv().map_err(io::Error::other)?
+        };
+        let (first, others) = (start(0)?, (1..count).map(start).collect::<io::Result<_>>()?);
+        Ok(Self { first, others, turn: AtomicUsize::new(0), stop })
+    }
+
+    /// The thread that accepts connections and forwards datagrams.
+    pub(crate) fn first(&self) -> &Handle {
+        &self.first
+    }
+
+    /// The thread for a new connection: each in turn.
+    pub(crate) fn next(&self) -> &Handle {
+        self.others.get(self.turn.fetch_add(1, Relaxed) % (self.others.len() + 1)).unwrap_or(&self.first)
+    }
+
+    /// Ends the threads and their tasks, without waiting for that.
+    pub(crate) fn stop(&self) {
+        self.stop.token().cancel();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::thread::current;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_go_to_each_thread_in_turn_and_end_with_it() {
+        for (asked, count) in [(0, 1), (3, 3)] {
+            let (threads, mut seen) = (Threads::exactly(asked).unwrap(), HashSet::from([current().id()]));
+            for _ in 0..2 * count {
+                seen.insert(threads.next().spawn(async { current().id() }).await.unwrap());
+            }
+            assert_eq!(seen.len(), count + 1);
+            let endless = threads.next().spawn(std::future::pending::<()>());
+            drop(threads);
+            assert!(endless.await.unwrap_err().is_cancelled());
+        }
+    }
+}
