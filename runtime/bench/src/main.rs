@@ -143,10 +143,17 @@ async fn main() -> ExitCode {
     drop(rustls::crypto::ring::default_provider().install_default());
     report::header();
     for section in &args.sections {
+        let before = process::stolen();
         if let Err(error) = run(*section, &args).await {
             println!("{section:?} failed: {error}");
             println!("{error:?}");
             return ExitCode::FAILURE;
+        }
+        if let Some(((stolen, all), (stolen_before, all_before))) = process::stolen().zip(before)
+            && stolen > stolen_before
+        {
+            let share = 100.0 * (stolen - stolen_before) as f64 / (all - all_before) as f64;
+            report::row("CPU time that the hypervisor took meanwhile", format!("{share:.1} %"), "—");
         }
     }
     ExitCode::SUCCESS

@@ -33,6 +33,14 @@ pub(crate) fn cpu(pid: u32) -> Result<Duration, BenchError> {
     Ok(Duration::from_micros((user + system) * 1_000_000 / per_second))
 }
 
+/// The ticks that a hypervisor has taken from this machine's cores since it started, and all their ticks.
+pub(crate) fn stolen() -> Option<(u64, u64)> {
+    let stat = std::fs::read_to_string("/proc/stat").ok()?;
+    let ticks: Vec<u64> =
+        stat.split_whitespace().skip(1).take(8).filter_map(|field| field.parse().ok()).collect();
+    Some((*ticks.get(7)?, ticks.iter().sum()))
+}
+
 /// Sends a signal.
 pub(crate) fn signal(child: &Child, signal: Signal) -> Result<(), BenchError> {
     let pid = Pid::from_child(child);
