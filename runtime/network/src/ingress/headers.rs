@@ -2,22 +2,13 @@
 
 use std::net::IpAddr;
 
-use http::header::{
-    CONNECTION, CONTENT_TYPE, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
-    UPGRADE,
-};
+use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, UPGRADE};
 use http::uri::{PathAndQuery, Scheme, Uri};
 use http::{HeaderMap, Version, request};
 
 /// Headers that are valid for one connection only.
-static HOP_BY_HOP: [HeaderName; 6] = [
-    CONNECTION,
-    TRANSFER_ENCODING,
-    TE,
-    UPGRADE,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-];
+const HOP_BY_HOP: [&str; 6] =
+    ["connection", "transfer-encoding", "te", "upgrade", "keep-alive", "proxy-connection"];
 
 /// The headers that tell a backend about the client.
 static X_FORWARDED: [HeaderName; 7] = [
@@ -92,17 +83,14 @@ pub(super) fn is_grpc_type(value: &[u8]) -> bool {
 
 /// Whether a header is valid for one connection only.
 pub(super) fn is_hop_by_hop(name: &str) -> bool {
-    is_among(&HOP_BY_HOP, name)
+    HOP_BY_HOP.iter().any(|known| name.eq_ignore_ascii_case(known))
 }
 
 /// Whether a backend gets a client's header as it is.
 pub(super) fn is_passed_on(name: &str) -> bool {
-    static REPLACED: [HeaderName; 2] = [HOST, FORWARDED];
-    !(is_among(&REPLACED, name) || is_hop_by_hop(name) || is_among(&X_FORWARDED, name))
-}
-
-fn is_among(names: &[HeaderName], name: &str) -> bool {
-    names.iter().any(|known| name.eq_ignore_ascii_case(known.as_str()))
+    let is = |known: &str| name.eq_ignore_ascii_case(known);
+    let is_replaced = name.starts_with(['x', 'X']) && X_FORWARDED.iter().any(|known| is(known.as_str()));
+    !(is("host") || is("forwarded") || is_replaced || is_hop_by_hop(name))
 }
 
 /// Removes headers of the connection, including those that `Connection` names.
@@ -114,7 +102,7 @@ pub(super) fn clean(headers: &mut HeaderMap) {
         .flat_map(|value| value.split(','))
         .filter(|name| *name != "keep-alive")
         .filter_map(|name| name.trim().parse().ok())
-        .chain(headers.keys().filter(|name| HOP_BY_HOP.contains(name)).cloned())
+        .chain(headers.keys().filter(|name| is_hop_by_hop(name.as_str())).cloned())
         .collect();
     for name in named {
         headers.remove(name);

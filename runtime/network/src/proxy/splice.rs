@@ -12,8 +12,8 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 use super::copy::until_bulk;
 
-/// The most bytes that are moved at once; a pipe usually takes fewer.
-const MOST: usize = 1 << 20;
+/// The size of a pipe in bytes: four times the usual one. The pipes of a user who is not root may have 64 MiB together.
+const PIPE: usize = 256 << 10;
 /// After this time without data, the pipe is closed.
 const IDLE: Duration = Duration::from_millis(200);
 
@@ -33,9 +33,10 @@ async fn one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()
 /// Moves bytes until the sender pauses or ends; none if the process has no free descriptors.
 async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
     let Ok((output, input)) = io::pipe() else { return Ok(()) };
+    enlarge(&input);
     loop {
         // The pipe is empty here, so only the socket can make the call wait.
-        let filling = from.async_io(Interest::READABLE, || splice(from, &input, MOST));
+        let filling = from.async_io(Interest::READABLE, || splice(from, &input, PIPE));
         let mut held = tokio::time::timeout(IDLE, filling).await.unwrap_or(Ok(0))?;
         if held == 0 {
             return Ok(());
@@ -44,6 +45,13 @@ async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
             held -= to.async_io(Interest::WRITABLE, || splice(&output, to, held)).await?;
         }
     }
+}
+
+/// If the kernel refuses, the pipe keeps its size.
+#[allow(unsafe_code, reason = "the standard library cannot resize pipes")]
+fn enlarge(pipe: &impl AsFd) {
+    // SAFETY: the descriptor is borrowed for the call, whose argument is a number.
+    unsafe { libc::fcntl(pipe.as_fd().as_raw_fd(), libc::F_SETPIPE_SZ, PIPE) };
 }
 
 #[allow(unsafe_code, reason = "the standard library has no splice")]

@@ -34,7 +34,7 @@ use crate::service::{Candidates, ServicePort, Via};
 use framing::Invalid;
 pub(super) use peer::Peer;
 use peer::{SMALL, Timer};
-use request::{NotSimple, Simple};
+use request::{Forwarded, NotSimple, Simple};
 use response::{Asked, Head};
 
 /// A request that was written for a backend.
@@ -58,6 +58,7 @@ struct Relay<'a> {
     request: Vec<u8>,
     /// The next part of the response for the client.
     response: Vec<u8>,
+    forwarded: Forwarded,
     timer: Timer,
 }
 
@@ -70,7 +71,15 @@ impl Inner {
     ) -> io::Result<Option<BoxedStream>> {
         let (peer, mut deadline) = (Peer::new(stream), Instant::now() + HEAD);
         let timer = Timer::new(deadline);
-        let mut relay = Relay { by: self, client, peer, request: Vec::new(), response: Vec::new(), timer };
+        let mut relay = Relay {
+            by: self,
+            client,
+            peer,
+            request: Vec::new(),
+            response: Vec::new(),
+            forwarded: Forwarded::default(),
+            timer,
+        };
         let stopping = pin!(self.stopping.cancelled());
         let mut stopping = when_woken(stopping);
         loop {
@@ -120,9 +129,9 @@ impl Relay<'_> {
             return Err(NotSimple::Other);
         }
         self.request.clear();
-        let rewritten = route.rewritten(path);
+        let (rewritten, forwarded) = (route.rewritten(path), self.forwarded.lines(client, request.host));
         request
-            .write(&mut self.request, client, settings.host.as_deref(), rewritten.as_deref())
+            .write(&mut self.request, forwarded, settings.host.as_deref(), rewritten.as_deref())
             .ok_or(NotSimple::Other)?;
         let mut endpoints = port.choose(Via::Shortcut, client.address, std::time::Instant::now()).peekable();
         if proxy.handler(endpoints.peek().ok_or(NotSimple::Other)?).is_some() {
@@ -145,7 +154,7 @@ impl Relay<'_> {
         self.peer.keep(planned.left);
         self.response.clear();
         let deadline = Instant::now() + planned.route.settings.read;
-        let Self { by, client, peer, request, response, timer } = self;
+        let Self { by, client, peer, request, response, timer, .. } = self;
         let answered = tokio::select! {
             biased;
             answered = by.first_response(client, &mut planned, request, response) => answered,

@@ -45,6 +45,25 @@ pub(super) struct Simple<'a> {
     pub(super) length: usize,
 }
 
+/// The lines of [`Client::forwarded`], kept for the next request of a connection: it is nearly always for the same host.
+#[derive(Default)]
+pub(super) struct Forwarded {
+    host: String,
+    lines: Vec<u8>,
+}
+
+impl Forwarded {
+    pub(super) fn lines(&mut self, client: &Client, host: &str) -> &[u8] {
+        if self.host != host {
+            *self = Self { host: host.to_owned(), lines: Vec::new() };
+            for (name, value) in client.forwarded(host.as_bytes()) {
+                write_header(&mut self.lines, name.as_str(), value);
+            }
+        }
+        &self.lines
+    }
+}
+
 impl<'a> Simple<'a> {
     /// The request with which `input` begins.
     pub(super) fn parse<'b: 'a>(input: &'b [u8], room: &'a mut Room<'b>) -> Result<Self, NotSimple> {
@@ -107,7 +126,7 @@ impl<'a> Simple<'a> {
     pub(super) fn write(
         &self,
         out: &mut Vec<u8>,
-        client: &Client,
+        forwarded: &[u8],
         host: Option<&str>,
         path: Option<&str>,
     ) -> Option<()> {
@@ -122,9 +141,7 @@ impl<'a> Simple<'a> {
         for header in self.headers.iter().filter(|header| headers::is_passed_on(header.name)) {
             write_header(out, header.name, header.value);
         }
-        for (name, value) in client.forwarded(self.host.as_bytes()) {
-            write_header(out, name.as_str(), value);
-        }
+        out.extend_from_slice(forwarded);
         out.extend_from_slice(b"\r\n");
         out.extend_from_slice(self.body);
         Some(())
@@ -150,7 +167,12 @@ mod tests {
 
     fn forwarded(input: &[u8], host: Option<&str>, path: Option<&str>) -> Result<Vec<u8>, NotSimple> {
         let (client, mut out) = (Client::new([192, 0, 2, 7].into(), 443, true), Vec::new());
-        Simple::parse(input, &mut room())?.write(&mut out, &client, host, path).ok_or(NotSimple::Other)?;
+        let (mut room, mut forwarded) = (room(), Forwarded::default());
+        let request = Simple::parse(input, &mut room)?;
+        forwarded.lines(&client, "earlier");
+        request
+            .write(&mut out, forwarded.lines(&client, request.host), host, path)
+            .ok_or(NotSimple::Other)?;
         Ok(out)
     }
 
