@@ -10,8 +10,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The room for a read in bytes, at first and while idle.
 pub(super) const SMALL: usize = 4 << 10;
-/// The same after a read has filled its room.
-const LARGE: usize = 64 << 10;
+/// The same after a read has filled its room. Only a long head makes it grow further.
+pub(super) const LARGE: usize = 64 << 10;
 
 /// A client's or a backend's connection.
 pub(in crate::ingress) struct Peer {
@@ -30,7 +30,7 @@ impl Peer {
         self.input.reserve(SMALL / 2);
         let count = self.stream.read_buf(&mut self.input).await?;
         if self.input.len() == self.input.capacity() {
-            self.input.reserve(LARGE);
+            self.input.reserve_exact(LARGE.saturating_sub(self.input.len()));
         }
         Ok(count > 0)
     }

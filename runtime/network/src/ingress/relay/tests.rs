@@ -206,6 +206,16 @@ async fn a_client_with_tls_is_served_too() {
     assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
 }
 
+#[tokio::test]
+async fn a_fast_sender_does_not_make_the_buffer_grow() {
+    let mut peer = Peer::new(Box::new(tokio::io::join(tokio::io::repeat(0), tokio::io::sink())));
+    for _ in 0..8 {
+        assert!(peer.read().await.unwrap());
+        peer.keep(10);
+    }
+    assert_eq!(peer.input.capacity(), peer::LARGE);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_time_limit_moves_both_ways() {
     for (first, then) in [(5, 9), (9, 5)] {
