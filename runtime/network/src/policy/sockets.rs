@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 
 use rustix::net::{Shutdown, SocketType, getpeername, getsockname, shutdown, sockopt};
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
@@ -29,45 +29,43 @@ pub struct Connection {
 /// When this process cannot access its own descriptors, for example because the kernel is old.
 pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
     let own = pidfd_open(getpid(), PidfdFlags::empty())?;
-    let mut connections: Vec<(OwnedFd, SocketAddr, SocketAddr)> = Vec::new();
-    let mut listening = BTreeSet::new();
-    for entry in std::fs::read_dir("/proc/self/fd")?.flatten() {
-        let is_socket =
-            std::fs::read_link(entry.path()).is_ok_and(|to| to.to_string_lossy().starts_with("socket:"));
-        let Some(number) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        if !is_socket {
-            continue;
-        }
-        // The descriptor may have been closed since the list was read.
-        let Ok(socket) = pidfd_getfd(&own, number, PidfdGetfdFlags::empty()) else { continue };
-        if sockopt::socket_type(&socket) != Ok(SocketType::STREAM) {
-            continue;
-        }
-        let local = getsockname(&socket).ok().and_then(|local| SocketAddr::try_from(local).ok());
-        let remote = getpeername(&socket).ok().flatten();
-        let remote = remote.and_then(|remote| SocketAddr::try_from(remote).ok());
-        match (local, remote) {
-            (Some(local), Some(remote)) => connections.push((socket, local, remote)),
-            (Some(local), None) if sockopt::socket_acceptconn(&socket).unwrap_or(false) => {
-                listening.insert(local);
-            }
-            _ => {}
-        }
-    }
+    // The list is complete before the first copy is made: copies would appear in it, and be copied again.
+    let numbers: Vec<RawFd> = std::fs::read_dir("/proc/self/fd")?
+        .flatten()
+        .filter(|entry| {
+            std::fs::read_link(entry.path()).is_ok_and(|to| to.to_string_lossy().starts_with("socket:"))
+        })
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect();
+    let sockets = || numbers.iter().filter_map(|number| copy(&own, *number));
+    let listening: BTreeSet<SocketAddr> = sockets()
+        .filter_map(|(socket, local)| sockopt::socket_acceptconn(&socket).ok()?.then_some(local))
+        .collect();
     let mut ended = 0;
-    for (socket, local, remote) in connections {
-        let accepted = listening.contains(&local);
-        if forbidden(Connection { local, remote, accepted }) && shutdown(&socket, Shutdown::Both).is_ok() {
+    for (socket, local) in sockets() {
+        let remote = getpeername(&socket).ok().flatten().and_then(|remote| remote.try_into().ok());
+        if let Some(remote) = remote
+            && forbidden(Connection { local, remote, accepted: listening.contains(&local) })
+            && shutdown(&socket, Shutdown::Both).is_ok()
+        {
             ended += 1;
         }
     }
     Ok(ended)
 }
 
+/// A copy of a TCP socket's descriptor, and its address. `None` for anything else: the descriptor may have been closed.
+fn copy(process: &OwnedFd, number: RawFd) -> Option<(OwnedFd, SocketAddr)> {
+    let socket = pidfd_getfd(process, number, PidfdGetfdFlags::empty()).ok()?;
+    let local = getsockname(&socket).ok()?.try_into().ok()?;
+    (sockopt::socket_type(&socket) == Ok(SocketType::STREAM)).then_some((socket, local))
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Read as _;
     use std::net::{TcpListener, TcpStream};
+    use std::os::fd::AsRawFd as _;
 
     use super::*;
 
@@ -79,7 +77,14 @@ mod tests {
             (TcpStream::connect(address).unwrap(), TcpStream::connect(address).unwrap());
         let (_taken, _also) = (listener.accept().unwrap(), listener.accept().unwrap());
         let wanted = Connection { local: one.local_addr().unwrap(), remote: address, accepted: false };
-        assert_eq!(end(|connection| connection == wanted).unwrap(), 1);
+        let name = std::fs::read_link(format!("/proc/self/fd/{}", other.as_raw_fd())).unwrap();
+        let is_wanted = |connection| {
+            let all = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+            let of_other = all.filter(|entry| std::fs::read_link(entry.path()).is_ok_and(|to| to == name));
+            assert!(connection != wanted || of_other.count() == 1, "only one socket is copied at a time");
+            connection == wanted
+        };
+        assert_eq!(end(is_wanted).unwrap(), 1);
         assert_eq!(one.read(&mut [0]).unwrap(), 0, "it ends");
         other.set_nonblocking(true).unwrap();
         assert_eq!(other.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
