@@ -29,8 +29,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The UDP and TCP socket of an address.
 #[derive(Debug)]
 pub struct Sockets {
-    udp: UdpSocket,
-    tcp: TcpListener,
+    pub(super) udp: UdpSocket,
+    pub(super) tcp: TcpListener,
 }
 
 impl Sockets {

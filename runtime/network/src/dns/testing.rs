@@ -9,8 +9,8 @@ use hickory_proto::rr::rdata::{A, SOA};
 use hickory_proto::rr::{Name, RData, Record};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UdpSocket};
 
+use super::server::Sockets;
 use super::zone::{Objects, Zone};
 use super::{Custom, Machine, Resolver};
 use crate::service::{CachedService, CachedSlice};
@@ -97,11 +97,20 @@ pub(super) struct Beyond {
     pub(super) asked: Arc<AtomicUsize>,
 }
 
+/// Sockets at a port that is free for both protocols.
+pub(super) async fn free_sockets() -> Sockets {
+    loop {
+        match Sockets::bind("127.0.0.1:0".parse().unwrap()).await {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+            bound => return bound.unwrap(),
+        }
+    }
+}
+
 impl Beyond {
     pub(super) async fn start() -> Self {
-        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let Sockets { udp, tcp } = free_sockets().await;
         let address = tcp.local_addr().unwrap();
-        let udp = UdpSocket::bind(address).await.unwrap();
         let asked = Arc::new(AtomicUsize::new(0));
         let count = asked.clone();
         tokio::spawn(async move {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, sockopt};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
@@ -57,12 +57,17 @@ impl<T: AsFd> Sockets<T> {
         Ok(Token(token))
     }
 
-    /// Removes a socket; it is closed when no other part uses it.
+    /// Removes a socket; it is closed when no other part uses it. A listening one refuses clients and frees its port at once.
     pub(super) fn remove(&self, token: Token) -> Option<Arc<T>> {
         let socket = self.held.lock().by_token.remove(&token.0)?;
         // A client that uses the socket at this moment keeps it open a little longer, so it is removed from epoll explicitly.
         if let Err(error) = epoll::delete(self.epoll.get_ref(), socket.as_ref()) {
             tracing::debug!(%error, "a socket was not watched");
+        }
+        if sockopt::socket_acceptconn(socket.as_ref()) == Ok(true)
+            && let Err(error) = rustix::net::shutdown(socket.as_ref(), Shutdown::Read)
+        {
+            tracing::debug!(%error, "a socket listens until it is closed");
         }
         Some(socket)
     }
@@ -133,5 +138,23 @@ fn socket(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd> {
 pub(crate) fn reset_on_close(socket: BorrowedFd<'_>) {
     if let Err(error) = sockopt::set_socket_linger(socket, Some(Duration::ZERO)) {
         tracing::debug!(%error, "a connection ends in an orderly way instead of a reset");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_removed_socket_frees_its_port_while_another_thread_holds_it() {
+        let address = "127.43.2.1:4100".parse().unwrap();
+        let (sockets, held) = (Sockets::new(&Handle::current()).unwrap(), Arc::new(listen(address).unwrap()));
+        sockets.remove(sockets.add(Arc::clone(&held)).unwrap());
+        assert_eq!(
+            std::net::TcpStream::connect(address).unwrap_err().kind(),
+            io::ErrorKind::ConnectionRefused
+        );
+        listen(address).unwrap();
+        assert_eq!(held.accept().unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
 }

@@ -37,6 +37,8 @@ impl Inner {
             match listener.accept() {
                 Ok((connection, client)) => self.begin(connection, client, front),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+                // The socket was removed meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => return false,
                 // The client closed the connection before it was accepted.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::dns::Machine;
-use crate::dns::testing::{Beyond, Fixed, name, zone};
+use crate::dns::testing::{Beyond, Fixed, free_sockets, name, zone};
 
 struct Served {
     address: SocketAddr,
@@ -29,7 +29,7 @@ async fn serve(upstream: SocketAddr) -> Served {
         .service("many", json!({"clusterIP": "None"}))
         .slice("many", json!([{"name": "http", "port": 80}]), endpoints.into());
     let resolver = Arc::new(Resolver::new(zone(), None, Arc::new(objects), machine));
-    let sockets = Sockets::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let sockets = free_sockets().await;
     let (address, shutdown) = (sockets.address().unwrap(), CancellationToken::new());
     tokio::spawn(run(resolver, sockets, shutdown.clone()));
     Served { address, shutdown, _files: files }
