@@ -1,7 +1,7 @@
 //! The threads on which proxy and ingress forward connections.
 //!
-//! Forwarding a request is four short system calls. A runtime that moves tasks between threads spends as much again on
-//! waking them, so each of these threads is an event loop of its own, and a connection stays on one. There is one for
+//! Forwarding a request is four short system calls. A runtime that moves tasks between threads adds calls that
+//! wake them, so each of these threads is an event loop of its own, and a connection stays on one. There is one for
 //! each core. Traffic and the control plane do not wait for each other's tasks either.
 
 use std::io;

@@ -76,7 +76,7 @@ impl Gateways {
     }
 
     /// Whether any rule is for a host, which is in lower case and has no port.
-    pub(super) fn serve(&self, host: &str, tls: bool) -> bool {
+    pub(super) fn has_host(&self, host: &str, tls: bool) -> bool {
         self.0.iter().any(|ready| ready.rule.tls == tls && host_matches(&ready.rule.host, host))
     }
 

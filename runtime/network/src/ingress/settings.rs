@@ -161,7 +161,7 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// `60`, `60s`. More than a century counts as that: the clock cannot name every later time.
+/// `60`, `60s`. Capped at 136 years, so that adding it to the clock cannot overflow.
 fn seconds(text: &str) -> Option<Duration> {
     text.strip_suffix('s')
         .unwrap_or(text)

@@ -1,5 +1,5 @@
-//! Relays simple HTTP/1.1 requests as bytes, in the client's task: most requests are of that kind, and hyper's messages
-//! and tasks on both sides would take a third of their time.
+//! Relays simple HTTP/1.1 requests as bytes, in the client's task: that saves building hyper's messages on both sides,
+//! and waking a task for the backend's connection.
 //!
 //! At the first request that is not [`Simple`], or that needs more than forwarding to a socket, hyper gets the
 //! connection with all unread bytes, and keeps it. Both ways give a backend and a client the same messages.
@@ -120,7 +120,7 @@ impl Relay<'_> {
         let (settings, proxy) = (&*route.settings, &by.dialler.proxy);
         let Backend::Service(service, port) = &route.backend else { return Err(NotSimple::Other) };
         let port = proxy.backend(service, port).ok_or(NotSimple::Other)?;
-        if routes.gateways.serve(&host, client.tls)
+        if routes.gateways.has_host(&host, client.tls)
             || by.judge((path, request.target), &host, routes, route, client).is_some()
             || settings.largest_body.is_some_and(|most| request.body.len() as u64 > most)
             || !matches!(settings.speaks, BackendProtocol::Http | BackendProtocol::Https)
@@ -151,14 +151,14 @@ impl Relay<'_> {
 
     /// Sends the request and relays its response. Returns whether the client's connection goes on.
     async fn exchange(&mut self, mut planned: Planned<'_>) -> io::Result<bool> {
-        self.peer.keep(planned.left);
+        self.peer.keep_last(planned.left);
         self.response.clear();
         let deadline = Instant::now() + planned.route.settings.read;
         let Self { by, client, peer, request, response, timer, .. } = self;
         let answered = tokio::select! {
             biased;
             answered = by.first_response(client, &mut planned, request, response) => answered,
-            () = peer.left() => return Ok(false),
+            () = peer.closed() => return Ok(false),
             () = timer.until(deadline) => Err(Failure::TimedOut),
         };
         let (route, asked) = (planned.route, planned.asked);
@@ -194,7 +194,7 @@ impl Relay<'_> {
         loop {
             let mut rest = backend.input.as_slice();
             let passed = framing.pass(&mut rest, &mut self.response);
-            backend.keep(rest.len());
+            backend.keep_last(rest.len());
             self.peer.write(&self.response).await?;
             passed?;
             if framing.is_complete() {
@@ -204,7 +204,7 @@ impl Relay<'_> {
             tokio::select! {
                 biased;
                 more = backend.read() => if !more? { framing.end(&mut self.response)? },
-                () = self.peer.left() => return Err(io::ErrorKind::ConnectionAborted.into()),
+                () = self.peer.closed() => return Err(io::ErrorKind::ConnectionAborted.into()),
             }
         }
     }
@@ -257,7 +257,7 @@ impl Inner {
             asked.is_last |= self.stopping.is_cancelled();
             let mut rest = backend.input.as_slice();
             let head = response::pass_head(&mut rest, out, *asked, SystemTime::now)?;
-            backend.keep(rest.len());
+            backend.keep_last(rest.len());
             if let Some(head) = head {
                 return Ok(head);
             }

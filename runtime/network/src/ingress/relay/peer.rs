@@ -50,9 +50,9 @@ impl Peer {
         }
     }
 
-    /// Drops the input but its last `left` bytes.
-    pub(super) fn keep(&mut self, left: usize) {
-        self.input.drain(..self.input.len().saturating_sub(left));
+    /// Drops the input but its last `count` bytes.
+    pub(super) fn keep_last(&mut self, count: usize) {
+        self.input.drain(..self.input.len().saturating_sub(count));
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -60,8 +60,8 @@ impl Peer {
         self.stream.flush().await
     }
 
-    /// Waits until a client leaves; for ever if it has sent its next request.
-    pub(super) async fn left(&mut self) {
+    /// Waits until a client closes its connection; for ever if it has sent its next request.
+    pub(super) async fn closed(&mut self) {
         if !self.input.is_empty() || self.read().await.unwrap_or(false) {
             std::future::pending().await
         }

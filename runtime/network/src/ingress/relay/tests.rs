@@ -211,7 +211,7 @@ async fn a_fast_sender_does_not_make_the_buffer_grow() {
     let mut peer = Peer::new(Box::new(tokio::io::join(tokio::io::repeat(0), tokio::io::sink())));
     for _ in 0..8 {
         assert!(peer.read().await.unwrap());
-        peer.keep(10);
+        peer.keep_last(10);
     }
     assert_eq!(peer.input.capacity(), peer::LARGE);
 }
