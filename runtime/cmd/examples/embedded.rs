@@ -2,14 +2,18 @@
 //!
 //! `cargo run --example embedded`
 
+use std::alloc::System;
 use std::error::Error;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use sampan::Cluster;
 use sampan::k8s_openapi::api::core::v1::Pod;
 use sampan::kube::api::{Api, LogParams, PostParams};
 use sampan::kube::runtime::wait::await_condition;
+use sampan::{Cluster, CountingAllocator};
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator<System> = CountingAllocator(System);
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     if let Some(code) = sampan::run_child_process() {

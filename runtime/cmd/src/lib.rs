@@ -39,6 +39,7 @@ mod ui;
 use std::process::ExitCode;
 
 pub use embedded::{Builder, Cluster, Error, run_child_process};
+pub use sampan_wasm::CountingAllocator;
 /// The versions of the client library and of the API's types that [`Cluster::client`] uses.
 pub use {k8s_openapi, kube};
 

@@ -19,7 +19,7 @@ use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::services::{self, ClusterNetwork};
 use crate::settings::NodeSettings;
-use crate::{linux, resolver, static_pods};
+use crate::{linux, pod_settings, resolver, static_pods};
 
 /// How long a watch may take to stop.
 const WATCH_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -193,6 +193,7 @@ fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reach
     let usual = config.images.has_linux().then(|| linux::DEVICE_PLUGINS.into());
     config.device_plugin_dir = settings.pods.device_plugin_dir.clone().or(usual);
     config.eviction = settings.pods.eviction.clone();
+    config.reserved = settings.pods.reserved;
     config.image_dir = settings.data_dir.join("images");
 }
 
@@ -265,6 +266,12 @@ fn containers(
     let images = Arc::new(images.with_registry(settings.registries.client()));
     let mut config = sampan_wasm_hot::runtime_config(settings.data_dir.join("runtime"));
     config.network = network;
+    config.budget = pod_settings::budget(&settings.pods.reserved, &settings.pods.eviction);
+    if !sampan_wasm::has_counting_allocator() {
+        tracing::warn!(
+            "the global allocator is no sampan::CountingAllocator: memory limits do not include the host's buffers"
+        );
+    }
     config.rotation = settings.pods.logs;
     config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())

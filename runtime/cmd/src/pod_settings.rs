@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use sampan_kubelet::Reserved;
 use sampan_kubelet::devices::Grant;
 use sampan_kubelet::eviction::{Eviction, thresholds};
-use sampan_wasm::Rotation;
+use sampan_wasm::{Budget, Rotation};
 
 use crate::args::PodArgs;
 use crate::error::CommandError;
@@ -21,6 +22,7 @@ pub(crate) struct PodSettings {
     pub(crate) devices: Vec<Grant>,
     pub(crate) device_plugin_dir: Option<PathBuf>,
     pub(crate) eviction: Eviction,
+    pub(crate) reserved: Reserved,
     pub(crate) logs: Rotation,
     /// How long all pods may take to end when the node stops.
     pub(crate) shutdown_grace: Duration,
@@ -46,6 +48,11 @@ impl PodSettings {
             manifests: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(FOLDER)),
             devices: args.device,
             device_plugin_dir: args.device_plugin_dir,
+            reserved: Reserved::total(
+                args.kube_reserved.unwrap_or_default(),
+                args.system_reserved.unwrap_or_default(),
+                sampan_resources::memory().total,
+            ),
             eviction: Eviction {
                 thresholds: thresholds.map_err(CommandError::new)?,
                 transition: args.eviction_pressure_transition_period,
@@ -59,4 +66,10 @@ impl PodSettings {
             shutdown_grace_critical: critical,
         })
     }
+}
+
+/// What the WebAssembly containers of this machine may have together: the node's allocatable memory.
+pub(crate) fn budget(reserved: &Reserved, eviction: &Eviction) -> Budget {
+    let machine = Budget::default();
+    Budget { memory: reserved.allocatable_memory(machine.memory, eviction), ..machine }
 }

@@ -222,6 +222,7 @@ pub(crate) fn start(
     let (asking, node) = (around.client.clone(), around.node.to_owned());
     let (announcer, announced) = Announcer::new(around.node, around.client.clone(), informers);
     let config = ProxyConfig {
+        descriptors: sampan_resources::limits::descriptors(),
         announced,
         mode: around.settings.proxy_mode,
         node: around.node.to_owned(),

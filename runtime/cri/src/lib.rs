@@ -5,6 +5,7 @@
 //! implementation runs WebAssembly in process; another uses a CRI socket. This
 //! crate does no I/O.
 
+mod eviction;
 mod hosts;
 mod image;
 mod linux;
@@ -14,6 +15,7 @@ mod streams;
 pub mod testing;
 mod types;
 
+pub use eviction::eviction_rank;
 pub use hosts::hosts_file;
 pub use image::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
 pub use linux::{

@@ -114,8 +114,11 @@ pub struct ContainerResources {
     pub cpu_limit_millis: Option<u64>,
     /// `requests.cpu` in thousandths of a core: the weight among containers without a limit.
     pub cpu_request_millis: Option<u64>,
-    /// `limits.memory` in bytes; `None`: only the node's default limit.
+    /// `limits.memory` in bytes; `None`: only the node's budget.
     pub memory_limit_bytes: Option<u64>,
+    /// `requests.memory` in bytes: a container within it is among the last to end when the node runs out of memory.
+    #[serde(default)]
+    pub memory_request_bytes: Option<u64>,
 }
 
 /// A port in the container's specification.
@@ -160,6 +163,9 @@ pub struct ContainerConfig {
     pub devices: Vec<Device>,
     /// Its resource limits and requests.
     pub resources: ContainerResources,
+    /// Its pod's priority.
+    #[serde(default)]
+    pub priority: i32,
     /// Its ports.
     pub ports: Vec<ContainerPort>,
     /// Whether standard input stays open for attached clients; otherwise it is empty.
@@ -282,6 +288,17 @@ pub enum ContainerEvent {
     Readiness {
         /// Its pod.
         pod: PodRef,
+    },
+    /// It was refused a resource of the node; the user should get an event.
+    Warning {
+        /// Its pod.
+        pod: PodRef,
+        /// Its name in the pod.
+        container: String,
+        /// The event's reason.
+        reason: &'static str,
+        /// The event's message.
+        message: String,
     },
     /// Some events were lost: list again.
     Lagged,

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::devices::Grant;
 use crate::eviction::Eviction;
+use crate::node::reserved::Reserved;
 use crate::services::Services;
 use crate::static_pods;
 
@@ -125,6 +126,8 @@ pub struct Config {
     pub max_pods: u32,
     /// The node's configured capacity.
     pub capacity: Capacity,
+    /// The part of the capacity that is not for pods.
+    pub reserved: Reserved,
     /// The devices that pods may ask for without a device plugin.
     pub devices: Vec<Grant>,
     /// The folder in which device plugins register; `None`: the node accepts none.
@@ -197,6 +200,7 @@ impl Config {
             dns: NodeDns::default(),
             max_pods: 110,
             capacity: Capacity::default(),
+            reserved: Reserved::default(),
             devices: Vec::new(),
             device_plugin_dir: None,
             eviction: Eviction::default(),

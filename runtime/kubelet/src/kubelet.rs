@@ -316,6 +316,9 @@ async fn follow_runtime(manager: Arc<Manager>, mut events: EventStream, shutdown
                 });
             }
             Some(ContainerEvent::Readiness { pod }) => manager.readiness_changed(&pod.uid),
+            Some(ContainerEvent::Warning { pod, container, reason, message }) => {
+                manager.warn(&pod.uid, &container, reason, message);
+            }
             Some(ContainerEvent::Lagged) => match runtime.list_containers(None).await {
                 Ok(all) => {
                     for status in all {

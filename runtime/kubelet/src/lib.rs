@@ -29,3 +29,4 @@ pub mod volumes;
 
 pub use config::{Capacity, ClockSkew, Config, ImageCollection, Periods};
 pub use kubelet::{Kubelet, KubeletError};
+pub use node::reserved::Reserved;

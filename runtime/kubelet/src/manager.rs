@@ -229,6 +229,13 @@ impl Manager {
         }
     }
 
+    /// Records the runtime's warning about a container as an event.
+    pub fn warn(&self, uid: &str, container: &str, reason: &str, message: String) {
+        if let Some(slot) = self.slots.get(uid) {
+            self.context.record_event(&slot.pod(), Some(container), EventType::Warning, reason, message);
+        }
+    }
+
     /// Fails a pod, which then may take `grace` to end.
     pub fn evict(self: &Arc<Self>, slot: &Arc<Slot>, message: String, grace: Duration) {
         let pod = slot.pod();

@@ -115,11 +115,17 @@ async fn bound<S, F: Future<Output = std::io::Result<S>>>(
 }
 
 async fn serve(listener: TcpListener, pod: SocketAddr) {
-    let mut connections = JoinSet::new();
+    let (mut connections, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((client, _)) => drop(connections.spawn(carry(client, pod))),
+                Ok((client, _)) => match share.take(2) {
+                    Some(sockets) => drop(connections.spawn(carry(client, pod, sockets))),
+                    None if share.is_report_due() => {
+                        tracing::warn!(%pod, "a host port refuses clients: it has used up its share of open files");
+                    }
+                    None => {}
+                },
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept connections to a host port");
                     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -130,7 +136,7 @@ async fn serve(listener: TcpListener, pod: SocketAddr) {
     }
 }
 
-async fn carry(mut client: TcpStream, pod: SocketAddr) {
+async fn carry(mut client: TcpStream, pod: SocketAddr, _sockets: sampan_resources::Lease) {
     let carried = async {
         let mut to = TcpStream::connect(pod).await?;
         client.set_nodelay(true)?;
@@ -145,7 +151,7 @@ async fn carry(mut client: TcpStream, pod: SocketAddr) {
 /// Forwards datagrams to the pod. Each client has its own socket to the pod, over which the pod's responses return.
 async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr) {
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    let mut answers = JoinSet::new();
+    let (mut answers, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
     let mut buffer = vec![0; LONGEST];
     loop {
         tokio::select! {
@@ -159,17 +165,19 @@ async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr) {
                 let to = match known {
                     Some(known) => known,
                     None => {
+                        let Some(descriptor) = share.take(1) else { continue };
                         let Ok(new) = towards(pod).await else { continue };
                         let new = Arc::new(new);
                         clients.insert(client, new.clone());
-                        answers.spawn(answer(socket.clone(), new.clone(), client));
+                        let answering = answer(socket.clone(), new.clone(), client);
+                        answers.spawn(async move { (answering.await, descriptor) });
                         new
                     }
                 };
                 // A datagram that cannot be sent is lost, as on any network.
                 drop(to.send(buffer.get(..length).unwrap_or_default()).await);
             }
-            Some(Ok(client)) = answers.join_next() => drop(clients.remove(&client)),
+            Some(Ok((client, _))) = answers.join_next() => drop(clients.remove(&client)),
         }
     }
 }

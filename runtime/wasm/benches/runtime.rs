@@ -105,6 +105,7 @@ impl Bench {
             mounts: vec![],
             devices: vec![],
             resources,
+            priority: 0,
             ports: vec![],
             stdin: false,
             stdin_once: false,

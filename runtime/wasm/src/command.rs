@@ -8,13 +8,13 @@ use futures::FutureExt as _;
 use wasmtime::Store;
 use wasmtime_wasi::I32Exit;
 
+use crate::account::{Accounted, InstanceAccount, enforce};
 use crate::container::Container;
 use crate::cpu::Metered;
 use crate::engine::FUEL_YIELD_INTERVAL;
 use crate::exit::{Ended, classify};
 use crate::guest::{CoreGuest, Guest};
 use crate::launch::{Launch, Stdio};
-use crate::memory::StoreMemory;
 use crate::program::CommandPre;
 
 type Call<'a> = Pin<Box<dyn Future<Output = wasmtime::Result<()>> + Send + 'a>>;
@@ -48,19 +48,22 @@ pub(crate) async fn call(
     };
     // A panic of the host must end the container, not leave it in the running state.
     let call = AssertUnwindSafe(call).catch_unwind();
-    match Metered::new(call, container.cpu.clone()).await {
+    match Metered::new(call, container).await {
         Ok(result) => classify(result),
         Err(_) => Ended::Trap(134, "the host panicked while it ran this guest".to_owned()),
     }
 }
 
-/// Sets up a store so that its guest yields regularly.
+/// A store whose guest yields regularly, and is held to its account.
 ///
 /// # Errors
 /// When the engine has no fuel (a bug of this program).
-pub(crate) fn fuel<T>(store: &mut Store<T>) -> wasmtime::Result<()> {
+pub(crate) fn limited_store<T: Accounted>(engine: &wasmtime::Engine, guest: T) -> wasmtime::Result<Store<T>> {
+    let mut store = Store::new(engine, guest);
+    enforce(&mut store);
     store.set_fuel(u64::MAX)?;
-    store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL))
+    store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL))?;
+    Ok(store)
 }
 
 async fn core(
@@ -69,11 +72,9 @@ async fn core(
     launch: &Launch,
     streams: Stdio,
 ) -> wasmtime::Result<()> {
-    let wasi = launch.wasi(&container.net, streams)?.build_p1();
-    let memory = StoreMemory::new(container.memory.clone());
-    let mut store = Store::new(pre.module().engine(), CoreGuest { wasi, memory });
-    store.limiter(|guest| &mut guest.memory);
-    fuel(&mut store)?;
+    let account = InstanceAccount::command(&container.account, launch.descriptors())?;
+    let wasi = launch.wasi(container, &account, streams)?.build_p1();
+    let mut store = limited_store(pre.module().engine(), CoreGuest { wasi, account })?;
     let instance = pre.instantiate_async(&mut store).await?;
     let start = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
     start.call_async(&mut store, ()).await
@@ -85,13 +86,11 @@ fn component_store(
     launch: &Launch,
     streams: Stdio,
 ) -> wasmtime::Result<Store<Guest>> {
-    let wasi = launch.wasi(&container.net, streams)?.build();
-    let mut guest = Guest::new(wasi, container.clone(), None);
+    let account = InstanceAccount::command(&container.account, launch.descriptors())?;
+    let wasi = launch.wasi(container, &account, streams)?.build();
+    let mut guest = Guest::new(wasi, container.clone(), account);
     guest.number = launch.number;
-    let mut store = Store::new(engine, guest);
-    store.limiter(Guest::memory_limiter);
-    fuel(&mut store)?;
-    Ok(store)
+    limited_store(engine, guest)
 }
 
 async fn p2(

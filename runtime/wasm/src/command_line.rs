@@ -95,6 +95,7 @@ mod tests {
             mounts: vec![],
             devices: vec![],
             resources: sampan_cri::ContainerResources::default(),
+            priority: 0,
             ports: vec![],
             stdin: false,
             stdin_once: false,

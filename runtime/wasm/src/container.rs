@@ -11,6 +11,7 @@ use sampan_cri::{
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use crate::account::Account;
 use crate::cpu::{CpuAccount, Turns};
 use crate::exec::commands::Commands;
 use crate::exec::terminal::Terminal;
@@ -19,7 +20,6 @@ use crate::fs::{self, NameFiles, Plan};
 use crate::host::HostState;
 use crate::launch::{Launch, Stdio, defaults};
 use crate::logs::{Log, Source};
-use crate::memory::MemoryAccount;
 use crate::net::PodNet;
 use crate::output::{ContainerStream, Sessions};
 use crate::pipe::Pipe;
@@ -43,10 +43,10 @@ pub(crate) struct Container {
     pub sessions: Arc<Sessions>,
     /// The line editor of its terminal, if it has one.
     pub terminal: Mutex<Terminal>,
-    /// Its memory.
-    pub memory: Arc<MemoryAccount>,
+    /// Its memory, descriptors and instances.
+    pub account: Arc<Account>,
     /// Its CPU time.
-    pub cpu: Arc<CpuAccount>,
+    pub cpu: CpuAccount,
     /// Cancelled when it is asked to end.
     pub stop: CancellationToken,
     /// Cancelled when it is killed.
@@ -60,7 +60,6 @@ pub(crate) struct Container {
     name_files: NameFiles,
     program: Mutex<Option<Arc<Program>>>,
     launch: OnceCell<Arc<Launch>>,
-    default_memory: u64,
     /// The number of requests that the container has received, if it is an HTTP handler.
     pub requests: Requests,
     /// The state of the interfaces beyond WASI, if its program imports any.
@@ -94,8 +93,8 @@ pub(crate) struct Making {
     pub name_files: NameFiles,
     /// The node's scheduler of CPU turns.
     pub turns: Arc<Turns>,
-    /// The memory limit in bytes if the container has none of its own.
-    pub default_memory: u64,
+    /// Its account.
+    pub account: Arc<Account>,
     /// See [`Container::host`].
     pub host: Option<Box<HostState>>,
 }
@@ -104,7 +103,6 @@ impl Container {
     /// Creates a container without starting it.
     #[must_use]
     pub(crate) fn new(config: ContainerConfig, making: Making) -> Self {
-        let limit = config.resources.memory_limit_bytes.unwrap_or(making.default_memory);
         let stop = CancellationToken::new();
         let stdin = if config.stdin {
             Stdin::new(Pipe::default(), stop.clone(), config.tty)
@@ -112,8 +110,8 @@ impl Container {
             Stdin::closed()
         };
         Self {
-            memory: Arc::new(MemoryAccount::new(limit)),
-            cpu: Arc::new(CpuAccount::new(&config.resources, making.turns)),
+            account: making.account,
+            cpu: CpuAccount::new(&config.resources, making.turns),
             record: Mutex::new(making.record),
             config,
             net: making.net,
@@ -130,7 +128,6 @@ impl Container {
             commands: Commands::default(),
             program: Mutex::new(Some(making.program)),
             launch: OnceCell::new(),
-            default_memory: making.default_memory,
             requests: Requests::default(),
             host: making.host,
         }
@@ -166,8 +163,8 @@ impl Container {
     pub(crate) fn stats(&self) -> ContainerStats {
         ContainerStats {
             cpu_nanos: self.cpu.used(),
-            memory_bytes: self.memory.used(),
-            memory_peak_bytes: self.memory.peak(),
+            memory_bytes: self.account.used(),
+            memory_peak_bytes: self.account.peak(),
             log_bytes: self.log.bytes_on_disk(),
             requests: self
                 .program()
@@ -179,7 +176,7 @@ impl Container {
     /// Changes its resource limits.
     pub(crate) fn limit(&self, resources: &ContainerResources) {
         self.cpu.set(resources);
-        self.memory.set_limit(resources.memory_limit_bytes.unwrap_or(self.default_memory));
+        self.account.set_resources(resources);
     }
 
     /// Its linked image; `None` after its end.
@@ -277,16 +274,17 @@ impl Container {
     /// Waits until the container has to end, and returns the reason. A guest that can notice the stop request
     /// gets its grace period; any other guest is ended at once.
     pub(crate) async fn must_end(&self, notices: impl Fn() -> bool) -> Ended {
+        let stopped = async {
+            self.stop.cancelled().await;
+            if notices() {
+                std::future::pending::<()>().await;
+            }
+        };
         tokio::select! {
             biased;
             () = self.kill.cancelled() => Ended::Killed,
-            () = self.stop.cancelled() => {
-                if !notices() {
-                    return Ended::Stopped;
-                }
-                self.kill.cancelled().await;
-                Ended::Killed
-            }
+            reason = self.account.killed() => Ended::OutOfMemory(reason),
+            () = stopped => Ended::Stopped,
         }
     }
 }

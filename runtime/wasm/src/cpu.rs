@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_cri::ContainerResources;
 
+use crate::container::Container;
 use crate::cpu_clock;
 
 /// How much unused CPU time a limited container may use later, as wall time at its rate.
@@ -168,28 +169,34 @@ impl Deficit {
     }
 }
 
-/// A guest's future whose CPU time is measured and limited by its container's account.
+/// A guest's future: its CPU time is measured and limited, and its container is charged for what it allocates.
 pub(crate) struct Metered<F> {
     inner: Pin<Box<F>>,
     sleep: Option<Pin<Box<tokio::time::Sleep>>>,
-    account: Arc<CpuAccount>,
+    container: Arc<Container>,
     deficit: Deficit,
     /// Whether the guest yielded because its time was over, not because it waits for something.
     busy: bool,
 }
 
 impl<F: Future> Metered<F> {
-    /// Measures `inner` and charges `account`.
-    pub(crate) fn new(inner: F, account: Arc<CpuAccount>) -> Self {
-        Self { inner: Box::pin(inner), sleep: None, account, deficit: Deficit::default(), busy: false }
+    /// Measures `inner` and charges `container`.
+    pub(crate) fn new(inner: F, container: &Arc<Container>) -> Self {
+        Self {
+            inner: Box::pin(inner),
+            sleep: None,
+            container: container.clone(),
+            deficit: Deficit::default(),
+            busy: false,
+        }
     }
 
     fn has_turn(&mut self) -> bool {
         if !self.busy {
             return true;
         }
-        let weight = self.account.weight.load(Relaxed);
-        self.deficit.visit(weight, self.account.turns.visit(weight))
+        let weight = self.container.cpu.weight.load(Relaxed);
+        self.deficit.visit(weight, self.container.cpu.turns.visit(weight))
     }
 
     /// Sleeps until a debt is repaid. The timer is registered here, so that other wake-ups of the guest
@@ -217,8 +224,10 @@ impl<F: Future> Future for Metered<F> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let (polled, used) = cpu_clock::measure(|| me.inner.as_mut().poll(cx));
-        let debt = me.account.charge(used);
+        let account = &me.container.account;
+        let (polled, used) = cpu_clock::measure(|| account.owner().run(|| me.inner.as_mut().poll(cx)));
+        account.node().ran(used);
+        let debt = me.container.cpu.charge(used);
         if polled.is_pending() {
             // A poll of this length ended at a yield point or close to one: the guest is busy.
             me.busy = used > BUSY;

@@ -7,10 +7,9 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy};
+use wasmtime::{Config, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy};
 
-/// How many handler instances may exist on the node at the same time, including warm ones.
-pub const HANDLER_INSTANCES: u32 = 1_000;
+use crate::layout::Layout;
 
 /// Fuel between two yield points of a guest: so much that yielding costs nothing, so little
 /// (a fraction of a millisecond) that guests can share a thread and a CPU limit can be enforced.
@@ -21,7 +20,7 @@ pub const FUEL_YIELD_INTERVAL: u64 = 1_000_000;
 pub enum EngineClass {
     /// Long-lived instances, memory on demand.
     Command,
-    /// `wasi:http` instances: pooled, warm memory kept. It has no asynchronous functions, for which wasmtime would
+    /// `wasi:http` instances, pooled. It has no asynchronous functions, for which wasmtime would
     /// track a task around every call to the host.
     Handler,
     /// The same with asynchronous functions, as WASI 0.3 has them.
@@ -36,6 +35,13 @@ pub fn config(class: EngineClass) -> Config {
     // Epochs would need a thread that ticks, and both together cost half as much again as either.
     config.consume_fuel(true);
     config.concurrency_support(class != EngineClass::Handler);
+    let layout = Layout::of_this_process();
+    if layout.bounded.is_some() {
+        config
+            .memory_reservation(layout.reservation())
+            .memory_reservation_for_growth(layout.reservation_for_growth())
+            .memory_guard_size(64 << 10);
+    }
     config
 }
 
@@ -60,13 +66,14 @@ impl Tier {
     }
 }
 
-fn pool() -> PoolingAllocationConfig {
+/// A pool that keeps no pages of ended instances: no account would have them.
+fn pool(instances: u32) -> PoolingAllocationConfig {
     let mut pool = PoolingAllocationConfig::new();
-    pool.total_component_instances(HANDLER_INSTANCES)
-        .total_core_instances(HANDLER_INSTANCES * 4)
-        .total_memories(HANDLER_INSTANCES * 2)
-        .total_tables(HANDLER_INSTANCES * 4)
-        .total_stacks(HANDLER_INSTANCES * 4)
+    pool.total_component_instances(instances)
+        .total_core_instances(instances * 64)
+        .total_memories(instances * 2)
+        .total_tables(instances * 4)
+        .total_stacks(instances * 4)
         .max_memories_per_module(4)
         .max_tables_per_module(8)
         // Interpreters compiled to WebAssembly have large tables and instance records.
@@ -74,17 +81,16 @@ fn pool() -> PoolingAllocationConfig {
         .max_core_instance_size(8 << 20)
         .max_component_instance_size(8 << 20)
         .max_memory_size(4 << 30)
-        .max_unused_warm_slots(64)
-        .linear_memory_keep_resident(1 << 20)
-        .table_keep_resident(64 << 10)
-        .decommit_batch_size(16)
-        .pagemap_scan(Enabled::Auto);
+        .max_unused_warm_slots(64);
     pool
 }
 
-/// An engine with a pool; `None` if the address space is too small for one.
+/// An engine with a pool; `None` if the address space is too small for one: a pooled memory cannot outgrow its slot.
 fn pooled(class: EngineClass) -> Option<Engine> {
-    let engine = Engine::new(config(class).allocation_strategy(InstanceAllocationStrategy::Pooling(pool())));
+    let layout = Some(Layout::of_this_process()).filter(|layout| layout.bounded.is_none())?;
+    let pool = InstanceAllocationStrategy::Pooling(pool(u32::try_from(layout.handlers).ok()?));
+    // Zeroing a stack returns its pages to the kernel.
+    let engine = Engine::new(config(class).async_stack_zeroing(true).allocation_strategy(pool));
     engine.inspect_err(|error| tracing::warn!(error = %format!("{error:#}"), "no pool of instances: handlers start slower")).ok()
 }
 
@@ -105,8 +111,8 @@ pub struct Engines {
 }
 
 impl Engines {
-    /// Creates the engines. If the address space is too small for the pool (because of a limit on
-    /// virtual memory), handlers allocate their memory on demand too; see [`Engines::pooled`].
+    /// Creates the engines. If the address space is too small for a pool,
+    /// handlers allocate their memory on demand too; see [`Engines::pooled`].
     ///
     /// # Errors
     /// When wasmtime does not support this machine.

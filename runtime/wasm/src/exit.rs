@@ -6,7 +6,7 @@ use sampan_cri::ContainerExit;
 use wasmtime::Trap;
 use wasmtime_wasi::I32Exit;
 
-use crate::memory::OutOfMemory;
+use crate::account::OutOfMemory;
 
 /// The exit code of a container that was killed or ran out of memory.
 pub(crate) const KILLED: i32 = 137;
@@ -18,7 +18,7 @@ pub(crate) const TERMINATED: i32 = 143;
 pub(crate) enum Ended {
     /// It exited with a code.
     Code(i32),
-    /// It exceeded its memory limit.
+    /// It exceeded its memory limit, or the node's.
     OutOfMemory(String),
     /// It trapped: the code, and the trap's text.
     Trap(i32, String),
@@ -97,7 +97,7 @@ mod tests {
             (Ok(()), 0, "Completed"),
             (Err(I32Exit(0).into()), 0, "Completed"),
             (Err(I32Exit(3).into()), 3, "Error"),
-            (Err(OutOfMemory { limit: 1, wanted: 2 }.into()), 137, "OOMKilled"),
+            (Err(OutOfMemory(String::new()).into()), 137, "OOMKilled"),
             (Err(Trap::StackOverflow.into()), 139, "Error"),
             (Err(Trap::UnreachableCodeReached.into()), 134, "Error"),
             (Err(wasmtime::Error::msg("host")), 134, "Error"),

@@ -1,16 +1,15 @@
-//! The state of a guest's store: its WASI context, its memory limits, and its container.
+//! The state of a guest's store: its WASI context, its account, and its container.
 
 use std::sync::Arc;
 
-use tokio::sync::OwnedSemaphorePermit;
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
+use crate::account::{Accounted, InstanceAccount};
 use crate::container::Container;
 use crate::exec::commands::MAIN;
-use crate::memory::StoreMemory;
 use crate::net::PodNet;
 use crate::outgoing::Outgoing;
 
@@ -26,19 +25,18 @@ pub(crate) struct Guest {
     pub number: u32,
     /// The hooks of its HTTP requests.
     pub outgoing: Outgoing,
-    memory: StoreMemory,
-    _slot: Option<OwnedSemaphorePermit>,
+    /// What it holds.
+    pub account: InstanceAccount,
 }
 
 impl Guest {
-    /// A guest of a container; `slot` is its slot in the instance pool.
+    /// A guest of a container.
     #[must_use]
-    pub(crate) fn new(wasi: WasiCtx, container: Arc<Container>, slot: Option<OwnedSemaphorePermit>) -> Self {
+    pub(crate) fn new(wasi: WasiCtx, container: Arc<Container>, account: InstanceAccount) -> Self {
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_RESOURCES);
-        let memory = StoreMemory::new(container.memory.clone());
         let outgoing = Outgoing { container, next: None };
-        Self { wasi, table, http: WasiHttpCtx::new(), number: MAIN, outgoing, memory, _slot: slot }
+        Self { wasi, table, http: WasiHttpCtx::new(), number: MAIN, outgoing, account }
     }
 
     /// The guest's container.
@@ -58,10 +56,12 @@ impl Guest {
     pub(crate) fn net(&self) -> &Arc<PodNet> {
         &self.container().net
     }
+}
 
-    /// The limiter of the guest's memories and tables.
-    pub(crate) fn memory_limiter(&mut self) -> &mut dyn wasmtime::ResourceLimiter {
-        &mut self.memory
+impl Accounted for Guest {
+    #[inline]
+    fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
+        (&mut self.account, &mut self.table)
     }
 }
 
@@ -83,6 +83,12 @@ impl WasiHttpView for Guest {
 pub(crate) struct CoreGuest {
     /// Preview 1.
     pub wasi: WasiP1Ctx,
-    /// The limiter of the guest's memories and tables.
-    pub memory: StoreMemory,
+    /// What it holds.
+    pub account: InstanceAccount,
+}
+
+impl Accounted for CoreGuest {
+    fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
+        (&mut self.account, self.wasi.ctx().table)
+    }
 }

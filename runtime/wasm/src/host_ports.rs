@@ -7,6 +7,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use sampan_cri::{ContainerConfig, ContainerPort};
 use tokio::io::copy_bidirectional;
@@ -14,6 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::account::Account;
 use crate::net::PodNet;
 
 /// The port of a handler that declares no ports.
@@ -94,13 +96,13 @@ pub(crate) struct Forwards {
 ///
 /// # Errors
 /// When an address is not available; then nothing is forwarded.
-pub(crate) fn forward(pairs: &[(SocketAddr, SocketAddr)]) -> io::Result<Forwards> {
+pub(crate) fn forward(pairs: &[(SocketAddr, SocketAddr)], account: &Arc<Account>) -> io::Result<Forwards> {
     let bound = pairs.iter().map(|(from, to)| Ok((bind(*from)?, *to)));
     let forwards = Forwards { stop: CancellationToken::new(), tasks: TaskTracker::new() };
     for (listener, target) in bound.collect::<io::Result<Vec<_>>>()? {
-        let (stop, tasks) = (forwards.stop.clone(), forwards.tasks.clone());
+        let (stop, tasks, account) = (forwards.stop.clone(), forwards.tasks.clone(), account.clone());
         forwards.tasks.spawn(async move {
-            stop.run_until_cancelled(accept(listener, target, &stop, &tasks)).await;
+            stop.run_until_cancelled(accept(listener, target, &account, &stop, &tasks)).await;
         });
     }
     Ok(forwards)
@@ -115,12 +117,21 @@ impl Forwards {
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, stop: &CancellationToken, tasks: &TaskTracker) {
+async fn accept(
+    listener: TcpListener,
+    target: SocketAddr,
+    account: &Account,
+    stop: &CancellationToken,
+    tasks: &TaskTracker,
+) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
+                // At the container's cap, the connection is closed.
+                let Ok(sockets) = account.take_descriptors(2) else { continue };
                 let stop = stop.clone();
                 tasks.spawn(async move {
+                    let _sockets = sockets;
                     if let Some(Err(error)) = stop.run_until_cancelled(carry(stream, target)).await {
                         tracing::debug!(%target, %error, "a forwarded connection ended early");
                     }
@@ -143,8 +154,6 @@ async fn carry(mut stream: TcpStream, target: SocketAddr) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use sampan_cri::{PodRef, SandboxConfig};
 
     use super::*;

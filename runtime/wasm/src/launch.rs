@@ -1,16 +1,15 @@
 //! The data that a container's instances are started with: built for the first instance, then shared.
 
-use std::sync::Arc;
-
 use sampan_cri::ContainerConfig;
 use wasmtime_wasi::cli::StdoutStream;
 use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
+use crate::account::InstanceAccount;
 use crate::artifact::ImageConfig;
 use crate::command_line::{ImageDefaults, arguments, environment, working_directory};
+use crate::container::Container;
 use crate::exec::commands::MAIN;
 use crate::fs::Materialised;
-use crate::net::PodNet;
 use crate::stdin::Stdin;
 
 /// The standard streams of an instance.
@@ -100,15 +99,28 @@ impl Launch {
         &self.working_dir
     }
 
+    /// How many descriptors a WASI context opens.
+    pub(crate) fn descriptors(&self) -> u64 {
+        self.files.preopens.len() as u64
+    }
+
     /// A fresh WASI context.
     ///
     /// # Errors
     /// When a directory cannot be opened.
-    pub(crate) fn wasi(&self, net: &Arc<PodNet>, streams: Stdio) -> wasmtime::Result<WasiCtxBuilder> {
+    pub(crate) fn wasi(
+        &self,
+        container: &Container,
+        account: &InstanceAccount,
+        streams: Stdio,
+    ) -> wasmtime::Result<WasiCtxBuilder> {
         let mut builder = WasiCtxBuilder::new();
         builder
             .args(&self.arguments)
             .envs(&self.environment)
+            .max_random_size(
+                wasmtime_wasi::random::DEFAULT_MAX_SIZE.min(container.account.node().largest_copy() as u64),
+            )
             .initial_cwd(&self.working_dir)
             .stdin(streams.stdin)
             .stdout(streams.stdout)
@@ -117,7 +129,7 @@ impl Launch {
             let permissions = if directory.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
             builder.preopened_dir(&directory.host, &directory.guest, permissions)?;
         }
-        net.configure(&mut builder);
+        container.net.configure(&mut builder, account.connection_gate());
         Ok(builder)
     }
 }

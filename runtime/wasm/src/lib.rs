@@ -8,6 +8,7 @@ pub mod engine;
 pub mod images;
 pub mod runtime;
 
+mod account;
 mod command;
 mod command_line;
 mod container;
@@ -22,8 +23,8 @@ mod host;
 mod host_ports;
 mod hot;
 mod launch;
+mod layout;
 mod logs;
-mod memory;
 mod net;
 mod node;
 mod outgoing;
@@ -38,6 +39,8 @@ mod tls;
 mod together;
 mod toolbox;
 
+pub use account::Budget;
+pub use account::heap::{CountingAllocator, is_counted as has_counting_allocator};
 pub use artifact::compile_child_main;
 pub use handler::{HandlerCall, HandlerSettings};
 pub use hot::HotCode;

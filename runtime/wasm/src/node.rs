@@ -1,22 +1,11 @@
-//! The machine's limits on memory maps and open files, raised if this process is allowed to.
+//! How many pods the runtime can run, by the machine's limits. Pure.
 
-use std::fs;
-use std::path::Path;
+use sampan_resources::limits::GUARANTEED_DESCRIPTORS;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use crate::layout::Layout;
 
-/// So many maps are enough for all pods that fit into the address space.
-const SUFFICIENT_MAPS: u64 = 1_048_576;
-/// The maps that the process needs without any guests.
-const OWN_MAPS: u64 = 5_000;
-/// The maps of one running command.
-const MAPS_PER_POD: u64 = 7;
-/// The open files that the process needs without any pods.
-const OWN_FILES: u64 = 500;
-/// The open files of one pod: a listening socket or a log, and some reserve.
-const FILES_PER_POD: u64 = 3;
-/// How many pods with 4 GiB of reserved address space each fit into the address space.
-const ADDRESS_SPACE_PODS: u64 = 20_000;
+/// The memory of an idle pod in the node, the control plane and the kernel together, with some reserve.
+const MEMORY_PER_POD: u64 = 256 << 10;
 
 /// The machine's capacity for pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,51 +16,28 @@ pub struct NodeFacts {
     pub warnings: Vec<String>,
 }
 
-/// Reads the machine's limits; with `tune` it first raises them if it may.
-#[must_use]
-pub(crate) fn prepare(tune: bool) -> NodeFacts {
-    let path = Path::new("/proc/sys/vm/max_map_count");
-    let read = || fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok());
-    let mut maps = read();
-    if tune
-        && maps.is_some_and(|maps| maps < SUFFICIENT_MAPS)
-        && fs::write(path, SUFFICIENT_MAPS.to_string()).is_ok()
-    {
-        maps = read();
-    }
-    let mut files = getrlimit(Resource::Nofile);
-    if files.current != files.maximum {
-        let raised = Rlimit { current: files.maximum, maximum: files.maximum };
-        if setrlimit(Resource::Nofile, raised).is_ok() {
-            files = getrlimit(Resource::Nofile);
-        }
-    }
-    facts(maps, files.current)
-}
-
-/// The capacity that follows from the limits; `None` means no limit.
-fn facts(maps: Option<u64>, files: Option<u64>) -> NodeFacts {
-    let mut facts = NodeFacts { max_pods: ADDRESS_SPACE_PODS, warnings: vec![] };
-    let mut cap = |limit: u64, own: u64, each: u64, what: &str, how: &str| {
-        let pods = limit.saturating_sub(own) / each;
-        if pods < facts.max_pods {
-            facts.max_pods = pods;
-            facts.warnings.push(format!("{what} is {limit}: at most {pods} pods; {how}"));
-        }
-    };
-    if let Some(maps) = maps {
-        cap(
-            maps,
-            OWN_MAPS,
-            MAPS_PER_POD,
+/// The capacity that follows from the address space, `maps` memory maps, and the budget's descriptors and memory.
+pub(crate) fn facts(layout: &Layout, maps: u64, descriptors: u64, memory: u64) -> NodeFacts {
+    // A sixth of the commands is kept for `kubectl exec`, probes and hooks.
+    let pods = |commands: u64| commands - commands / 6;
+    let limits = [
+        (memory / MEMORY_PER_POD, "the allocatable memory", "give sampan more, or lower --kube-reserved"),
+        (
+            pods(layout.commands),
+            "the address space",
+            "raise 'ulimit -v', or use a kernel with 48 address bits",
+        ),
+        (
+            pods(layout.commands_within(maps)),
             "vm.max_map_count",
             "raise it with: sysctl vm.max_map_count=1048576",
-        );
-    }
-    if let Some(files) = files {
-        cap(files, OWN_FILES, FILES_PER_POD, "the limit of open files", "raise it with: ulimit -n 1048576");
-    }
-    facts
+        ),
+        (descriptors / GUARANTEED_DESCRIPTORS, "the limit of open files", "raise it with: ulimit -n 1048576"),
+    ];
+    let max_pods = limits.iter().map(|(pods, ..)| *pods).min().unwrap_or(0);
+    let tightest = limits.iter().filter(|(pods, ..)| *pods == max_pods);
+    let warnings = tightest.map(|(pods, limit, cure)| format!("{limit} allows at most {pods} pods; {cure}"));
+    NodeFacts { max_pods, warnings: warnings.collect() }
 }
 
 #[cfg(test)]
@@ -80,13 +46,18 @@ mod tests {
 
     #[test]
     fn the_tightest_limit_caps_the_pods_and_is_named() {
-        let stock = facts(Some(65_530), Some(1_048_576));
-        assert_eq!(stock.max_pods, 8_647);
-        assert!(stock.warnings[0].contains("vm.max_map_count"));
-        assert_eq!(facts(Some(1_048_576), None), NodeFacts { max_pods: 20_000, warnings: vec![] });
-        let files = facts(Some(1_048_576), Some(1024));
-        assert_eq!(files.max_pods, 174);
-        assert!(files.warnings[0].contains("open files"));
-        assert_eq!(facts(Some(100), Some(100)).max_pods, 0);
+        let (large, pi) = (Layout::plan(1 << 47, 24 << 30, 65_530), Layout::plan(1 << 39, 4 << 30, 65_530));
+        for (layout, maps, descriptors, memory, expected, limit) in [
+            (large, 1 << 20, 300_000, 24 << 30, 20_834, "address space"),
+            (large, 65_530, 300_000, 24 << 30, 5_182, "vm.max_map_count"),
+            (pi, 65_530, 60_000, 4 << 30, 1_103, "address space"),
+            (large, 1 << 20, 820, 24 << 30, 117, "open files"),
+            (large, 1 << 20, 820, 25 << 20, 100, "memory"),
+            (large, 100, 820, 25 << 20, 0, "vm.max_map_count"),
+        ] {
+            let facts = facts(&layout, maps, descriptors, memory);
+            assert_eq!(facts.max_pods, expected, "{limit}");
+            assert!(facts.warnings[0].contains(limit), "{facts:?}");
+        }
     }
 }

@@ -22,6 +22,7 @@ use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use self::body::Timed;
+use crate::account::heap::Owner;
 use crate::container::Container;
 use crate::net::{MadeBy, PodNet, ResolveError};
 use crate::tls::Settings;
@@ -64,7 +65,10 @@ impl WasiHttpHooks for Outgoing {
         _processed: Box<dyn Future<Output = Result<(), Error>> + Send>,
     ) -> Box<dyn Future<Output = Sent> + Send> {
         let (container, next) = (self.container.clone(), self.next.take().unwrap_or_default());
-        Box::new(async move {
+        // wasmtime runs the request and its connection in tasks of their own.
+        let owner = container.account.owner();
+        Box::new(owner.poll(async move {
+            let socket = container.account.take_descriptors(1).map_err(|_| Error::ConnectionLimitReached)?;
             let mut request = request;
             if let Some(host) = next.host {
                 request.headers_mut().insert(http::header::HOST, host);
@@ -74,8 +78,14 @@ impl WasiHttpHooks for Outgoing {
             } else if let Some(roots) = api_server::authorities(&container, request.uri()).await {
                 request.extensions_mut().insert(configure(&Settings::trusting(roots))?);
             }
-            send(container.net.clone(), request, options.unwrap_or_default()).await
-        })
+            let (response, driver) =
+                send(container.net.clone(), request, options.unwrap_or_default()).await?;
+            let driver: Driver = Box::new(owner.poll(async move {
+                let _socket = socket;
+                Box::into_pin(driver).await
+            }));
+            Ok((response, driver))
+        }))
     }
 }
 
@@ -197,7 +207,7 @@ fn tls_config() -> Result<Arc<ClientConfig>, Error> {
     if let Some(config) = CONFIG.get() {
         return Ok(config.clone());
     }
-    let config = configure(&Settings::default())?;
+    let config = Owner::NODE.run(|| configure(&Settings::default()))?;
     Ok(CONFIG.get_or_init(|| config).clone())
 }
 

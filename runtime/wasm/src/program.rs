@@ -9,6 +9,7 @@ use wasmtime::component;
 use wasmtime_wasi::{I32Exit, p1};
 use wasmtime_wasi_http::handler::ProxyPre;
 
+use crate::account;
 use crate::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig};
 use crate::engine::{EngineClass, Engines, Tier};
 use crate::guest::{CoreGuest, Guest};
@@ -156,6 +157,8 @@ fn component_linker(engine: &wasmtime::Engine, hot: HotCode) -> wasmtime::Result
         wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
     }
     net::add_to_linker(&mut linker)?;
+    account::add_to_linker(linker.allow_shadowing(true))?;
+    linker.allow_shadowing(false);
     Ok(linker)
 }
 
@@ -167,6 +170,7 @@ fn core_linker(engine: &wasmtime::Engine) -> wasmtime::Result<wasmtime::Linker<C
     linker.func_wrap("wasi_snapshot_preview1", "proc_exit", |code: i32| -> wasmtime::Result<()> {
         Err(I32Exit(code & 0xff).into())
     })?;
+    account::add_to_core_linker(&mut linker)?;
     linker.allow_shadowing(false);
     Ok(linker)
 }

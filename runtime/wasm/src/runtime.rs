@@ -20,16 +20,19 @@ use sampan_cri::{
     ContainerStats, ContainerStatus, EventStream, RuntimeError, SandboxConfig, SandboxId, SandboxStatus,
     Streams,
 };
-use tokio::sync::{Semaphore, broadcast};
+use sampan_resources::limits;
+use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
+use crate::account::{Budget, NodeAccount};
 use crate::artifact::{Artifact, Digest};
 use crate::container::Container;
 use crate::cpu::Turns;
-use crate::engine::{Engines, HANDLER_INSTANCES};
+use crate::engine::Engines;
 use crate::exit::Ended;
 use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
 use crate::hot::HotCode;
+use crate::layout::Layout;
 use crate::logs::Rotation;
 use crate::net::{HostNetwork, PodConnectivity, PodNet};
 use crate::node::{self, NodeFacts};
@@ -91,6 +94,8 @@ pub struct RuntimeConfig {
     pub threads: usize,
     /// Whether limits of the machine (`vm.max_map_count`) may be raised.
     pub tune_host: bool,
+    /// What all guests together may have.
+    pub budget: Budget,
     /// The code that each HTTP request runs.
     pub hot: HotCode,
 }
@@ -108,6 +113,7 @@ impl RuntimeConfig {
             host_addresses: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
             threads: std::thread::available_parallelism().map_or(1, usize::from),
             tune_host: true,
+            budget: Budget::default(),
             hot: HotCode::compiled_by_caller(),
         }
     }
@@ -144,13 +150,11 @@ struct Inner {
     threads: GuestThreads,
     handler_addresses: HandlerAddresses,
     turns: Arc<Turns>,
-    slots: Arc<Semaphore>,
-    running: Arc<start::Running>,
+    account: Arc<NodeAccount>,
     recent: exec::Recent,
     tables: Mutex<Tables>,
     events: broadcast::Sender<ContainerEvent>,
     facts: NodeFacts,
-    default_memory: u64,
     started_at: SystemTime,
 }
 
@@ -189,7 +193,13 @@ impl WasmRuntime {
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
             GuestThreads::start(config.threads).map_err(io_error("starting the guests' threads"))?;
-        let facts = node::prepare(config.tune_host);
+        if config.tune_host {
+            limits::raise_memory_maps();
+        }
+        let (layout, maps, budget) =
+            (Layout::of_this_process(), limits::memory_maps(), config.budget.clone());
+        let facts = node::facts(&layout, maps, budget.descriptors.capacity(), budget.memory);
+        let account = NodeAccount::new(budget, layout, layout.commands.min(layout.commands_within(maps)));
         let inner = Inner {
             handlers: Arc::new(config.handlers.clone()),
             engines,
@@ -199,13 +209,11 @@ impl WasmRuntime {
             threads,
             handler_addresses: HandlerAddresses::default(),
             turns: Arc::default(),
-            slots: Arc::new(Semaphore::new(HANDLER_INSTANCES as usize)),
-            running: Arc::default(),
+            account: Arc::new(account),
             recent: exec::Recent::default(),
             tables: Mutex::new(tables),
             events: broadcast::channel(1024).0,
             facts,
-            default_memory: total_memory(),
             started_at: SystemTime::now(),
             config,
         };
@@ -497,12 +505,6 @@ fn random_id() -> Result<String, RuntimeError> {
     let mut bytes = [0_u8; 32];
     getrandom::fill(&mut bytes).map_err(|error| RuntimeError::Exhausted { why: error.to_string() })?;
     Ok(sampan_util::hex::encode(&bytes))
-}
-
-/// The machine's memory in bytes: the limit of containers that have none of their own.
-fn total_memory() -> u64 {
-    let info = rustix::system::sysinfo();
-    (info.totalram as u64).saturating_mul(u64::from(info.mem_unit).max(1))
 }
 
 #[cfg(test)]

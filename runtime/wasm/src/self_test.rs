@@ -1,52 +1,122 @@
-//! Tests whether WebAssembly runs on this machine, with a minimal module.
+//! Tests whether pods run on this machine: it compiles, loads and runs a built-in image as a node would.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
 
-use wasmtime::{Instance, Module, Store};
+use futures::StreamExt as _;
+use sampan_cri::{
+    ContainerConfig, ContainerEvent, ContainerRuntime as _, ContainerState, ImageError, ImageService as _,
+    PodRef, RuntimeError, SandboxConfig,
+};
 
-use crate::engine::{EngineClass, EngineError, Engines};
+use crate::artifact::Compiler;
+use crate::engine::{EngineError, Engines};
+use crate::images::{ImageStore, OpenError};
+use crate::node::NodeFacts;
+use crate::{Budget, RuntimeConfig, WasmRuntime};
 
-/// `(module (func (export "answer") (result i32) i32.const 42))`.
-const ANSWER: &[u8] = b"\0asm\x01\0\0\0\x01\x05\x01\x60\0\x01\x7f\x03\x02\x01\0\x07\x0a\x01\x06answer\0\0\x0a\x06\x01\x04\0\x41\x2a\x0b";
+const IMAGE: &str = "sampan/hello";
 
-/// Why WebAssembly does not run here.
+/// Why pods do not run here.
 #[derive(Debug, thiserror::Error)]
 pub enum SelfTestError {
     /// The engine does not start.
     #[error("the engine does not start")]
     Engine(#[from] EngineError),
-    /// The module does not compile or run.
-    #[error("{0}")]
-    Module(String),
+    /// The directory cannot hold images.
+    #[error(transparent)]
+    Store(#[from] OpenError),
+    /// The image cannot be compiled or loaded.
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    /// The container cannot be started.
+    #[error(transparent)]
+    Runtime(#[from] RuntimeError),
+    /// The container failed.
+    #[error("the container failed: {0}")]
+    Container(String),
 }
 
-/// Compiles and runs a module; returns how long that took.
+/// Runs a container with its files in `directory`, which must be empty; returns the machine's capacity for pods.
 ///
 /// # Errors
-/// When WebAssembly does not run on this machine.
-pub fn self_test() -> Result<Duration, SelfTestError> {
+/// When pods do not run on this machine.
+pub async fn self_test(
+    directory: &Path,
+    compiler: Compiler,
+    budget: Budget,
+) -> Result<NodeFacts, SelfTestError> {
     let engines = Engines::new()?;
-    let begin = Instant::now();
-    let answer = run(&engines).map_err(|error| SelfTestError::Module(format!("{error:#}")))?;
-    match answer {
-        42 => Ok(begin.elapsed()),
-        other => Err(SelfTestError::Module(format!("the module returned {other} instead of 42"))),
+    let images = Arc::new(ImageStore::open(&directory.join("images"), engines.clone(), compiler)?);
+    let config = RuntimeConfig { tune_host: false, budget, ..RuntimeConfig::new(directory.join("runtime")) };
+    let runtime = WasmRuntime::new(config, engines, images.clone())?;
+    let image = images.pull(IMAGE, &[]).await?;
+    images.prepare(&image.id).await?;
+    let sandbox = runtime.run_sandbox(sandbox(directory)).await?;
+    let (id, mut events) = (runtime.create_container(&sandbox, container(image.id)).await?, runtime.events());
+    runtime.start_container(&id).await?;
+    while events.next().await.is_some_and(|event| !matches!(event, ContainerEvent::Exited { .. })) {}
+    match runtime.container_status(&id).await?.state {
+        ContainerState::Exited(exit) if exit.code == 0 => Ok(runtime.facts().clone()),
+        ContainerState::Exited(exit) => {
+            Err(SelfTestError::Container(format!("{}: {}", exit.reason, exit.message)))
+        }
+        _ => Err(SelfTestError::Container("it has not ended".to_owned())),
     }
 }
 
-fn run(engines: &Engines) -> wasmtime::Result<i32> {
-    let engine = engines.get(EngineClass::Command);
-    let module = Module::new(engine, ANSWER)?;
-    let mut store = Store::new(engine, ());
-    store.set_fuel(10_000)?;
-    let instance = Instance::new(&mut store, &module, &[])?;
-    instance.get_typed_func::<(), i32>(&mut store, "answer")?.call(&mut store, ())
+fn sandbox(directory: &Path) -> SandboxConfig {
+    SandboxConfig {
+        pod: PodRef { namespace: "default".into(), name: "check".into(), uid: "check".into() },
+        attempt: 0,
+        hostname: "check".into(),
+        addresses: vec![Ipv4Addr::LOCALHOST.into()],
+        host_network: false,
+        log_directory: directory.join("logs"),
+        host_aliases: Vec::new(),
+        dns: Default::default(),
+        linux: Default::default(),
+    }
+}
+
+fn container(image_id: String) -> ContainerConfig {
+    ContainerConfig {
+        name: "check".into(),
+        attempt: 0,
+        image_id,
+        image: IMAGE.into(),
+        command: Vec::new(),
+        args: Vec::new(),
+        env: Vec::new(),
+        working_dir: None,
+        mounts: Vec::new(),
+        devices: Vec::new(),
+        resources: Default::default(),
+        priority: 0,
+        ports: Vec::new(),
+        stdin: false,
+        stdin_once: false,
+        tty: false,
+        read_only_root: false,
+        log_path: "check/0.log".into(),
+        annotations: BTreeMap::new(),
+        linux: Default::default(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn this_machine_runs_webassembly() {
-        super::self_test().unwrap();
+    use super::*;
+
+    #[tokio::test]
+    async fn it_fails_where_a_pod_would() {
+        let directory = tempfile::tempdir().unwrap();
+        let facts = self_test(directory.path(), Compiler::InProcess, Budget::default()).await.unwrap();
+        assert!(facts.max_pods > 0);
+        let tiny = Budget { memory: 1 << 10, ..Budget::default() };
+        let error = self_test(directory.path(), Compiler::InProcess, tiny).await.unwrap_err();
+        assert!(error.to_string().contains("OOMKilled: the node is out of memory"), "{error}");
     }
 }

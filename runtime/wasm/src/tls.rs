@@ -39,7 +39,7 @@ impl Settings {
     }
 
     /// The bytes of its certificates and keys.
-    pub(crate) fn size(&self) -> usize {
+    fn size(&self) -> usize {
         let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
         self.authorities.iter().chain(identity).map(Vec::len).sum()
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use sampan_kubelet::Reserved;
 use sampan_kubelet::devices::Grant;
 
 /// Options about the pods of this machine's node.
@@ -21,8 +22,15 @@ pub(crate) struct PodArgs {
     /// [default: /var/lib/kubelet/device-plugins if the node runs Linux containers]
     #[arg(long, value_name = "PATH")]
     pub(crate) device_plugin_dir: Option<PathBuf>,
+    /// Resources that are kept for sampan itself: cpu, memory, ephemeral-storage
+    /// [default: memory of 20Mi and an eighth of the machine's, at most 256Mi]
+    #[arg(long, value_name = "RESOURCE=AMOUNT,...", value_parser = Reserved::parse)]
+    pub(crate) kube_reserved: Option<Reserved>,
+    /// Resources that are kept for the machine's other programs: cpu=200m,memory=64Mi
+    #[arg(long, value_name = "RESOURCE=AMOUNT,...", value_parser = Reserved::parse)]
+    pub(crate) system_reserved: Option<Reserved>,
     /// Evict pods immediately below these amounts
-    /// [default: memory.available<100Mi,nodefs.inodesFree<5%, and a tenth of the disks, at most 2Gi]
+    /// [default: a tenth of the memory, at most 100Mi; a tenth of the disks, at most 2Gi; nodefs.inodesFree<5%]
     #[arg(long, value_name = "SIGNAL<AMOUNT,...")]
     pub(crate) eviction_hard: Option<String>,
     /// Evict pods if less than these amounts were free for a while

@@ -1,21 +1,31 @@
-//! `sampan check`: what works on this machine, what does not, and why. Changes nothing.
+//! `sampan check`: what works on this machine, what does not, and why. Leaves nothing behind.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use sampan_join::JoinError;
+use sampan_kubelet::Reserved;
+use sampan_kubelet::eviction::Eviction;
+use sampan_resources::Memory;
+use sampan_wasm::Budget;
+use sampan_wasm::artifact::Compiler;
 
 use crate::args::CheckArgs;
-use crate::data_dir;
 use crate::error::CommandError;
 use crate::server::SERVER_FILE;
 use crate::settings::Mode;
+use crate::{data_dir, pod_settings};
 
 /// How long a server on this machine may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);
+
+/// The memory that a server with a few pods needs, in bytes.
+const MIN_AVAILABLE: u64 = 48 << 20;
+/// A machine that can run fewer pods than a kubelet does by default gets a warning.
+const FEW_PODS: u64 = 110;
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,16 +61,19 @@ fn bad(what: &'static str, detail: impl Into<String>) -> Finding {
 pub(super) fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
     let mode = if rustix::process::geteuid().is_root() { Mode::Server } else { Mode::Dev };
     let data_dir = data_dir::choose(mode, args.data.data_dir)?;
+    let machine = sampan_resources::memory();
+    let reserved = Reserved::total(Reserved::default(), Reserved::default(), machine.total);
+    let budget = pod_settings::budget(&reserved, &Eviction::default());
     let findings = [
         kernel(),
         clock(SystemTime::now()),
-        memory(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default()),
+        memory(machine, budget.memory),
         data_directory(&data_dir),
         port(args.https_listen_port, &data_dir),
         pod_addresses(),
         low_ports(&proc_sys("net/ipv4/ip_unprivileged_port_start")),
         memory_maps(&proc_sys("vm/max_map_count")),
-        compiler(),
+        pod(&data_dir, budget),
         linux_containers(),
         kubectl(),
     ];
@@ -107,18 +120,15 @@ fn clock(now: SystemTime) -> Finding {
     }
 }
 
-fn memory(meminfo: &str) -> Finding {
-    let kib = |name: &str| -> Option<u64> {
-        meminfo.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
-    };
-    match kib("MemAvailable:") {
-        Some(available) if available >= 128 * 1024 => {
-            good("memory", format!("{} MiB free", available / 1024))
+fn memory(Memory { total, available }: Memory, allocatable: u64) -> Finding {
+    let detail =
+        format!("{} MiB, {} MiB available, {} MiB for pods", total >> 20, available >> 20, allocatable >> 20);
+    match (total, available) {
+        (0, _) => less("memory", "/proc/meminfo does not say"),
+        (_, ..MIN_AVAILABLE) => {
+            less("memory", format!("{detail}; a server needs {} MiB", MIN_AVAILABLE >> 20))
         }
-        Some(available) => {
-            less("memory", format!("only {} MiB free; 128 MiB make a useful node", available / 1024))
-        }
-        None => less("memory", "/proc/meminfo does not say"),
+        _ => good("memory", detail),
     }
 }
 
@@ -206,12 +216,25 @@ fn memory_maps(count: &str) -> Finding {
     }
 }
 
-fn compiler() -> Finding {
-    match sampan_wasm::self_test() {
-        Ok(took) => good("WebAssembly", format!("compiled and ran a module in {} ms", took.as_millis())),
-        Err(error) => {
-            bad("WebAssembly", format!("a module does not run: {}", sampan_util::error::chain(&error)))
+/// Runs a pod's container as a node would, in a temporary directory on the data directory's file system.
+fn pod(data_dir: &Path, budget: Budget) -> Finding {
+    let (what, begun) = ("WebAssembly", Instant::now());
+    let nearest = data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let test = || -> Result<_, Box<dyn std::error::Error>> {
+        let directory = tempfile::Builder::new().prefix(".sampan-check-").tempdir_in(nearest)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(runtime.block_on(sampan_wasm::self_test(directory.path(), Compiler::this_program(), budget))?)
+    };
+    match test() {
+        Ok(facts) => {
+            let ran = format!("compiled and ran a module in {} ms", begun.elapsed().as_millis());
+            match facts.max_pods {
+                0 => bad(what, facts.warnings.join("; ")),
+                1..FEW_PODS => less(what, format!("{ran}; {}", facts.warnings.join("; "))),
+                _ => good(what, ran),
+            }
         }
+        Err(error) => bad(what, format!("a pod does not run: {}", sampan_util::error::chain(&*error))),
     }
 }
 
@@ -247,9 +270,9 @@ mod tests {
 
     #[test]
     fn findings_are_judged() {
-        assert_eq!(memory("MemAvailable:  900000 kB\n").outcome, Outcome::Good);
-        assert_eq!(memory("MemAvailable:  9000 kB\n").outcome, Outcome::Less);
-        assert_eq!(memory("").outcome, Outcome::Less);
+        assert_eq!(memory(Memory { total: 64 << 20, available: 60 << 20 }, 0).outcome, Outcome::Good);
+        assert_eq!(memory(Memory { total: 1 << 30, available: 9 << 20 }, 0).outcome, Outcome::Less);
+        assert_eq!(memory(Memory::default(), 0).outcome, Outcome::Less);
         assert_eq!(clock(SystemTime::UNIX_EPOCH).outcome, Outcome::Less);
         assert_eq!(clock(SystemTime::now()).outcome, Outcome::Good);
         let directory = tempfile::tempdir().unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use sampan_cri::{ImageInfo, ImageService as _, Progress};
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
-use sampan_wasm::artifact::Compiler;
+use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::Engines;
 use sampan_wasm::images::{ImageStore, Library, LibraryError, VolumeLibrary};
 
@@ -72,9 +72,8 @@ fn import(library: &Library, images: &Path, name: &str, file: &Path) -> Result<S
     let held =
         library.import(name, file).map_err(|error| CommandError::new(sampan_util::error::chain(&error)))?;
     let name = held.info.names.first().map_or(name, String::as_str);
-    // The import succeeds even if the compilation fails: the node compiles the image later.
     match store(images) {
-        Ok(store) => runtime()?.block_on(compile(&store, name, &held.info.id)),
+        Ok(store) => runtime()?.block_on(compile(&store, name, &held.info.id))?,
         Err(error) => warn(&format!("{name} is not compiled yet: {error}")),
     }
     Ok(format!("{name} {}\n", short(&held.info.id)))
@@ -97,7 +96,7 @@ pub(super) fn pull(
         for name in names {
             let info = follow(&store, name, name, store.pull(name, &[])).await;
             let info = info.map_err(|error| CommandError::new(error.to_string()))?;
-            compile(&store, name, &info.id).await;
+            compile(&store, name, &info.id).await?;
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{} {}", info.names.first().unwrap_or(name), short(&info.id));
         }
@@ -118,10 +117,23 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     runtime.doing(|| "no thread can be started".to_owned())
 }
 
-async fn compile(store: &ImageStore, name: &str, id: &str) {
-    if let Err(error) = follow(store, name, id, store.optimise(id)).await {
-        warn(&format!("{name} is not compiled yet: {error}"));
+/// Compiles an image. Only a lack of memory is an error: after other failures the node tries again, and tells its pods.
+async fn compile(store: &ImageStore, name: &str, id: &str) -> Result<(), CommandError> {
+    let mut compiled = follow(store, name, id, store.optimise(id)).await;
+    if let Err(error @ ArtifactError::OutOfMemory { .. }) = compiled {
+        compiled = follow(store, name, id, store.load(id)).await;
+        if compiled.is_ok() {
+            warn(&format!("{name} is not optimised, and runs slower: {error}"));
+        }
     }
+    match compiled {
+        Ok(_) => {}
+        Err(error @ ArtifactError::OutOfMemory { .. }) => {
+            return Err(CommandError::new(format!("{name} is stored, but cannot run here: {error}")));
+        }
+        Err(error) => warn(&format!("{name} is not compiled yet: {error}")),
+    }
+    Ok(())
 }
 
 #[allow(clippy::print_stderr, reason = "the command line's own voice")]

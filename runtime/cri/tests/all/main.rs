@@ -56,6 +56,7 @@ impl Subject for Fake {
             mounts: vec![],
             devices: vec![],
             resources: ContainerResources::default(),
+            priority: 0,
             ports: vec![],
             stdin: false,
             stdin_once: false,

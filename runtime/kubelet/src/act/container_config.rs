@@ -68,6 +68,7 @@ pub async fn build(
         mounts,
         devices: block_devices(request)?,
         resources: limits::of_container(pod, container.resources.as_ref()),
+        priority: spec::priority(pod),
         ports: container.ports.iter().flatten().filter_map(port).collect(),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),

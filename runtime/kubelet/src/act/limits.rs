@@ -54,6 +54,7 @@ fn convert(requests: &Amounts, limits: &Amounts) -> ContainerResources {
         cpu_limit_millis: limits.get("cpu").and_then(millis),
         cpu_request_millis: requests.get("cpu").and_then(millis),
         memory_limit_bytes: limits.get("memory").and_then(units),
+        memory_request_bytes: requests.get("memory").and_then(units),
     }
 }
 

@@ -1,8 +1,7 @@
 //! The order in which pods are evicted, and the message of an eviction. Pure.
 
-use std::cmp::Reverse;
-
 use sampan_api::quantity::Quantity;
+use sampan_cri::eviction_rank;
 
 use super::state::Shortage;
 use super::thresholds::Signal;
@@ -41,15 +40,10 @@ impl<T> Candidate<T> {
     }
 }
 
-/// The pod to evict first: pods that use more than they requested come before others, then lower priority, then
-/// the larger excess over the request. A pod that uses nothing is left out: its eviction would free nothing.
+/// The pod to evict first. A pod that uses nothing is left out: its eviction would free nothing.
 pub(crate) fn first<T>(candidates: Vec<Candidate<T>>) -> Option<Candidate<T>> {
     let using = candidates.into_iter().filter(|candidate| candidate.used() > 0);
-    using.max_by_key(|candidate| {
-        let (used, requested) = (candidate.used(), candidate.requested());
-        let beyond = i128::from(used) - i128::from(requested);
-        (used > requested, Reverse(candidate.priority), beyond)
-    })
+    using.max_by_key(|candidate| eviction_rank(candidate.used(), candidate.requested(), candidate.priority))
 }
 
 /// The resource that a signal measures.

@@ -48,7 +48,7 @@ pub enum Limit {
     Amount(u64),
     /// As a part of the capacity.
     Part(f64),
-    /// The same with an upper bound: a tenth of a large disk is more than needed.
+    /// The same with an upper bound: a tenth of a large disk or memory is more than needed.
     PartUpTo(f64, u64),
 }
 
@@ -111,7 +111,7 @@ impl Default for Eviction {
     fn default() -> Self {
         let disk = Limit::PartUpTo(0.10, 2 << 30);
         let thresholds = [
-            (Signal::MemoryAvailable, Limit::Amount(100 << 20)),
+            (Signal::MemoryAvailable, Limit::PartUpTo(0.10, 100 << 20)),
             (Signal::NodefsAvailable, disk),
             (Signal::ImagefsAvailable, disk),
             (Signal::NodefsInodesFree, Limit::Part(0.05)),
@@ -137,7 +137,7 @@ impl Eviction {
         let hard = self.thresholds.iter().filter(|t| t.signal == signal && t.grace_period.is_zero());
         // The whole part is kept free and not allocatable, however large the disk is.
         let limit = |threshold: &Threshold| match threshold.limit {
-            Limit::PartUpTo(part, _) => Limit::Part(part).of(capacity),
+            Limit::PartUpTo(part, _) if signal != Signal::MemoryAvailable => Limit::Part(part).of(capacity),
             limit => limit.of(capacity),
         };
         hard.map(limit).max().unwrap_or(0)

@@ -23,11 +23,10 @@ const MAX_NAMES: usize = 5;
 pub fn capacity(config: &Config) -> BTreeMap<String, Quantity> {
     let own = &config.capacity;
     let millis = own.cpu_millis.unwrap_or_else(machine::cpu_millis);
-    let cpu = if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") };
     let memory = own.memory_bytes.unwrap_or_else(|| machine::memory().total);
     let disk = own.ephemeral_storage_bytes.unwrap_or_else(|| machine::disk(&config.data_dir).capacity_bytes);
     let mut capacity = BTreeMap::from([
-        ("cpu".to_owned(), Quantity(cpu)),
+        ("cpu".to_owned(), Quantity(cores(millis))),
         ("ephemeral-storage".to_owned(), Quantity(kibibytes(disk))),
         ("memory".to_owned(), Quantity(kibibytes(memory))),
         ("pods".to_owned(), Quantity(config.max_pods.to_string())),
@@ -42,26 +41,30 @@ pub fn capacity(config: &Config) -> BTreeMap<String, Quantity> {
     capacity
 }
 
+fn cores(millis: u64) -> String {
+    if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") }
+}
+
 fn kibibytes(bytes: u64) -> String {
     format!("{}Ki", bytes / 1024)
 }
 
-/// The allocatable part of the capacity: memory and disk without what the eviction thresholds keep free,
+/// The allocatable part of the capacity: without what is reserved and what the eviction thresholds keep free,
 /// and memory without huge pages.
 pub fn allocatable(config: &Config, capacity: &BTreeMap<String, Quantity>) -> BTreeMap<String, Quantity> {
     let mut given = capacity.clone();
     let bytes = |name: &str| capacity.get(name).map_or(0, |quantity| amount(quantity).value());
     let huge: i64 = capacity.keys().filter(|name| page_size(name).is_some()).map(|name| bytes(name)).sum();
-    for (name, signal) in
-        [("memory", Signal::MemoryAvailable), ("ephemeral-storage", Signal::NodefsAvailable)]
+    let whole = |name: &str| u64::try_from(bytes(name)).unwrap_or(0);
+    let Config { reserved, eviction, .. } = config;
+    let memory = reserved.allocatable_memory(whole("memory"), eviction).saturating_sub(huge.unsigned_abs());
+    let disk = whole("ephemeral-storage");
+    let kept_free = eviction.reserved(Signal::NodefsAvailable, disk);
+    let disk = disk.saturating_sub(kept_free).saturating_sub(reserved.ephemeral_storage_bytes.unwrap_or(0));
+    let millis = capacity.get("cpu").map_or(0, |quantity| amount(quantity).milli_value().unsigned_abs());
+    let cpu = cores(millis.saturating_sub(reserved.cpu_millis.unwrap_or(0)));
+    for (name, text) in [("cpu", cpu), ("memory", kibibytes(memory)), ("ephemeral-storage", disk.to_string())]
     {
-        let all = u64::try_from(bytes(name)).unwrap_or(0);
-        let rest = all.saturating_sub(config.eviction.reserved(signal, all));
-        let text = if name == "memory" {
-            kibibytes(rest.saturating_sub(huge.unsigned_abs()))
-        } else {
-            rest.to_string()
-        };
         given.insert(name.into(), Quantity(text));
     }
     given

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jiff::Timestamp;
+pub use sampan_resources::{Memory, cpu_millis, memory};
 
 /// The machine's present usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,31 +58,6 @@ pub fn disk(directory: &Path) -> Disk {
     )
 }
 
-/// Memory, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
-    /// All memory.
-    pub total: u64,
-    /// Memory that is available without swapping.
-    pub available: u64,
-}
-
-/// The machine's memory, or the limit of its control group if that is smaller.
-pub fn memory() -> Memory {
-    let host = parse_meminfo(&read("/proc/meminfo"));
-    let number = |path: &str| read(path).trim().parse::<u64>().ok();
-    let Some(limit) = number("/sys/fs/cgroup/memory.max").filter(|limit| *limit < host.total) else {
-        return host;
-    };
-    let used = number("/sys/fs/cgroup/memory.current").unwrap_or(0);
-    let reclaimable = read("/sys/fs/cgroup/memory.stat")
-        .lines()
-        .find_map(|line| line.strip_prefix("inactive_file ")?.parse::<u64>().ok())
-        .unwrap_or(0);
-    let working = used.saturating_sub(reclaimable);
-    Memory { total: limit, available: limit.saturating_sub(working).min(host.available) }
-}
-
 /// The machine's huge pages: each page size in bytes with the number of reserved pages.
 pub fn huge_pages() -> Vec<(i64, i64)> {
     let pool = |entry: fs::DirEntry| {
@@ -90,16 +66,6 @@ pub fn huge_pages() -> Vec<(i64, i64)> {
         Some((size * 1024, fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?))
     };
     fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten().filter_map(pool).collect()
-}
-
-fn parse_meminfo(text: &str) -> Memory {
-    let field = |name: &str| {
-        text.lines()
-            .find_map(|line| line.strip_prefix(name)?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok())
-            .unwrap_or(0)
-            .saturating_mul(1024)
-    };
-    Memory { total: field("MemTotal:"), available: field("MemAvailable:") }
 }
 
 /// CPU time of all processes, from the first line of `/proc/stat`: all but the idle time.
@@ -144,12 +110,6 @@ pub fn pids() -> (u64, u64) {
     (most, taken.unwrap_or(0))
 }
 
-/// The cores that this process may use, in thousandths.
-pub fn cpu_millis() -> u64 {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    u64::try_from(cores).unwrap_or(1).saturating_mul(1000)
-}
-
 /// A file's text; empty if the file cannot be read.
 pub fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
@@ -161,9 +121,6 @@ mod tests {
 
     #[test]
     fn the_kernels_files_are_parsed() {
-        let memory = parse_meminfo("MemTotal:       16384 kB\nMemFree: 1 kB\nMemAvailable:   8192 kB\n");
-        assert_eq!(memory, Memory { total: 16_777_216, available: 8_388_608 });
-        assert_eq!(parse_meminfo(""), Memory::default());
         let per_tick = 1_000_000_000 / rustix::param::clock_ticks_per_second();
         assert_eq!(cpu_nanos("cpu  10 1 5 1000 7 2 3 4 0 0\ncpu0 1 1"), 25 * per_tick);
         assert_eq!(cpu_nanos("nonsense"), 0);

@@ -9,5 +9,6 @@ pub mod describe;
 pub(crate) mod extended;
 pub mod lease;
 pub mod machine;
+pub mod reserved;
 
 pub use controller::NodeController;

@@ -102,7 +102,7 @@ fn render(pods: &[PodUse], node: &machine::Usage, now: Timestamp) -> String {
         }
     }
     text.family("machine_cpu_cores", "gauge", "Number of logical CPU cores.");
-    text.sample(&[], machine::cpu_millis() / 1000, now);
+    text.sample(&[], machine::cpu_millis().div_ceil(1000), now);
     text.family("machine_memory_bytes", "gauge", "Amount of memory installed on the machine.");
     text.sample(&[], machine::memory().total, now);
     text.finish()

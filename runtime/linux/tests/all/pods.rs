@@ -36,6 +36,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),
+        priority: 0,
         ports: vec![],
         stdin: false,
         stdin_once: false,

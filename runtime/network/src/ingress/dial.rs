@@ -98,8 +98,8 @@ impl Dialler {
         let tls = client_config()
             .inspect_err(|error| tracing::error!(%error, "backends with TLS cannot be reached"));
         Self {
+            pool: Pool::new(proxy.new_share()),
             proxy,
-            pool: Pool::default(),
             tls: tls.ok().map(|config| TlsConnector::from(Arc::new(config))),
         }
     }

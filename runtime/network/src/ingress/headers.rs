@@ -1,10 +1,12 @@
 //! Changes the headers of a request between a client and a backend. Pure.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, UPGRADE};
 use http::uri::{PathAndQuery, Scheme, Uri};
 use http::{HeaderMap, Version, request};
+use sampan_resources::Connection;
 
 /// Headers that are valid for one connection only.
 const HOP_BY_HOP: [&str; 6] =
@@ -29,11 +31,30 @@ pub(super) struct Client {
     /// The port of the proxy that it connected to.
     port: String,
     pub(super) tls: bool,
+    pub(super) connection: Arc<Connection>,
 }
 
 impl Client {
-    pub(super) fn new(address: IpAddr, port: u16, tls: bool) -> Self {
-        Self { address, address_text: address.to_canonical().to_string(), port: port.to_string(), tls }
+    pub(super) fn new(address: IpAddr, port: u16, tls: bool, connection: Arc<Connection>) -> Self {
+        Self {
+            address,
+            address_text: address.to_canonical().to_string(),
+            port: port.to_string(),
+            tls,
+            connection,
+        }
+    }
+
+    /// A client at 192.0.2.7 that has connected with TLS.
+    #[cfg(test)]
+    pub(super) fn example() -> Self {
+        let connections = sampan_resources::Connections::new(sampan_resources::Pool::new(1, 1).share());
+        Self::new(
+            [192, 0, 2, 7].into(),
+            443,
+            true,
+            Arc::new(connections.admit(std::time::Instant::now()).unwrap()),
+        )
     }
 
     /// The headers that tell a backend about this client, and about the host that it has asked for.
@@ -172,14 +193,12 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use http::Request;
 
     use super::*;
 
     fn client() -> Client {
-        Client::new(Ipv4Addr::new(192, 0, 2, 7).into(), 443, true)
+        Client::example()
     }
 
     fn parts(request: http::request::Builder) -> request::Parts {

@@ -5,9 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use sampan_resources::Connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -109,12 +110,27 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
     }
 }
 
+/// Waits for a place for a client, while further ones are in the kernel's backlog. It takes at most until a connection
+/// has been idle for a moment, because those with a request in progress count against their service instead.
+async fn admit(by: &Inner) -> Connection {
+    loop {
+        if let Some(admitted) = by.clients.admit(Instant::now()) {
+            return admitted;
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
 async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
     loop {
-        let accepted = listener.accept().await.and_then(|(connection, client)| {
+        let accepted = match listener.accept().await {
+            Ok(accepted) => Ok((accepted, admit(by).await)),
+            Err(error) => Err(error),
+        };
+        let accepted = accepted.and_then(|((connection, client), admitted)| {
             let (connection, thread) = (connection.into_std()?, by.dialler.proxy.threads().next());
             let _entered = thread.enter();
-            let serving = Arc::clone(by).serve(TcpStream::from_std(connection)?, client, kind);
+            let serving = Arc::clone(by).serve(TcpStream::from_std(connection)?, client, kind, admitted);
             thread.spawn(by.connections.track_future(serving).boxed());
             Ok(())
         });

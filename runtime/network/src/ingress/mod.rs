@@ -39,6 +39,7 @@ use parking_lot::Mutex;
 use sampan_api::gateway::{ENTRY, TABLE, Table};
 use sampan_api::ingress::Class;
 use sampan_client::{Change, Informer, ObjectKey, Reader, SharedInformers};
+use sampan_resources::Connections;
 use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -105,6 +106,8 @@ struct Inner {
     stopping: CancellationToken,
     /// The tasks of clients' connections.
     connections: TaskTracker,
+    /// The connections of clients; during a request they count against its service.
+    clients: Connections,
 }
 
 impl Inner {
@@ -148,6 +151,7 @@ impl IngressProxy {
             proxy_protocol: config.proxy_protocol,
             certificates: Arc::clone(&certificates),
             tls: TlsAcceptor::from(Arc::new(tls)),
+            clients: Connections::new(config.proxy.new_share()),
             dialler: Dialler::new(config.proxy),
             names: config.names,
             counts: config.counts,

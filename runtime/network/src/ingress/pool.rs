@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_http::client;
+use sampan_resources::Share;
 
 use super::relay::Peer;
 use super::settings::BackendProtocol;
@@ -40,12 +41,18 @@ pub(super) type Single = client::Http1;
 /// An HTTP/2 connection: many requests at a time.
 pub(super) type Shared = client::Http2;
 
+/// Since when a connection is idle, and its descriptor in the pool's share.
+struct Idle {
+    since: Instant,
+    _descriptor: sampan_resources::Lease,
+}
+
 #[derive(Default)]
 struct Held {
-    singles: HashMap<Target, Vec<(Single, Instant)>>,
+    singles: HashMap<Target, Vec<(Single, Idle)>>,
     shared: HashMap<Target, (Shared, Instant)>,
     /// The HTTP/1.1 connections of [`super::relay`].
-    peers: HashMap<Target, Vec<(Peer, Instant)>>,
+    peers: HashMap<Target, Vec<(Peer, Idle)>>,
     /// Whether a task that closes idle connections is running.
     swept: bool,
 }
@@ -57,8 +64,8 @@ impl Held {
 }
 
 /// See the module's description. Cheap to clone.
-#[derive(Clone, Default)]
-pub(super) struct Pool(Arc<Mutex<Held>>);
+#[derive(Clone)]
+pub(super) struct Pool(Arc<Mutex<Held>>, Share);
 
 /// A connection in use; when dropped, it returns to the pool.
 pub(super) struct Lease {
@@ -89,6 +96,15 @@ impl Drop for Lease {
 }
 
 impl Pool {
+    /// An empty pool that keeps no more connections than `share` allows.
+    pub(super) fn new(share: Share) -> Self {
+        Self(Arc::default(), share)
+    }
+
+    fn idle(&self) -> Option<Idle> {
+        Some(Idle { since: Instant::now(), _descriptor: self.1.take(1)? })
+    }
+
     /// Takes an idle connection.
     pub(super) fn take(&self, target: &Target) -> Option<Single> {
         let mut held = self.0.lock();
@@ -113,7 +129,7 @@ impl Pool {
         let mut held = self.0.lock();
         let waiting = held.peers.entry(target).or_default();
         if waiting.len() < MAX_IDLE {
-            waiting.push((peer, Instant::now()));
+            waiting.extend(self.idle().map(|idle| (peer, idle)));
         }
         drop(held);
         self.sweep();
@@ -145,7 +161,7 @@ impl Pool {
             waiting.retain(|(connection, _)| !connection.is_closed());
         }
         if waiting.len() < MAX_IDLE {
-            waiting.push((connection, Instant::now()));
+            waiting.extend(self.idle().map(|idle| (connection, idle)));
         }
         drop(held);
         self.sweep();
@@ -163,11 +179,12 @@ impl Pool {
                 let Some(pool) = pool.upgrade() else { return };
                 let mut held = pool.lock();
                 held.singles.retain(|_, waiting| {
-                    waiting.retain(|(connection, since)| !connection.is_closed() && since.elapsed() < IDLE);
+                    waiting
+                        .retain(|(connection, idle)| !connection.is_closed() && idle.since.elapsed() < IDLE);
                     !waiting.is_empty()
                 });
                 held.peers.retain(|_, waiting| {
-                    waiting.retain_mut(|(peer, since)| since.elapsed() < IDLE && peer.is_usable());
+                    waiting.retain_mut(|(peer, idle)| idle.since.elapsed() < IDLE && peer.is_usable());
                     !waiting.is_empty()
                 });
                 held.shared.retain(|_, (connection, used)| !connection.is_closed() && used.elapsed() < IDLE);

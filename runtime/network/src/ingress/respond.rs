@@ -12,6 +12,7 @@ use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
 use sampan_client::ObjectKey;
+use sampan_resources::InFlight;
 use sampan_util::error::chain;
 
 use super::Inner;
@@ -136,6 +137,15 @@ impl Inner {
     ) -> Response<Download> {
         let settings = &*route.settings;
         let Some(port) = self.backend(route).await else { return status(StatusCode::SERVICE_UNAVAILABLE) };
+        let Some(descriptors) = self.dialler.proxy.take_connection(&port.name) else {
+            // Closing the connection makes room for the clients of other services.
+            let mut response = status(StatusCode::SERVICE_UNAVAILABLE);
+            if parts.version < http::Version::HTTP_2 {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            return response;
+        };
+        let in_flight = Arc::new(client.connection.begin_charged_to(descriptors));
         if settings.largest_body.is_some_and(|most| body.size_hint().lower() > most) {
             return status(StatusCode::PAYLOAD_TOO_LARGE);
         }
@@ -168,12 +178,13 @@ impl Inner {
         };
         match answered {
             Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-                upgrade(response, upgraded)
+                upgrade(response, upgraded, in_flight)
             }
             Ok(mut response) => {
                 // A backend that speaks HTTP/1.0 must not end the client's connection.
                 *response.version_mut() = http::Version::default();
                 headers::clean(response.headers_mut());
+                response.extensions_mut().insert(in_flight);
                 response
             }
             Err(failure) => {
@@ -208,10 +219,12 @@ fn speaks(settings: &Settings, port: &ServicePort, parts: &request::Parts) -> Ba
 fn upgrade(
     mut response: Response<Download>,
     client: Option<hyper::upgrade::OnUpgrade>,
+    in_flight: Arc<InFlight>,
 ) -> Response<Download> {
     let Some(client) = client else { return status(StatusCode::BAD_GATEWAY) };
     let backend = hyper::upgrade::on(&mut response);
     sampan_util::spawn(async move {
+        let _in_flight = in_flight;
         let (client, backend) = match tokio::try_join!(client, backend) {
             Ok(both) => both,
             Err(error) => return tracing::debug!(%error, "a connection did not change its protocol"),

@@ -1,11 +1,16 @@
 //! Serves a client's connection: HTTP/1.1 or HTTP/2, with or without TLS.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
+use http_body_util::BodyExt as _;
 use sampan_http::BoxedStream;
 use sampan_http::server::{Protocol, Server, Service};
+use sampan_resources::{Connection, InFlight};
+use sampan_util::task::when_woken;
 use tokio::net::TcpStream;
 
 use super::headers::Client;
@@ -29,7 +34,27 @@ pub(super) enum Kind {
 
 impl Inner {
     /// Serves a connection to its end, or until the ingress stops: then requests in progress are completed.
-    pub(super) async fn serve(self: Arc<Self>, mut connection: TcpStream, client: SocketAddr, kind: Kind) {
+    /// An idle connection also ends when a new client needs its place.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        connection: TcpStream,
+        client: SocketAddr,
+        kind: Kind,
+        admitted: Connection,
+    ) {
+        let admitted = Arc::new(admitted);
+        let (serving, evicted) =
+            (pin!(self.greet(connection, client, kind, admitted.clone())), pin!(admitted.evicted()));
+        select(serving, when_woken(evicted)).await;
+    }
+
+    async fn greet(
+        self: Arc<Self>,
+        mut connection: TcpStream,
+        client: SocketAddr,
+        kind: Kind,
+        admitted: Arc<Connection>,
+    ) {
         let port = if kind == Kind::Tls { self.ports.https } else { self.ports.http };
         let mut address = client.ip();
         if self.proxy_protocol.iter().any(|range| range.contains(&address)) {
@@ -41,7 +66,7 @@ impl Inner {
                 }
             }
         }
-        let client = Client::new(address, port, kind == Kind::Tls);
+        let client = Client::new(address, port, kind == Kind::Tls, admitted);
         match kind {
             Kind::Plain => self.speak(Box::new(connection), client).await,
             Kind::Tls => match tokio::time::timeout(HANDSHAKE, self.tls.accept(connection)).await {
@@ -70,7 +95,14 @@ impl Inner {
             let shared = Arc::clone(&shared);
             Box::pin(async move {
                 let (by, client) = &*shared;
-                by.respond(request, client).await.map(sampan_http::body)
+                let mut response = by.respond(request, client).await;
+                // The request is in flight until its response's body is dropped.
+                let in_flight = response.extensions_mut().remove::<Arc<InFlight>>();
+                let holding = move |error| {
+                    let _held = &in_flight;
+                    error
+                };
+                response.map(|body| sampan_http::body(body.map_err(holding)))
             })
         });
         let mut server = Server::new(Protocol::Either, HEAD);

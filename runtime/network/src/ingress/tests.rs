@@ -135,6 +135,7 @@ pub(super) struct Harness {
 pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap()]);
     let config = ProxyConfig {
+        descriptors: sampan_resources::limits::descriptors(),
         node: "here".into(),
         mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),

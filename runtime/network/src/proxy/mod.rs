@@ -15,6 +15,7 @@ mod fronts;
 mod health;
 mod offload;
 mod relays;
+mod shares;
 mod sockets;
 mod splice;
 mod tcp;
@@ -34,6 +35,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
+use sampan_resources::{Pool, Shares};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
@@ -89,6 +91,8 @@ pub struct ProxyConfig {
     pub announced: watch::Receiver<BTreeSet<IpAddr>>,
     /// The network policies.
     pub policies: Policies,
+    /// The descriptors that services share with the pods of this process.
+    pub descriptors: Pool,
     /// The containers of this process.
     pub local_pods: Arc<dyn LocalPods>,
     /// Connects to pods of other nodes; without it they are dialled directly.
@@ -118,6 +122,7 @@ struct Inner {
     /// Whether the kernel forwards the connections of Linux pods to all kinds of endpoints.
     has_linux_pods: AtomicBool,
     relays: Relays,
+    shares: Shares<PortName>,
     flows: Flows,
     /// Wakes the task that retries ports when some could not be opened.
     troubled: watch::Sender<bool>,
@@ -162,6 +167,7 @@ impl Proxy {
             offload: Mutex::default(),
             has_linux_pods: AtomicBool::new(config.mode == ProxyMode::Kernel),
             relays: Relays::default(),
+            shares: Shares::new(config.descriptors.clone()),
             flows: Flows::default(),
             troubled: watch::Sender::new(false),
             changes: watch::Sender::new(()),

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, AsRawFd as _};
 use std::ptr::null_mut;
 use std::time::Duration;
 
+use sampan_resources::Share;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -17,15 +18,17 @@ const PIPE: usize = 256 << 10;
 /// After this time without data, the pipe is closed.
 const IDLE: Duration = Duration::from_millis(200);
 
-/// The same as [`super::both_ways`], for sockets.
-pub(super) async fn both_ways(a: &mut TcpStream, b: &mut TcpStream) -> io::Result<()> {
+/// The same as [`super::both_ways`], for sockets. Its pipes count against `share`.
+pub(super) async fn both_ways(a: &mut TcpStream, b: &mut TcpStream, share: &Share) -> io::Result<()> {
     let ((from_a, to_a), (from_b, to_b)) = (a.split(), b.split());
-    tokio::try_join!(one_way(from_a, to_b), one_way(from_b, to_a)).map(drop)
+    tokio::try_join!(one_way(from_a, to_b, share), one_way(from_b, to_a, share)).map(drop)
 }
 
-async fn one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+async fn one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, share: &Share) -> io::Result<()> {
     while until_bulk(&mut from, &mut to).await?.is_continue() {
-        through_pipe(from.as_ref(), to.as_ref()).await?;
+        if let Some(_pipe) = share.take(2) {
+            through_pipe(from.as_ref(), to.as_ref()).await?;
+        }
     }
     Ok(())
 }
@@ -97,6 +100,7 @@ mod tests {
             server.write_all(&all).await.unwrap();
             server.shutdown().await.unwrap();
         };
-        tokio::join!(both_ways(&mut front, &mut back), asking, echoing).0.unwrap();
+        let share = sampan_resources::Pool::new(4, 4).share();
+        tokio::join!(both_ways(&mut front, &mut back, &share), asking, echoing).0.unwrap();
     }
 }

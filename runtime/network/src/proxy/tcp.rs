@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio_util::context::TokioContext;
 
 use super::copy::both_ways;
+use super::shares::PER_CONNECTION;
 use super::sockets::reset_on_close;
 use super::{Inner, health, splice};
 use crate::remote::BoxedStream;
@@ -65,15 +66,22 @@ impl Inner {
             return health::answer(connection, &port);
         }
         if port.waits() {
-            return self.keep(connection, client, front);
+            return match self.take_descriptors(&port.name, 1) {
+                Some(descriptor) => self.keep(connection, client, front, descriptor),
+                None => reset_on_close(connection.as_fd()),
+            };
         }
         let policies = self.config.policies.clone();
         let allowed = move |to: &Endpoint| policies.may_pass(client.ip(), to, Protocol::Tcp);
         let mut candidates = port.choose(via, client.ip(), Instant::now()).filter(allowed);
         let Some(first) = candidates.next() else { return reset_on_close(connection.as_fd()) };
         let Some(connection) = self.hand_over(connection, client, &first) else { return };
+        let Some(descriptors) = self.take_descriptors(&port.name, PER_CONNECTION) else {
+            return reset_on_close(connection.as_fd());
+        };
         let inner = self.clone();
         let carrying = async move {
+            let _descriptors = descriptors;
             if let Err(error) = inner.carry(connection, client, &port, first, candidates).await {
                 tracing::debug!(service = %port.name, %client, %error, "a connection ended early");
             }
@@ -110,7 +118,7 @@ impl Inner {
                 }
             }
             match self.dial(port, &endpoint, Some(client.ip())).await {
-                Ok(pod) => return self.exchange(connection, client.ip(), pod, &endpoint).await,
+                Ok(pod) => return self.exchange(connection, client.ip(), pod, port, &endpoint).await,
                 Err(error) => {
                     tracing::debug!(endpoint = %endpoint.address, %error, "an endpoint cannot be reached; trying the next one");
                     failed = Some(error);
@@ -126,6 +134,7 @@ impl Inner {
         connection: std::net::TcpStream,
         from: IpAddr,
         pod: Dialled,
+        port: &ServicePort,
         endpoint: &Endpoint,
     ) -> io::Result<()> {
         connection.set_nonblocking(true)?;
@@ -135,7 +144,9 @@ impl Inner {
             self.config.policies.until_forbidden(|policies| policies.may_pass(from, endpoint, Protocol::Tcp));
         let copying = async {
             match pod {
-                Dialled::Socket(mut pod) => splice::both_ways(&mut client, &mut pod).await,
+                Dialled::Socket(mut pod) => {
+                    splice::both_ways(&mut client, &mut pod, &self.shares.get(&port.name)).await
+                }
                 Dialled::Stream(mut pod) => both_ways(&mut client, &mut pod).await,
             }
         };

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_client::ObjectKey;
+use sampan_resources::Lease;
 use tokio::sync::mpsc;
 
 use super::copy::with_buffer;
@@ -64,6 +65,7 @@ pub(super) struct Flow {
     /// The time of the last datagram, in milliseconds since the start.
     last: AtomicU64,
     sent: AtomicU64,
+    _descriptor: Lease,
 }
 
 enum Way {
@@ -209,17 +211,16 @@ impl Inner {
     ) -> io::Result<Option<Arc<Flow>>> {
         let client = key.1.ip();
         let port = self.table.read().find(front).cloned();
-        let port = port.filter(|port| self.admits(port, front, client));
+        let Some(port) = port.filter(|port| self.admits(port, front, client)) else { return Ok(None) };
         let allowed = |to: &Endpoint| self.may_forward(client, to);
-        let chosen =
-            port.and_then(|port| port.choose(self.via(front, client), client, Instant::now()).find(allowed));
+        let chosen = port.choose(self.via(front, client), client, Instant::now()).find(allowed);
         let Some(endpoint) = chosen else { return Ok(None) };
-        if self.flows.held.lock().len() >= MAX_CLIENTS {
+        let has_room = || self.flows.held.lock().len() < MAX_CLIENTS;
+        let descriptor = self.shares.get(&port.name).take(1).filter(|_| has_room()).or_else(|| {
             self.end_flows(|flow| flow.quiet() >= Duration::from_secs(1));
-            if self.flows.held.lock().len() >= MAX_CLIENTS {
-                return Err(io::Error::other("too many clients at once"));
-            }
-        }
+            self.take_descriptors(&port.name, 1).filter(|_| has_room())
+        });
+        let descriptor = descriptor.ok_or_else(|| io::Error::other("too many clients at once"))?;
         let (way, carrier) = self.way(&endpoint)?;
         let flow = Arc::new(Flow {
             key,
@@ -230,6 +231,7 @@ impl Inner {
             since: Instant::now(),
             last: AtomicU64::new(0),
             sent: AtomicU64::new(0),
+            _descriptor: descriptor,
         });
         let token = match carrier {
             None => Some(self.sockets.add(Arc::new(Socket::Answers(flow.clone())))?),

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_api::from_zero::WAITS;
 use sampan_client::ObjectKey;
+use sampan_resources::Lease;
 
 use super::sockets::reset_on_close;
 use super::{Inner, Proxy};
@@ -56,10 +57,18 @@ impl Proxy {
 
 impl Inner {
     /// Holds a connection until the front has an endpoint, and then forwards it there.
-    pub(super) fn keep(self: &Arc<Self>, connection: std::net::TcpStream, client: SocketAddr, front: &Front) {
+    pub(super) fn keep(
+        self: &Arc<Self>,
+        connection: std::net::TcpStream,
+        client: SocketAddr,
+        front: &Front,
+        descriptor: Lease,
+    ) {
         let (inner, front) = (self.clone(), *front);
         sampan_util::spawn(async move {
-            match inner.first_endpoint(|table| table.find(&front).cloned()).await {
+            let found = inner.first_endpoint(|table| table.find(&front).cloned()).await;
+            drop(descriptor);
+            match found {
                 Some(_) => inner.begin(connection, client, &front),
                 None => reset_on_close(connection.as_fd()),
             }

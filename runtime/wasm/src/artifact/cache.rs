@@ -3,8 +3,9 @@
 //! them is. Only a few modules are compiled at the same time, and
 //! large ones alone, so that a burst of pods does not slow down the node.
 //!
-//! A large module may first be compiled by the baseline compiler. That code is not kept: the optimising compiler follows
-//! in the background, one module at a time, and delays no compilation for which a pod waits.
+//! A large module may first be compiled by the baseline compiler. The optimising compiler follows in the background,
+//! one module at a time, and delays no compilation for which a pod waits. Baseline code also stands in if the
+//! optimising compiler does not fit into memory; it is kept until there is optimised code.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -24,6 +25,9 @@ use crate::together::{Joined, Stage, Together};
 
 /// From this size on a module is compiled alone: the compiler takes some thirty times as much memory.
 const LARGE: u64 = 4 << 20;
+
+/// One module is compiled at a time for each so many bytes of the machine's memory.
+const MEMORY_PER_COMPILER: u64 = 512 << 20;
 
 /// Where a module's bytes are.
 #[derive(Clone, Debug)]
@@ -126,7 +130,8 @@ impl ArtifactCache {
         let entries = Entries::open(directory, engine)
             .map_err(ArtifactError::cache("opening the cache of compiled code"))?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let permits = u32::try_from(cores / 2).unwrap_or(1).max(1);
+        let affordable = sampan_resources::memory().total / MEMORY_PER_COMPILER;
+        let permits = u32::try_from(affordable.min(cores as u64 / 2)).unwrap_or(1).max(1);
         let turns = Semaphore::new(permits as usize);
         let inner = Inner {
             engines,
@@ -149,23 +154,39 @@ impl ArtifactCache {
         self.inner.entries.clear().map_err(ArtifactError::cache("cleaning the cache of compiled code"))
     }
 
-    /// The optimised code of a module, mapped into the engine of its class.
+    /// The optimised code of a module, mapped into the engine of its class; baseline code if only that compiler fits
+    /// into memory.
     ///
     /// # Errors
     /// See [`ArtifactError`].
     pub async fn load(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
-        self.join(module, Job::Optimised).await
+        let error = match self.join(module, Job::Optimised).await {
+            Err(error @ ArtifactError::OutOfMemory { .. }) => error,
+            outcome => return outcome,
+        };
+        match self.join(module, Job::Baseline).await {
+            Ok(kind) => {
+                self.inner.failed.lock().insert(module.digest, error);
+                Ok(kind)
+            }
+            Err(smaller @ ArtifactError::OutOfMemory { .. }) => Err(smaller),
+            // The baseline compiler does not support the module or the processor.
+            Err(_) => Err(error),
+        }
     }
 
-    /// The code that is ready first: baseline code if the module is large and has no optimised code yet.
+    /// The code that is ready first: baseline code if the module has no optimised code yet, and is large or has
+    /// baseline code from before.
     ///
     /// # Errors
     /// See [`ArtifactError`].
     pub async fn load_quickest(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
-        if module.bytes.len() >= LARGE && self.underway.progress(&module.digest).is_none() {
-            if let Some(kind) = self.inner.from_disk(module, Job::Optimised).await? {
+        for job in [Job::Optimised, Job::Baseline] {
+            if let Some(kind) = self.inner.from_disk(module, job).await? {
                 return Ok(kind);
             }
+        }
+        if module.bytes.len() >= LARGE && self.underway.progress(&module.digest).is_none() {
             match self.join(module, Job::Baseline).await {
                 Ok(kind) => return Ok(kind),
                 Err(error) => tracing::info!(module = %module.digest, %error, "no baseline code"),
@@ -207,6 +228,7 @@ impl ArtifactCache {
     pub fn retain(&self, modules: &HashSet<Digest>) -> Result<(), ArtifactError> {
         // Modules that are being compiled are kept.
         let mut wanted = modules.clone();
+        wanted.extend(modules.iter().map(|module| Job::Baseline.key(module)));
         wanted.extend(self.underway.keys());
         let doing = "cleaning the cache of compiled code";
         self.inner.entries.retain(&wanted).map_err(ArtifactError::cache(doing))
@@ -234,8 +256,6 @@ impl Inner {
         blocking("reading compiled code", move || {
             let Some(verified) = inner.entries.find(&digest)? else { return Ok(None) };
             let engine = if job == Job::Baseline {
-                // The open file outlives its name.
-                inner.entries.remove(&digest)?;
                 inner.engines.baseline().ok_or(io::ErrorKind::Unsupported)?
             } else {
                 inner.engines.get(flavor.engine_class())
@@ -274,7 +294,12 @@ match loaded {
         let draft = blocking("making room for compiled code", move || inner.entries.draft()).await?;
         self.compiler.compile(module, job.tier(), &draft.code(), stage).await?;
         let (inner, digest) = (self.clone(), job.key(&module.digest));
-        blocking("keeping compiled code", move || inner.entries.complete(draft, &digest)).await
+        let replaced = Some(Job::Baseline.key(&module.digest)).filter(|baseline| *baseline != digest);
+        blocking("keeping compiled code", move || {
+            inner.entries.complete(draft, &digest)?;
+            replaced.map_or(Ok(()), |baseline| inner.entries.remove(&baseline))
+        })
+        .await
     }
 }
 

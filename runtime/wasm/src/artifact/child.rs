@@ -3,18 +3,18 @@
 //!
 //! Arguments: the module's digest, the memory limit in bytes, the output file, and optionally [`BASELINE`]. The module
 //! is read from standard input. Progress goes to standard output (see `count`). Exit code
-//! [`REFUSED`] means that the module is invalid; the reason is then on standard error.
+//! [`REFUSED`] means that the module is invalid; the reason is then on standard error. For a lack of memory see
+//! `footprint`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use rustix::process::{Resource, Rlimit};
 use wasmtime::Engine;
 
-use super::count;
 use super::digest::Digest;
+use super::{count, footprint};
 use crate::engine::Tier;
 
 /// The argument that selects the baseline compiler.
@@ -64,12 +64,18 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
         return Err(Failure::Failed("arguments must be: digest, bytes of memory, output file".to_owned()));
     };
     let digest: Digest = parsed(digest)?;
-    apply_limits(parsed(memory)?).map_err(failed("limiting the compiler"))?;
+    let memory = parsed(memory)?;
+    apply_limits(memory).map_err(failed("limiting the compiler"))?;
     let mut module = Vec::new();
     io::stdin().lock().read_to_end(&mut module).map_err(failed("reading the module"))?;
     // A different digest also shows that the node stopped before it had sent the whole module.
     if Digest::of(&module) != digest {
         return Err(Failure::Failed(format!("the module is not {digest}")));
+    }
+    // The estimate is rough, so a module that might fit is tried.
+    let needed = footprint::estimate(&module, tier);
+    if needed / 3 * 2 > memory {
+        footprint::give_up(needed);
     }
     count::begin(&module);
     let code = compile(&module, tier).map_err(Failure::Refused)?;
@@ -83,12 +89,11 @@ fn parsed<T: std::str::FromStr>(argument: &OsStr) -> Result<T, Failure> {
 
 /// Lowers the priority, limits the memory, and makes this process the first that the kernel kills for memory.
 fn apply_limits(memory: u64) -> io::Result<()> {
-    rustix::process::setpriority_process(None, NICE)?;
     // Without the permission for it the kernel's own choice applies.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    let limit = Rlimit { current: Some(memory), maximum: Some(memory) };
-    // This limit counts writable memory, and neither code nor address space that is only reserved.
-    Ok(rustix::process::setrlimit(Resource::Data, limit)?)
+    // Only threads that start later get the lower priority: the one that enforces the limit must not wait for them.
+    footprint::enforce(memory)?;
+    Ok(rustix::process::setpriority_process(None, NICE)?)
 }
 
 /// Compiles a module or a component for this node's engines.

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use super::{ArtifactError, Digest, ModuleBytes, ModuleSource};
-use super::{child, count, spare};
+use super::{child, count, footprint};
 use crate::engine::Tier;
 use crate::together::Stage;
 
@@ -25,12 +26,34 @@ const SUMMARY: usize = 400;
 /// The least and the largest memory limit of the compiler, in bytes.
 const MEMORY: (u64, u64) = (1 << 30, 4 << 30);
 
-/// The limit on a node with even less to spare, in bytes: the stacks of its threads count, though they are hardly used.
-const LEAST: u64 = 96 << 20;
 /// The largest number of threads of one compiler.
 const THREADS: usize = 8;
-/// The memory that each thread of the compiler needs, in bytes.
-const PER_THREAD: u64 = 256 << 20;
+/// The compiler gets a thread for each so many bytes that it may use.
+const PER_THREAD: u64 = 128 << 20;
+
+/// The process IDs of the compilers that this process has started.
+static RUNNING: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+
+/// The bytes that this process's compilers hold. They give them up when others need them.
+pub(crate) fn memory_of_compilers() -> u64 {
+    RUNNING.lock().iter().map(|pid| sampan_resources::anonymous_memory(Some(*pid))).sum()
+}
+
+/// A compiler in [`RUNNING`].
+struct Running(Option<u32>);
+
+impl Running {
+    fn new(child: &Child) -> Self {
+        RUNNING.lock().extend(child.id());
+        Self(child.id())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        RUNNING.lock().retain(|pid| Some(*pid) != self.0);
+    }
+}
 
 /// How modules are compiled.
 #[derive(Clone, Debug)]
@@ -60,14 +83,12 @@ impl Compiler {
     /// memory.
     #[must_use]
     pub fn this_program() -> Self {
-        let info = rustix::system::sysinfo();
-        let total = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit).max(1));
         Self::Process(CompilerProcess {
             // This path works even after the file on disk was replaced by a newer version.
             program: PathBuf::from("/proc/self/exe"),
             arguments: vec!["compile".into()],
             environment: Vec::new(),
-            memory: (total / 2).clamp(MEMORY.0, MEMORY.1),
+            memory: (sampan_resources::memory().total / 2).clamp(MEMORY.0, MEMORY.1),
         })
     }
 
@@ -117,10 +138,27 @@ async fn in_process(
 }
 
 impl CompilerProcess {
+    /// Compiles with as many threads as the memory suggests, and with one if they need too much.
     async fn run(
         &self,
-        ModuleSource { digest, bytes: module, .. }: &ModuleSource,
+        module: &ModuleSource,
         tier: Tier,
+        output: &Path,
+        stage: &Stage,
+    ) -> Result<(), ArtifactError> {
+        let threads = threads(self.memory.min(footprint::spare()));
+        match self.run_once(module, (tier, threads), output, stage).await {
+            Err(ArtifactError::OutOfMemory { .. }) if threads > 1 => {
+                self.run_once(module, (tier, 1), output, stage).await
+            }
+            done => done,
+        }
+    }
+
+    async fn run_once(
+        &self,
+        ModuleSource { digest, bytes: module, .. }: &ModuleSource,
+        (tier, threads): (Tier, usize),
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
@@ -137,12 +175,12 @@ impl CompilerProcess {
                 (Stdio::from(opened), bytes::Bytes::new())
             }
         };
-        let spare = spare::memory(Path::new("/"));
-        let memory = self.memory.min(spare.max(LEAST));
+        let memory = self.memory.min(footprint::spare());
         let mut child =
-            self.command(digest, tier, output, memory, threads(spare)).stdin(input).spawn().map_err(
-                |error| ArtifactError::Compiler(format!("starting {}: {error}", self.program.display())),
-            )?;
+            self.command(digest, tier, output, memory, threads).stdin(input).spawn().map_err(|error| {
+                ArtifactError::Compiler(format!("starting {}: {error}", self.program.display()))
+            })?;
+        let _running = Running::new(&child);
         let (status, message) = supervise(&mut child, &bytes, stage)
             .await
             .map_err(|error| ArtifactError::Compiler(error.to_string()))?;
@@ -160,6 +198,8 @@ impl CompilerProcess {
             .env_clear()
             .env("RAYON_NUM_THREADS", threads.to_string())
             .env("MALLOC_ARENA_MAX", "2")
+            // Returning freed pages at once is slower, and worth it only if memory is scarce.
+            .envs((threads == 1).then_some(("MIMALLOC_PURGE_DELAY", "0")))
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -226,12 +266,16 @@ fn interpret(status: ExitStatus, message: &str, memory: u64) -> Result<(), Artif
         said if said.is_empty() => text,
         said => format!("{text}: {said}"),
     };
+    let exhausted =
+        |needed: u64| ArtifactError::OutOfMemory { needed: needed.max(memory + memory / 4), spare: memory };
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),
-        _ if message.contains("memory allocation of") => Err(ArtifactError::Compiler(format!(
-            "the module needs more than the {} MiB of memory that this node can spare; free some, or use a larger node",
-            memory >> 20
-        ))),
+        (Some(code), _) if code == i32::from(footprint::EXHAUSTED) => {
+            Err(exhausted(message.parse().unwrap_or(0)))
+        }
+        // The kernel was faster than the compiler's own check.
+        (None, Some(libc::SIGKILL)) => Err(exhausted(0)),
+        _ if message.contains("memory allocation of") => Err(exhausted(0)),
         (Some(code), _) if code == i32::from(child::REFUSED) => {
             Err(ArtifactError::Refused(message.to_owned()))
         }
@@ -259,8 +303,13 @@ mod tests {
     fn the_compilers_exit_status_says_whether_the_module_is_invalid() {
         let exit = |code: i32| ExitStatus::from_raw(code << 8);
         assert_eq!(interpret(exit(0), "chatter", 0), Ok(()));
-        let short = interpret(ExitStatus::from_raw(6), "memory allocation of 8 bytes failed", 96 << 20);
-        assert!(short.unwrap_err().to_string().contains("needs more than the 96 MiB"));
+        let short = |needed: u64| Err(ArtifactError::OutOfMemory { needed: needed << 20, spare: 96 << 20 });
+        assert_eq!(interpret(exit(66), &(300 << 20).to_string(), 96 << 20), short(300));
+        assert_eq!(
+            interpret(ExitStatus::from_raw(6), "memory allocation of 8 bytes failed", 96 << 20),
+            short(120)
+        );
+        assert_eq!(interpret(ExitStatus::from_raw(9), "", 96 << 20), short(120));
         assert_eq!(interpret(exit(65), "bad\nmodule", 0), Err(ArtifactError::Refused("bad\nmodule".into())));
         assert_eq!(
             interpret(exit(101), "\nthread panicked at x:\nno memory\nnote: run with a backtrace", 0),

@@ -9,7 +9,19 @@ pub enum ArtifactError {
     /// The compiler refuses the module: a retry does not help.
     #[error("the module does not compile: {0}")]
     Refused(String),
-    /// The compiler failed, because of a bug or for lack of memory.
+    /// The compiler needs more memory than the node can spare.
+    #[error(
+        "compiling the module needs about {} MiB of memory, and this node can spare {} MiB; free some, or use a larger node",
+        needed.div_ceil(1 << 20),
+        spare >> 20
+    )]
+    OutOfMemory {
+        /// The estimate, in bytes.
+        needed: u64,
+        /// What the compiler could have, in bytes.
+        spare: u64,
+    },
+    /// The compiler failed, because of a bug or an error of the system.
     #[error("the compiler failed: {0}")]
     Compiler(String),
     /// The module's file cannot be read, or its content has changed.

@@ -11,13 +11,14 @@ mod digest;
 pub(crate) mod durable;
 mod entries;
 mod error;
+mod footprint;
 mod key;
 mod native;
-mod spare;
 mod types;
 
 pub use self::cache::{ArtifactCache, ModuleBytes, ModuleSource};
 pub use self::child::{compile_child, compile_child_main};
+pub(crate) use self::compiler::memory_of_compilers;
 pub use self::compiler::{Compiler, CompilerProcess};
 pub use self::detect::{Unrunnable, detect, engine_class};
 pub(crate) use self::digest::Hashing;

@@ -11,6 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use wasmtime_wasi_http::WasiBody;
 
@@ -40,7 +41,9 @@ impl HandlerCall {
         let request = request
             .map(|body| body.map_err(|_| wasmtime_wasi_http::Error::ConnectionTerminated).boxed_unsync());
         let handler = self.handler.clone();
-        let response = self.threads.spawn(async move { handler.respond(request).await }).await?;
+        // The caller drops this future when its client leaves.
+        let response =
+            AbortOnDropHandle::new(self.threads.spawn(async move { handler.respond(request).await })).await?;
         Ok(response.map(|body| ResponseBody { body, call: self }.boxed_unsync()))
     }
 }

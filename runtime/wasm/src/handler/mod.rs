@@ -1,7 +1,8 @@
 //! HTTP handlers: containers without a process. The node has the listening sockets and assigns
 //! an instance to each request; an idle container has no instance.
 //!
-//! - [`serve`] accepts connections and speaks HTTP, [`socket`] closes them;
+//! - [`serve`] accepts connections and speaks HTTP, [`admit`] limits their number, [`socket`] closes them;
+//! - [`line`] holds the requests for which no instance fits, and [`exchange`] notices that a client has left;
 //! - [`addresses`] finds the handler of an address, for connections that the service proxy has accepted;
 //! - [`direct`] takes requests from this process without a connection;
 //! - [`serial`] runs guests without asynchronous functions;
@@ -11,7 +12,10 @@
 //!   a while.
 
 mod addresses;
+mod admit;
 mod direct;
+mod exchange;
+mod line;
 mod queue;
 mod serial;
 mod serve;
@@ -19,30 +23,34 @@ mod socket;
 mod worker;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use http::header::USER_AGENT;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Method, Request, Response};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use sampan_resources::Connections;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use wasmtime::Store;
+use wasmtime::{PoolConcurrencyLimitError, Store};
 use wasmtime_wasi_http::WasiBody;
 use wasmtime_wasi_http::handler::{ExpirationError, Proxy, ProxyPre};
 
 pub(crate) use self::addresses::HandlerAddresses;
 pub use self::direct::HandlerCall;
+use self::exchange::{Client, Exchange};
+use self::line::Line;
 use self::queue::Queue;
 pub(crate) use self::serve::listen;
-use crate::command::fuel;
+use crate::account::{InstanceAccount, OutOfMemory, Overloaded, Shortage};
+use crate::command::limited_store;
 use crate::container::Container;
 use crate::cpu::Metered;
 use crate::guest::Guest;
+use crate::launch::Launch;
 use crate::program::{Program, Run};
 use crate::record::Records;
 use crate::stdin::Stdin;
@@ -88,7 +96,7 @@ struct Job {
     request: Request<WasiBody>,
     reply: Reply,
     deadline: Instant,
-    answered: Arc<AtomicBool>,
+    exchange: Arc<Exchange>,
     /// Whether this is a probe of the kubelet. A probe says nothing about future requests, so no instance
     /// is kept warm after it: otherwise every probed container would always have one.
     is_probe: bool,
@@ -97,7 +105,7 @@ struct Job {
 /// Why the guest did not answer a request.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Too many requests are waiting.
+    /// No instance was available: too many requests are waiting, or this one has waited too long.
     Busy,
     /// The guest took too long.
     TimedOut,
@@ -112,7 +120,8 @@ pub(crate) struct Handler {
     records: Records,
     settings: Arc<HandlerSettings>,
     timeout: Duration,
-    slots: Arc<Semaphore>,
+    line: Line,
+    clients: Connections,
     queue: Mutex<Queue>,
     serial: serial::Instances,
     next_worker: AtomicU64,
@@ -120,12 +129,10 @@ pub(crate) struct Handler {
     connections: TaskTracker,
     /// Cancelled when all connections and instances are dropped at once.
     gone: CancellationToken,
-    /// Cancelled when the container has exceeded its memory limit.
-    out_of_memory: CancellationToken,
 }
 
 impl Handler {
-    /// The handler of a container; `slots` is the node's instance pool.
+    /// The handler of a container.
     ///
     /// # Errors
     /// When the container's timeout annotation is not a number of seconds.
@@ -134,7 +141,6 @@ impl Handler {
         program: Arc<Program>,
         records: Records,
         settings: Arc<HandlerSettings>,
-        slots: Arc<Semaphore>,
     ) -> Result<Self, String> {
         let timeout = match container.config.annotations.get(TIMEOUT_ANNOTATION) {
             None => settings.request_timeout,
@@ -147,17 +153,17 @@ impl Handler {
         };
         Ok(Self {
             serial: serial::Instances::new(settings.max_instances),
+            clients: Connections::new(container.account.node().share_for_connections()),
             container,
             program,
             records,
             settings,
             timeout,
-            slots,
+            line: Line::default(),
             queue: Mutex::default(),
             next_worker: AtomicU64::new(0),
             connections: TaskTracker::new(),
             gone: CancellationToken::new(),
-            out_of_memory: CancellationToken::new(),
         })
     }
 
@@ -169,27 +175,34 @@ impl Handler {
         self: &Arc<Self>,
         request: Request<WasiBody>,
     ) -> Result<Response<WasiBody>, Failure> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, mut answer) = oneshot::channel();
         let deadline = Instant::now() + self.timeout;
-        let answered = Arc::new(AtomicBool::new(false));
+        let (client, is_head) = (Client::default(), request.method() == Method::HEAD);
         let agent = request.headers().get(USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
         let is_probe = agent.starts_with(b"kube-probe/");
         if !is_probe {
             self.container.requests.add();
         }
-        let job = Job { request, reply, deadline, answered: answered.clone(), is_probe };
+        let job = Job { request, reply, deadline, exchange: client.0.clone(), is_probe };
         if is_serial(self.program.fastest()) {
             self.submit_serial(job)?;
         } else {
             self.submit(job)?;
         }
-        let answer = answer.await;
-        answered.store(true, Relaxed);
+        let has_instance = || client.0.has_instance.load(Relaxed);
+        let answer = match tokio::time::timeout_at(deadline, &mut answer).await {
+            Ok(answer) => answer,
+            Err(_) if has_instance() => answer.await,
+            Err(_) => return Err(self.busy()),
+        };
         match answer {
-            Ok(Ok(response)) => Ok(response),
+            Ok(Ok(response)) => Ok(client.receive(response, is_head)),
+            Ok(Err(error)) if is_overload(&error) => Err(self.busy()),
+            _ if !has_instance() => Err(self.busy()),
             Ok(Err(error)) if error.is::<ExpirationError>() => Err(Failure::TimedOut),
             _ if Instant::now() >= deadline => Err(Failure::TimedOut),
             Ok(Err(error)) => {
+                client.0.is_complete.store(true, Relaxed);
                 self.container.log.line(&format!("error: request failed: {error:#}"));
                 Err(Failure::Failed)
             }
@@ -197,14 +210,28 @@ impl Handler {
         }
     }
 
+    /// Reports that a request gets no instance.
+    fn busy(&self) -> Failure {
+        if !self.is_ending() {
+            self.container.account.report(self.line.shortage());
+        }
+        Failure::Busy
+    }
+
     /// Passes a request to an idle instance, to a new one, or to the queue if that has room.
     fn submit(self: &Arc<Self>, job: Job) -> Result<(), Failure> {
-        let placed = self.queue.lock().place(job, self.settings.max_instances, self.settings.max_waiting);
+        let placed = {
+            let mut queue = self.queue.lock();
+            if queue.waiting() >= self.settings.max_waiting {
+                queue.retain(Job::is_wanted);
+            }
+            queue.place(job, self.settings.max_instances, self.settings.max_waiting)
+        };
         match placed {
             queue::Placed::Start(job) => self.start_worker(job),
             queue::Placed::Woken(waker) => waker.wake(),
             queue::Placed::Waits => {}
-            queue::Placed::Full(_) => return Err(Failure::Busy),
+            queue::Placed::Full(_) => return Err(self.busy()),
         }
         Ok(())
     }
@@ -212,7 +239,7 @@ impl Handler {
     fn start_worker(self: &Arc<Self>, job: Job) {
         let id = self.next_worker.fetch_add(1, Relaxed);
         let work = worker::work(self.clone(), id, job);
-        let work = Metered::new(work, self.container.cpu.clone());
+        let work = Metered::new(work, &self.container);
         let gone = self.gone.clone();
         sampan_util::spawn(async move {
             tokio::select! {
@@ -223,37 +250,48 @@ impl Handler {
         });
     }
 
+    /// The data that its instances are started with.
+    async fn launch(&self) -> wasmtime::Result<Arc<Launch>> {
+        Ok(self.container.launch(&self.records, &self.program).await?)
+    }
+
+    /// The account of another instance, if one fits.
+    fn make_room(&self, launch: &Launch) -> Result<InstanceAccount, Shortage> {
+        InstanceAccount::handler(&self.container.account, launch.descriptors())
+    }
+
     /// Creates an instance with its store.
     fn instantiate<'a>(
         &'a self,
         program: &'a Program,
-        deadline: Instant,
+        launch: &'a Launch,
+        account: InstanceAccount,
     ) -> BoxFuture<'a, wasmtime::Result<(Store<Guest>, Proxy)>> {
         Box::pin(async move {
             let Run::Handler(pre) = &program.run else {
                 return Err(wasmtime::Error::msg("the image is no HTTP handler"));
             };
-            let slot = tokio::time::timeout_at(deadline, self.slots.clone().acquire_owned()).await;
-            let Ok(Ok(slot)) = slot else { return Err(ExpirationError.into()) };
-            let launch = self.container.launch(&self.records, &self.program).await?;
-            let wasi = launch.wasi(&self.container.net, self.container.streams(Stdin::closed()))?.build();
+            let wasi =
+                launch.wasi(&self.container, &account, self.container.streams(Stdin::closed()))?.build();
             let engine = match pre {
                 ProxyPre::P2(pre) => pre.engine(),
                 ProxyPre::P3(pre) => pre.engine(),
             };
-            let mut store = Store::new(engine, Guest::new(wasi, self.container.clone(), Some(slot)));
-            store.limiter(Guest::memory_limiter);
-            fuel(&mut store)?;
+            let mut store = limited_store(engine, Guest::new(wasi, self.container.clone(), account))?;
             let proxy = pre.instantiate_async(&mut store).await?;
+            store.data_mut().account.started();
             Ok((store, proxy))
         })
     }
 
-    /// Logs an instance's failure, and ends the container if it was out of memory.
-    fn failed(&self, error: &wasmtime::Error) {
-        self.container.log.line(&format!("error: {error:?}"));
-        if self.container.memory.exceeded() {
-            self.out_of_memory.cancel();
+    /// Logs an instance's failure during an exchange, before the client learns of it.
+    fn failed<'a>(&self, error: &wasmtime::Error, exchanges: impl IntoIterator<Item = &'a Arc<Exchange>>) {
+        let is_overload = is_overload(error);
+        exchanges.into_iter().for_each(|exchange| exchange.has_instance.store(!is_overload, Relaxed));
+        if is_overload {
+            self.container.log.line(&format!("error: {}", error.root_cause()));
+        } else if !error.is::<OutOfMemory>() {
+            self.container.log.line(&format!("error: {error:?}"));
         }
     }
 
@@ -261,11 +299,18 @@ impl Handler {
     fn is_ending(&self) -> bool {
         self.container.stop.is_cancelled() || self.container.kill.is_cancelled()
     }
+}
 
-    /// Whether idle instances should end because the node's pool is nearly full.
-    fn is_pool_full(&self) -> bool {
-        self.container.stop.is_cancelled() || self.slots.available_permits() < 100
+impl Job {
+    /// Whether its client still waits.
+    fn is_wanted(&self) -> bool {
+        !self.reply.is_canceled()
     }
+}
+
+/// Whether an instance failed only because there are too many, so that the client should try again.
+fn is_overload(error: &wasmtime::Error) -> bool {
+    error.is::<Overloaded>() || error.is::<PoolConcurrencyLimitError>()
 }
 
 /// Whether a program's instances run without workers; see [`serial`].

@@ -50,6 +50,27 @@ impl<J> Queue<J> {
         Placed::Waits
     }
 
+    /// The number of waiting requests.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Drops the waiting requests that are not `wanted`.
+    pub(super) fn retain(&mut self, wanted: impl FnMut(&J) -> bool) {
+        self.waiting.retain(wanted);
+    }
+
+    /// Takes back a request whose new instance does not fit yet; returns an idle instance that must be woken for it.
+    pub(super) fn put_back(&mut self, job: J) -> Option<Waker> {
+        self.waiting.push_back(job);
+        self.idle.pop().map(|(_, waker)| waker)
+    }
+
+    /// The request that has waited longest, for a new instance.
+    pub(super) fn pop(&mut self) -> Option<J> {
+        self.waiting.pop_front()
+    }
+
     /// Instance `id` is free: returns the next request, or records the instance as idle.
     pub(super) fn take(&mut self, id: u64, waker: &Waker) -> Option<J> {
         let known = self.idle.iter().position(|(idle, _)| *idle == id);

@@ -16,6 +16,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
 
 use super::{Failure, Handler, Job, Reply};
+use crate::account::{self, InstanceAccount};
 use crate::cpu::Metered;
 use crate::guest::Guest;
 
@@ -31,7 +32,7 @@ pub(super) struct Instances {
 #[derive(Default)]
 struct Idle {
     /// The last one is used next, so that surplus ones expire.
-    instances: Vec<Instance>,
+    instances: Vec<(Instance, account::Idle)>,
     /// Whether a task drops them when they expire.
     is_swept: bool,
 }
@@ -42,6 +43,15 @@ struct Instance {
     served: usize,
     /// `None` until it has served a request that is no probe.
     expires: Option<Instant>,
+}
+
+/// Whoever has a response or an error first sends it.
+type SharedReply = Arc<Mutex<Option<Reply>>>;
+
+/// What a request is served with.
+enum Granted {
+    Idle(Instance),
+    New(InstanceAccount),
 }
 
 /// Counts as a request of the handler until it is dropped.
@@ -61,11 +71,10 @@ impl Instances {
 
 impl Instance {
     /// Calls the guest. After an error, the instance must be dropped.
-    async fn handle(&mut self, request: Request<WasiBody>, reply: Reply) -> wasmtime::Result<()> {
+    async fn handle(&mut self, request: Request<WasiBody>, reply: &SharedReply) -> wasmtime::Result<()> {
         let Proxy::P2(proxy) = &self.proxy else {
             return Err(format_err!("the handler is not for WASI 0.2"));
         };
-        let reply = Arc::new(Mutex::new(Some(reply)));
         let (mut http, guests) = (self.store.data_mut().http(), reply.clone());
         let request = http.new_incoming_request(Scheme::Http, request)?;
         let out = http.new_response_outparam_from_callback(move |response| {
@@ -88,10 +97,10 @@ impl Handler {
     pub(super) fn submit_serial(self: &Arc<Self>, job: Job) -> Result<(), Failure> {
         let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), Counted(self.clone()));
         if others >= self.settings.max_instances + self.settings.max_waiting {
-            return Err(Failure::Busy);
+            return Err(self.busy());
         }
-        let (deadline, answered) = (job.deadline, job.answered.clone());
-        let mut work = Metered::new(counted.serve(job), self.container.cpu.clone());
+        let (deadline, exchange) = (job.deadline, job.exchange.clone());
+        let mut work = Metered::new(counted.serve(job), &self.container);
         if (&mut work).now_or_never().is_some() {
             return Ok(());
         }
@@ -101,9 +110,12 @@ impl Handler {
                 biased;
                 () = handler.gone.cancelled() => {}
                 // A response's body may take any time.
-                false = sleep_until(deadline).map(|()| answered.load(Relaxed)) => {
-                    handler.failed(&ExpirationError.into());
+                false = sleep_until(deadline).map(|()| exchange.is_answered.load(Relaxed)) => {
+                    if exchange.has_instance.load(Relaxed) {
+                        handler.failed(&ExpirationError.into(), []);
+                    }
                 }
+                () = exchange.abandoned() => {}
                 () = work => {}
             }
         });
@@ -112,27 +124,60 @@ impl Handler {
 
     /// Keeps an instance for further requests, if it is worth its memory.
     fn keep(self: &Arc<Self>, instance: Instance) {
-        if instance.expires.is_none() || instance.served >= self.settings.max_reuse || self.is_pool_full() {
+        let is_spent = instance.served >= self.settings.max_reuse || self.container.stop.is_cancelled();
+        if instance.expires.is_none() || is_spent {
             return;
         }
+        let Some(counted) = account::Idle::new(&self.container.account) else { return };
         let mut idle = self.serial.idle.lock();
-        idle.instances.push(instance);
+        idle.instances.push((instance, counted));
         if !std::mem::replace(&mut idle.is_swept, true) {
             sampan_util::spawn(self.clone().sweep());
         }
+        drop(idle);
+        if !self.line.is_empty() {
+            self.container.account.instances_changed.notify_waiters();
+        }
     }
 
-    /// Drops idle instances when they expire or the container ends, until there is none.
+    /// Drops idle instances when they expire, their memory is needed or the container ends, until there is none.
     async fn sweep(self: Arc<Self>) {
+        let mut keeps_some = true;
         loop {
+            let reclaim = self.container.account.reclaim.notified();
             let next = {
                 let (mut idle, now) = (self.serial.idle.lock(), Instant::now());
-                idle.instances.retain(|instance| instance.expires > Some(now) && !self.gone.is_cancelled());
+                idle.instances.retain(|(instance, _)| keeps_some && instance.expires > Some(now));
                 idle.is_swept = !idle.instances.is_empty();
-                idle.instances.iter().filter_map(|instance| instance.expires).min()
+                idle.instances.iter().filter_map(|(instance, _)| instance.expires).min()
             };
             let Some(next) = next else { return };
-            self.gone.run_until_cancelled(sleep_until(next)).await;
+            keeps_some = tokio::select! {
+                () = sleep_until(next) => true,
+                () = reclaim => false,
+                () = self.gone.cancelled() => false,
+            };
+        }
+    }
+
+    fn take_idle(&self) -> Option<Instance> {
+        let (instance, _) = self.serial.idle.lock().instances.pop()?;
+        Some(instance)
+    }
+
+    /// An idle instance or a new one, as soon as there is one for this request.
+    async fn next_instance(&self) -> wasmtime::Result<Instance> {
+        let launch = self.launch().await?;
+        let attempt = || match self.take_idle() {
+            Some(instance) => Ok(Granted::Idle(instance)),
+            None => self.make_room(&launch).map(Granted::New),
+        };
+        match self.line.until(&self.container.account, attempt).await {
+            Granted::Idle(instance) => Ok(instance),
+            Granted::New(account) => {
+                let (store, proxy) = self.instantiate(self.program.fastest(), &launch, account).await?;
+                Ok(Instance { store, proxy, served: 0, expires: None })
+            }
         }
     }
 }
@@ -147,16 +192,18 @@ impl Counted {
         if let Some(debt) = handler.container.cpu.debt() {
             tokio::time::sleep(debt).await;
         }
-        let idle = handler.serial.idle.lock().instances.pop();
+        let idle = if handler.line.is_empty() { handler.take_idle() } else { None };
         let mut instance = match idle {
             Some(instance) => instance,
-            None => match handler.instantiate(handler.program.fastest(), job.deadline).await {
-                Ok((store, proxy)) => Instance { store, proxy, served: 0, expires: None },
-                Err(error) => return handler.failed(&error),
+            None => match handler.next_instance().boxed().await {
+                Ok(instance) => instance,
+                Err(error) => return handler.failed(&error, [&job.exchange]),
             },
         };
-        if let Err(error) = instance.handle(job.request, job.reply).await {
-            return handler.failed(&error);
+        job.exchange.has_instance.store(true, Relaxed);
+        let reply = Arc::new(Mutex::new(Some(job.reply)));
+        if let Err(error) = instance.handle(job.request, &reply).await {
+            return handler.failed(&error, [&job.exchange]);
         }
         if !job.is_probe {
             instance.expires = Some(Instant::now() + handler.settings.idle_timeout);

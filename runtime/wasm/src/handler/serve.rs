@@ -14,6 +14,7 @@ use http::{Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use sampan_http::server::{Protocol, Server, Service};
+use sampan_resources::Connection;
 use sampan_util::task::{requeue, when_woken};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
@@ -126,14 +127,18 @@ impl Handler {
     /// Serves until the container has to end; returns how it ended.
     pub(crate) async fn run(self: Arc<Self>, listeners: Listeners) -> Ended {
         let container = &self.container;
+        let mut last_admitted = std::time::Instant::now();
         let early = loop {
             tokio::select! {
                 biased;
                 () = container.kill.cancelled() => break Some(Ended::Killed),
-                () = self.out_of_memory.cancelled() => break Some(self.oom()),
+                reason = container.account.killed() => break Some(Ended::OutOfMemory(reason)),
                 () = container.stop.cancelled() => break None,
                 accepted = listeners.accept() => match accepted {
-                    Ok((stream, remote)) => self.connection(stream, remote),
+                    Ok((stream, remote)) => {
+                        let admitted = self.admit_patiently(&mut last_admitted).await;
+                        self.connection(stream, remote, admitted);
+                    }
                     Err(error) => {
                         // Usually the process has no free descriptors; connections that close will free some.
                         tracing::warn!(%error, "cannot accept connections");
@@ -143,7 +148,7 @@ impl Handler {
             }
         };
         for (stream, remote) in listeners.close() {
-            self.connection(stream, remote);
+            self.connection(stream, remote, self.admit());
         }
         let ended = match early {
             Some(ended) => ended,
@@ -160,13 +165,9 @@ impl Handler {
         tokio::select! {
             biased;
             () = self.container.kill.cancelled() => Ended::Killed,
-            () = self.out_of_memory.cancelled() => self.oom(),
+            reason = self.container.account.killed() => Ended::OutOfMemory(reason),
             () = self.connections.wait() => Ended::Stopped,
         }
-    }
-
-    fn oom(&self) -> Ended {
-        Ended::OutOfMemory(format!("memory limit exceeded: {} bytes in use", self.container.memory.peak()))
     }
 
     /// Serves a connection that the caller accepted. Must be called within the handlers' tokio runtime.
@@ -182,35 +183,40 @@ impl Handler {
             return Err(stream);
         }
         match adopt(stream) {
-            Ok(stream) => self.connection(stream, remote),
+            Ok(stream) => self.connection(stream, remote, self.admit()),
             Err(error) => tracing::warn!(%error, "a connection could not be passed to its container"),
         }
         Ok(())
     }
 
-    fn connection(self: &Arc<Self>, stream: TcpStream, remote: SocketAddr) {
+    fn connection(self: &Arc<Self>, stream: TcpStream, remote: SocketAddr, admitted: Option<Connection>) {
         if !self.container.net.permits(remote, SocketAddrUse::TcpAccept) {
             return;
         }
+        let Some(admitted) = admitted.map(Arc::new) else {
+            return stream.into_std().into_iter().for_each(|stream| self.refuse(stream));
+        };
         let _ = stream.set_nodelay(true);
-        let handler = self.clone();
+        let (handler, account) = (self.clone(), self.container.account.count_connection());
         self.connections.spawn(async move {
             let cut_off = pin!(async {
                 tokio::select! {
                     () = handler.gone.cancelled() => {}
+                    () = admitted.evicted() => {}
                     () = handler.container.net.until_forbidden(remote, MadeBy::Remote) => {}
                 }
             });
-            select(pin!(handler.serve_connection(stream)), when_woken(cut_off)).await;
+            let serving = pin!(account.run(handler.serve_connection(stream, admitted.clone())));
+            select(serving, when_woken(cut_off)).await;
         });
     }
 
-    async fn serve_connection(self: &Arc<Self>, stream: TcpStream) {
+    async fn serve_connection(self: &Arc<Self>, stream: TcpStream, admitted: Arc<Connection>) {
         let stop = &self.container.stop;
         let shared = Arc::new((self.clone(), Activity::default()));
         let of_service = shared.clone();
         let service: Service = Box::new(move |request| {
-            let shared = of_service.clone();
+            let (shared, in_flight) = (of_service.clone(), admitted.begin());
             let request = request.map(|body| body.map_err(wasmtime_wasi_http::Error::from).boxed_unsync());
             Box::pin(async move {
                 let ((handler, activity), old) = (&*shared, request.version() < Version::HTTP_2);
@@ -223,7 +229,12 @@ impl Handler {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 activity.end();
-                response.map(sampan_http::body)
+                // The request is in flight until its response's body is dropped.
+                let holding = move |error| {
+                    let _held = &in_flight;
+                    error
+                };
+                response.map(|body| sampan_http::body(body.map_err(holding)))
             })
         });
         let closing = Box::pin(async {
@@ -252,7 +263,7 @@ impl Handler {
         match self.call(request).await {
             Ok(response) => response,
             Err(Failure::Busy) => {
-                let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, "too many requests wait\n");
+                let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, "the handler is overloaded\n");
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
                 response
             }

@@ -14,9 +14,12 @@ use wasmtime::component::{Accessor, Func};
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::handler::{ExpirationError, Prepared, Proxy};
 
+use super::exchange::Exchange;
 use super::queue::Placed;
 use super::{Handler, Job};
+use crate::account::{Idle, InstanceAccount};
 use crate::guest::Guest;
+use crate::launch::Launch;
 
 /// A guest that does not notice that a request's deadline has passed is ended this long after it.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
@@ -45,19 +48,54 @@ fn act(handler: &Arc<Handler>, placed: Placed) {
 
 /// Data that the instance's event loop shares with its supervisor.
 struct Watch {
-    /// Requests in progress: their deadline, and whether they were answered.
-    outstanding: Mutex<Vec<(usize, Instant, Arc<AtomicBool>)>>,
+    /// The requests that the guest may still work on, with their deadlines.
+    outstanding: Mutex<Vec<(Instant, Arc<Exchange>)>>,
     /// Whether all requests in progress wait for something, so that another one may start.
     overlap: AtomicBool,
 }
 
 impl Watch {
-    /// The earliest time at which an unanswered request ends the instance.
-    fn next_end(&self) -> Option<Instant> {
-        let outstanding = self.outstanding.lock();
-        let open = outstanding.iter().filter(|(_, _, answered)| !answered.load(Relaxed));
-        open.map(|(_, deadline, _)| *deadline + DEADLINE_GRACE).min()
+    /// When the instance must end, and whether because a request is overdue; else because all its clients have left.
+    fn next_end(&self, cx: &Context<'_>) -> Option<(Instant, bool)> {
+        let mut outstanding = self.outstanding.lock();
+        outstanding.retain(|(_, exchange)| !exchange.is_complete.load(Relaxed));
+        let (mut overdue, mut abandoned, mut has_client) = (None::<Instant>, None, false);
+        for (deadline, exchange) in outstanding.iter() {
+            let end = exchange.poll_end(cx);
+            (abandoned, has_client) = (abandoned.max(end), has_client || end.is_none());
+            if end.is_none() && !exchange.is_answered.load(Relaxed) {
+                overdue = Some(overdue.map_or(*deadline, |earlier| earlier.min(*deadline)));
+            }
+        }
+        if has_client { Some((overdue? + DEADLINE_GRACE, true)) } else { Some((abandoned?, false)) }
     }
+
+    /// Whether the guest may be working for a client that has left.
+    fn has_lost_a_client(&self) -> bool {
+        self.outstanding.lock().iter().any(|(_, exchange)| exchange.end().is_some())
+    }
+}
+
+/// Waits until another instance fits; returns its account and its first request. Meanwhile the request is in the queue,
+/// where an instance that exists may take it: then the result is `None`.
+async fn wait_for_room(handler: &Handler, launch: &Launch, first: Job) -> Option<(InstanceAccount, Job)> {
+    if handler.line.is_empty()
+        && first.is_wanted()
+        && let Ok(account) = handler.make_room(launch)
+    {
+        return Some((account, first));
+    }
+    let idle = handler.queue.lock().put_back(first);
+    idle.into_iter().for_each(std::task::Waker::wake);
+    let attempt = || {
+        let mut queue = handler.queue.lock();
+        queue.retain(Job::is_wanted);
+        if queue.waiting() == 0 {
+            return Ok(None);
+        }
+        Ok(Some(handler.make_room(launch)?).zip(queue.pop()))
+    };
+    handler.line.until(&handler.container.account, attempt).await
 }
 
 /// Runs an instance, beginning with its first request.
@@ -67,43 +105,46 @@ pub(super) async fn work(handler: Arc<Handler>, id: u64, first: Job) {
     let program = Some(handler.program.fastest())
         .filter(|fastest| !super::is_serial(fastest))
         .unwrap_or(&handler.program);
-    let (mut store, proxy) = match handler.instantiate(program, first.deadline).await {
+    let launch = match handler.launch().await {
+        Ok(launch) => launch,
+        Err(error) => return handler.failed(&error, [&first.exchange]),
+    };
+    let Some((account, first)) = wait_for_room(&handler, &launch, first).await else { return };
+    let (mut store, proxy) = match handler.instantiate(program, &launch, account).await {
         Ok(instance) => instance,
-        Err(error) => {
-            if !error.is::<ExpirationError>() {
-                handler.failed(&error);
-            }
-            let _ = first.reply.send(Err(error));
-            return;
-        }
+        Err(error) => return handler.failed(&error, [&first.exchange]),
     };
     let watch = Watch { outstanding: Mutex::default(), overlap: AtomicBool::new(true) };
     let mut alarm = Box::pin(tokio::time::sleep_until(first.deadline + DEADLINE_GRACE));
-    let result = {
+    {
         let mut serving = Box::pin(store.run_concurrent(async |accessor| {
             Serving::new(&handler, id, &proxy, &watch).run(accessor, first).await
         }));
         // A guest that computes or blocks in a call keeps its event loop from noticing the
         // deadline: it is enforced here, outside the loop.
-        std::future::poll_fn(|cx| {
+        let result = std::future::poll_fn(|cx| {
             let polled = serving.as_mut().poll(cx);
             if polled.is_ready() {
                 return polled;
             }
-            while alarm.as_mut().poll(cx).is_ready() {
-                let now = Instant::now();
-                match watch.next_end() {
-                    Some(end) if end <= now => return Poll::Ready(Err(ExpirationError.into())),
-                    next => alarm.as_mut().reset(next.unwrap_or(now + handler.timeout)),
+            while let Some((end, is_overdue)) = watch.next_end(cx) {
+                if end <= Instant::now() {
+                    return Poll::Ready(if is_overdue { Err(ExpirationError.into()) } else { Ok(Ok(())) });
+                }
+                if end < alarm.deadline() || alarm.is_elapsed() {
+                    alarm.as_mut().reset(end);
+                }
+                if alarm.as_mut().poll(cx).is_pending() {
+                    break;
                 }
             }
             // All requests wait: another one may start.
             if watch.overlap.swap(true, Relaxed) { polled } else { serving.as_mut().poll(cx) }
         })
-        .await
-    };
-    if let Err(error) = result.and_then(|result| result) {
-        handler.failed(&error);
+        .await;
+        if let Err(error) = result.and_then(|result| result) {
+            handler.failed(&error, watch.outstanding.lock().iter().map(|(_, exchange)| exchange));
+        }
     }
     drop(store);
     drop(membership);
@@ -142,13 +183,17 @@ impl<'a> Serving<'a> {
         let idle = self.handler.settings.idle_timeout;
         let mut idle_since = Instant::now();
         let mut idle_alarm = Box::pin(tokio::time::sleep(idle));
+        let account = &self.handler.container.account;
+        let (mut reclaim, mut counted_idle) = (Box::pin(account.reclaim.notified()), None);
         std::future::poll_fn(move |cx| {
             loop {
-                if let Some(job) = next.take() {
+                if let Some(job) = next.take().filter(Job::is_wanted) {
+                    counted_idle = None;
                     running.push(self.accept(accessor, job));
                 }
                 match running.poll_next_unpin(cx) {
-                    Poll::Ready(Some(Ok((key, sent)))) => self.done(key, sent),
+                    // A request that has timed out may still be running in the guest.
+                    Poll::Ready(Some(Ok(sent))) => self.fresh &= sent,
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(error)),
                     Poll::Ready(None) | Poll::Pending => {}
                 }
@@ -168,7 +213,10 @@ impl<'a> Serving<'a> {
                 if !running.is_empty() || accessor.poll_no_interesting_tasks(cx).is_pending() {
                     return Poll::Pending;
                 }
-                if !self.offered || !warm || self.handler.is_pool_full() {
+                self.watch.outstanding.lock().clear();
+                counted_idle = counted_idle.take().or_else(|| Idle::new(account));
+                let must_give_way = counted_idle.is_none() || reclaim.as_mut().poll(cx).is_ready();
+                if !self.offered || !warm || must_give_way || self.handler.container.stop.is_cancelled() {
                     return Poll::Ready(Ok(()));
                 }
                 if idle_alarm.as_mut().poll(cx).is_pending() {
@@ -188,34 +236,25 @@ impl<'a> Serving<'a> {
         &mut self,
         accessor: &'b Accessor<Guest>,
         job: Job,
-    ) -> impl Future<Output = wasmtime::Result<(usize, bool)>> + use<'a, 'b>
+    ) -> impl Future<Output = wasmtime::Result<bool>> + use<'a, 'b>
     where
         'a: 'b,
     {
         // The guest may be computing; other requests may start only when its event loop waits.
         self.watch.overlap.store(false, Relaxed);
         self.served += 1;
-        let key = self.served;
-        let Job { request, reply, deadline, answered, is_probe: _ } = job;
-        self.watch.outstanding.lock().push((key, deadline, answered));
+        let Job { request, reply, deadline, exchange, is_probe: _ } = job;
+        exchange.has_instance.store(true, Relaxed);
+        self.watch.outstanding.lock().push((deadline, exchange));
         let proxy = self.proxy;
         let prepared = accessor
             .with(|mut access| Prepared::new(access.as_context_mut(), proxy, request, Guest::http, reply));
-        async move {
-            let sent = prepared?.run(accessor, tokio::time::sleep_until(deadline)).await?;
-            Ok((key, sent))
-        }
-    }
-
-    fn done(&mut self, key: usize, sent: bool) {
-        self.watch.outstanding.lock().retain(|(known, _, _)| *known != key);
-        // A request that has timed out may still be running in the guest.
-        self.fresh &= sent;
+        async move { prepared?.run(accessor, tokio::time::sleep_until(deadline)).await }
     }
 
     fn takes(&mut self, accessor: &Accessor<Guest>, running: usize, cx: &mut Context<'_>) -> bool {
         let ready = accessor.poll_ready_for_concurrent_call(self.entry, cx).is_ready();
-        self.fresh &= self.served < self.handler.settings.max_reuse;
+        self.fresh &= self.served < self.handler.settings.max_reuse && !self.watch.has_lost_a_client();
         let room = running == 0 || (running < self.concurrent && self.watch.overlap.load(Relaxed));
         ready && self.fresh && room
     }

@@ -19,6 +19,7 @@ use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, InstancePre, Linker, LinkerInstance, Resource, ResourceType};
 
 pub(crate) use self::config::{SPIN_TEMPLATE, SPIN_VARIABLE};
+use crate::account::heap::Owner;
 use crate::guest::Guest;
 use crate::program::{Program, Run};
 
@@ -164,13 +165,13 @@ fn give<T: Send + 'static, E>(
     })
 }
 
-/// Runs blocking work outside the guests' threads.
+/// Runs blocking work outside the guests' threads; the guest is charged for what it allocates.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (done, result) = oneshot::channel();
+    let ((done, result), owner) = (oneshot::channel(), Owner::current());
     // Boxed, so that tokio's code for a task is compiled once for all callers.
-    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(done.send(work())));
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(done.send(owner.run(work))));
     tokio::task::spawn_blocking(work);
     result.await.map_err(io::Error::other)?
 }

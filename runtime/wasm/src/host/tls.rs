@@ -4,22 +4,13 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 
 use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::rustls::pki_types::ServerName;
-use wasmtime::ResourceLimiter as _;
 use wasmtime::component::Resource;
 
 use super::{Instance, define_resource, give};
-use crate::memory::StoreMemory;
 use crate::tls::Settings;
 
 /// The most bytes that one call takes in each direction.
 const MAX_BYTES: usize = 64 << 10;
-/// What a session's buffers count against the container's memory limit, in bytes.
-const SESSION_BYTES: usize = 128 << 10;
-
-struct Session {
-    connection: ClientConnection,
-    _memory: StoreMemory,
-}
 
 fn connection(server: String, settings: &Settings) -> Result<ClientConnection, String> {
     let name = ServerName::try_from(server).map_err(|error| error.to_string())?;
@@ -58,21 +49,15 @@ fn exchange(
 }
 
 pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    define_resource::<Session>(instance, "session")?;
+    define_resource::<ClientConnection>(instance, "session")?;
     instance.func_wrap("[static]session.open", |mut store, (server, settings): (String, Settings)| {
-        let mut memory = StoreMemory::new(store.data().container().memory.clone());
-        wasmtime::ensure!(
-            memory.memory_growing(0, SESSION_BYTES + settings.size(), None)?,
-            "no memory for TLS"
-        );
-        let session = connection(server, &settings).map(|connection| Session { connection, _memory: memory });
-        Ok((give(store.data_mut(), session)?,))
+        Ok((give(store.data_mut(), connection(server, &settings))?,))
     })?;
     instance.func_wrap(
         "[method]session.exchange",
-        |mut store, (session, received, plain): (Resource<Session>, Vec<u8>, Vec<u8>)| {
+        |mut store, (session, received, plain): (Resource<ClientConnection>, Vec<u8>, Vec<u8>)| {
             let session = store.data_mut().table().get_mut(&session)?;
-            Ok((exchange(&mut session.connection, &received, &plain).map_err(|error| error.to_string()),))
+            Ok((exchange(session, &received, &plain).map_err(|error| error.to_string()),))
         },
     )
 }

@@ -53,8 +53,8 @@ fn facts(container: &Container) -> io::Result<Facts> {
         groups: identity.groups.clone(),
         addresses: container.net.addresses().iter().map(ToString::to_string).collect(),
         uptime: uptime.unwrap_or_default().as_secs(),
-        memory_limit: container.memory.limit(),
-        memory_used: container.memory.used(),
+        memory_limit: container.account.limit(),
+        memory_used: container.account.used(),
         programs: [main].into_iter().chain(container.commands.list()).collect(),
     })
 }

@@ -94,9 +94,10 @@ pub(crate) fn unready(error: &ArtifactError, reference: &str) -> ImageError {
     let name = reference.to_owned();
     match error {
         ArtifactError::Refused(_) => ImageError::Unsupported { name, why: error.to_string() },
-        ArtifactError::Compiler(_) | ArtifactError::Damaged(_) | ArtifactError::NotFound(_) => {
-            ImageError::Pull { name, why: error.to_string() }
-        }
+        ArtifactError::Compiler(_)
+        | ArtifactError::OutOfMemory { .. }
+        | ArtifactError::Damaged(_)
+        | ArtifactError::NotFound(_) => ImageError::Pull { name, why: error.to_string() },
         ArtifactError::Cache { .. } => ImageError::Store(error.to_string()),
     }
 }

@@ -25,6 +25,8 @@ use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::sockets::SocketAddrUse;
 
 use self::names::own_names;
+pub(crate) use self::p2::VERSION as P2_VERSION;
+pub(crate) use self::p3::VERSION as P3_VERSION;
 pub use self::resolve::{HostNetwork, ResolveError};
 
 /// The node's network for pods: resolves names, and allows or forbids connections. The default is
@@ -250,12 +252,17 @@ impl PodNet {
         self.network.resolve(&self.pod, &self.dns, &full).await
     }
 
-    /// Gives a guest its sockets.
-    pub(crate) fn configure(self: &Arc<Self>, builder: &mut WasiCtxBuilder) {
+    /// Gives a guest its sockets. Incoming connections are reset unless `has_room` allows them.
+    pub(crate) fn configure(
+        self: &Arc<Self>,
+        builder: &mut WasiCtxBuilder,
+        has_room: impl Fn() -> bool + Send + Sync + 'static,
+    ) {
         let net = self.clone();
         builder.allow_tcp(true).allow_udp(true).allow_ip_name_lookup(true).socket_addr_check(
             move |address, use_| {
-                let permitted = net.permits(address, use_);
+                let permitted =
+                    net.permits(address, use_) && (!matches!(use_, SocketAddrUse::TcpAccept) || has_room());
                 Box::pin(std::future::ready(permitted)) as Pin<Box<dyn Future<Output = bool> + Send + Sync>>
             },
         );

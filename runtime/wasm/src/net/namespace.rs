@@ -21,6 +21,7 @@ use wasmtime_wasi::p3::bindings::sockets::types::{self, HostTcpSocket, HostUdpSo
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
 use super::{PodConnectivity, PodNet, p2, p3};
+use crate::account::{Shortage, reserve_descriptor};
 use crate::guest::Guest;
 use crate::host_ports::bind;
 
@@ -86,10 +87,13 @@ impl PodNet {
 
 type Store<'a> = StoreContextMut<'a, Guest>;
 
-/// Replaces the functions of WASI 0.2 and 0.3 that create sockets.
+/// Replaces the functions of WASI 0.2 and 0.3 that create sockets: each counts as a descriptor of the container.
 pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut tcp = linker.instance(&format!("wasi:sockets/tcp-create-socket@{}", p2::VERSION))?;
     tcp.func_wrap("create-tcp-socket", |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
+        if !reserve_descriptor(&mut store) {
+            return Ok((Err(network::ErrorCode::NewSocketLimit),));
+        }
         let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
         p2::lower(net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?)
     })?;
@@ -98,6 +102,9 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         "create-udp-socket",
         |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
             Box::new(async move {
+                if !reserve_descriptor(&mut store) {
+                    return Ok((Err(network::ErrorCode::NewSocketLimit),));
+                }
                 let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
                 p2::lower(
                     net.inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
@@ -110,6 +117,9 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     both.func_wrap(
         "[static]tcp-socket.create",
         |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
+            if !reserve_descriptor(&mut store) {
+                return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
+            }
             let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
             p3::lower(net.inside(|| HostTcpSocket::create(&mut sockets, family))?)
         },
@@ -118,6 +128,9 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         "[static]udp-socket.create",
         |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
             Box::new(async move {
+                if !reserve_descriptor(&mut store) {
+                    return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
+                }
                 let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
                 p3::lower(net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?)
             })

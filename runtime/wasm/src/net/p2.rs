@@ -21,7 +21,7 @@ use super::ResolveError;
 use crate::guest::Guest;
 
 /// The version that wasmtime's linker defines.
-pub(super) const VERSION: &str = "0.2.12";
+pub(crate) const VERSION: &str = "0.2.12";
 
 /// The result of a guest's call: a value or an error code; or a trap.
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
@@ -173,10 +173,16 @@ fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         |mut store: StoreContextMut<'_, Guest>, (network, name): (Resource<Network>, String)| {
             let guest = store.data_mut();
             guest.table().get(&network)?;
-            let net = guest.net().clone();
-            let answer = sampan_util::spawn(async move { net.resolve(&name).await });
+            let (net, account) = (guest.net().clone(), &guest.container().account);
+            let Ok(socket) = account.take_descriptors(1) else {
+                return Ok((Err(ErrorCode::NewSocketLimit),));
+            };
+            let answer = sampan_util::spawn(async move {
+                let _socket = socket;
+                net.resolve(&name).await
+            });
             let stream: Resource<Resolution> = guest.table().push(Resolution(State::Asked(answer)))?;
-            Ok((Ok::<_, ErrorCode>(stream),))
+            Ok((Ok(stream),))
         },
     )?;
     names.func_wrap(

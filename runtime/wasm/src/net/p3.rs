@@ -17,7 +17,7 @@ use super::ResolveError;
 use crate::guest::Guest;
 
 /// The version that wasmtime's linker defines.
-pub(super) const VERSION: &str = "0.3.0";
+pub(crate) const VERSION: &str = "0.3.0";
 
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
@@ -136,8 +136,11 @@ fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut names = linker.instance(&format!("wasi:sockets/ip-name-lookup@{VERSION}"))?;
     names.func_wrap_concurrent("resolve-addresses", |accessor: &Accessor<Guest>, (name,): (String,)| {
         Box::pin(async move {
-            let net = accessor.with(|mut access| access.get().net().clone());
-            let answer = net.resolve(&name).await;
+            let container = accessor.with(|mut access| access.get().container().clone());
+            let answer = match container.account.take_descriptors(1) {
+                Ok(_socket) => container.net.resolve(&name).await,
+                Err(_) => Err(ResolveError::Temporary),
+            };
             let addresses: Result<Vec<IpAddress>, ip_name_lookup::ErrorCode> =
                 answer.map(|found| found.into_iter().map(IpAddress::from).collect()).map_err(code);
             Ok((addresses,))

@@ -144,7 +144,7 @@ impl Inner {
         (stdin, outputs): (Stdin, Outputs),
         interrupt: &CancellationToken,
     ) -> Result<AbortOnDropHandle<Ended>, RuntimeError> {
-        let place = self.running.enter(self.facts.max_pods)?;
+        let place = super::start::take_command(container)?;
         let (container, interrupt) = (container.clone(), interrupt.clone());
         let (number, signalled) = container.commands.add(launch.command_line());
         launch.number = number;

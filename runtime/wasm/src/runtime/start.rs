@@ -2,12 +2,13 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::SystemTime;
 
-use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, RuntimeError, SandboxId};
+use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, PodRef, RuntimeError, SandboxId};
+use sampan_resources::Lease;
 
 use super::{Inner, Known, io_error, not_found, random_id};
+use crate::account::{Account, Warn};
 use crate::command;
 use crate::container::{Container, Making};
 use crate::engine::Tier;
@@ -22,28 +23,18 @@ use crate::net::PodNet;
 use crate::program::{Program, Run};
 use crate::record::ContainerRecord;
 
-/// Counts running commands; each takes memory maps, which the machine limits.
-#[derive(Default)]
-pub(super) struct Running(AtomicUsize);
-
-impl Running {
-    pub(super) fn enter(self: &Arc<Self>, max: u64) -> Result<Place, RuntimeError> {
-        let entered = self.0.fetch_update(Relaxed, Relaxed, |running| {
-            (running as u64).checked_add(1).filter(|wanted| *wanted <= max).map(|_| running + 1)
-        });
-        entered.map(|_| Place(self.clone())).map_err(|running| RuntimeError::Exhausted {
-            why: format!("{running} containers run, the most that this machine's memory maps allow"),
-        })
-    }
+/// Takes the place of a running command: each needs address space and memory maps.
+pub(super) fn take_command(container: &Container) -> Result<Lease, RuntimeError> {
+    container.account.take_command().map_err(|_| RuntimeError::Exhausted {
+        why: "the node runs as many commands as its address space and memory maps allow".to_owned(),
+    })
 }
 
-/// The slot of a running command; dropping it frees the slot.
-pub(super) struct Place(Arc<Running>);
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Relaxed);
-    }
+/// Counts the descriptors that the node holds for a running container: its log, and its listening sockets.
+fn own_descriptors(container: &Container, listeners: usize) -> Lease {
+    let mut lease = container.account.descriptors().empty_lease();
+    lease.set(1 + listeners as u64);
+    lease
 }
 
 impl Inner {
@@ -92,11 +83,21 @@ impl Inner {
             plan,
             name_files,
             turns: self.turns.clone(),
-            default_memory: self.default_memory,
+            account: Account::open(&self.account, &config, self.warn(&sandbox.config.pod, &config.name)),
         };
         let container = Arc::new(Container::new(config, making));
         self.tables.lock().containers.insert(id.clone(), Known::Current(container));
         Ok(id)
+    }
+
+    /// Sends a container's warnings as events.
+    fn warn(&self, pod: &PodRef, container: &str) -> Warn {
+        let (events, pod, container) = (self.events.clone(), pod.clone(), container.to_owned());
+        Box::new(move |reason, message| {
+            let (pod, container) = (pod.clone(), container.clone());
+            // This fails if no receiver exists.
+            let _ = events.send(ContainerEvent::Warning { pod, container, reason, message });
+        })
     }
 
     /// Loads and links the container's image.
@@ -147,16 +148,17 @@ impl Inner {
         container: Arc<Container>,
         program: Arc<Program>,
     ) -> Result<(), RuntimeError> {
-        let place = self.running.enter(self.facts.max_pods)?;
+        let place = take_command(&container)?;
         let launch = match self.launch(&container, &program).await {
             Ok(launch) => launch,
             Err(why) => return self.cannot_run(id, &container, why).await,
         };
         let forwarded =
             host_ports::of_command(&container.config.ports, &container.net, &self.config.host_addresses);
+        let descriptors = own_descriptors(&container, forwarded.len());
         let forwarded = {
             let _entered = self.threads.http().enter();
-            host_ports::forward(&forwarded)
+            host_ports::forward(&forwarded, &container.account)
         };
         let forwarded = match forwarded {
             Ok(forwarded) => forwarded,
@@ -174,7 +176,7 @@ impl Inner {
                 Run::Handler(_) => Ended::CannotRun("the image is no command".to_owned()),
             };
             drop(program);
-            drop(place);
+            drop((place, descriptors));
             forwarded.end().await;
             inner.ended(&id, &container, ended).await;
         });
@@ -215,17 +217,12 @@ impl Inner {
             Ok(listeners) => listeners,
             Err(error) => return self.cannot_run(id, &container, error.to_string()).await,
         };
-        let handler = Handler::new(
-            container.clone(),
-            program,
-            self.records.clone(),
-            self.handlers.clone(),
-            self.slots.clone(),
-        );
+        let handler = Handler::new(container.clone(), program, self.records.clone(), self.handlers.clone());
         let handler = match handler {
             Ok(handler) => Arc::new(handler),
             Err(why) => return self.cannot_run(id, &container, why).await,
         };
+        let descriptors = own_descriptors(&container, addresses.len());
         container.begin()?;
         self.handler_addresses.add(&addresses, &handler);
         self.send_event(id, &container, Transition::Started);
@@ -233,6 +230,7 @@ impl Inner {
         self.threads.http().spawn(async move {
             let ended = handler.clone().run(listeners).await;
             inner.handler_addresses.remove(&addresses, &handler);
+            drop(descriptors);
             inner.ended(&id, &container, ended).await;
         });
         Ok(())

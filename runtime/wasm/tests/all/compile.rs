@@ -11,7 +11,7 @@ use sampan_wasm::artifact::{
     ArtifactCache, ArtifactError, Compiler, CompilerProcess, Digest, Flavor, ModuleBytes, ModuleSource,
     compile_child, detect,
 };
-use sampan_wasm::engine::Engines;
+use sampan_wasm::engine::{Engines, Tier};
 use sampan_wasm::images::Library;
 
 use super::images::module;
@@ -126,15 +126,33 @@ async fn embedded_bytes_reach_the_compiler_too() {
 }
 
 #[tokio::test]
-async fn the_least_limit_is_enough_to_compile_the_shipped_modules() {
+async fn little_memory_is_enough_to_compile_the_shipped_modules() {
     let bench = Bench::new();
     for file in ["hello-http.wasm", "testguest.wasm"] {
         let bytes = fs::read(super::node::modules().join(file)).unwrap();
         let source = ModuleSource { flavor: detect(&bytes).unwrap(), ..bench.source(&bytes) };
         let program = std::env::current_exe().unwrap();
-        let compiler = process(program.to_str().unwrap(), own_arguments(), 96 << 20);
-        bench.cache(compiler).load(&source).await.unwrap();
+        let compiler = process(program.to_str().unwrap(), own_arguments(), 48 << 20);
+        assert_eq!(bench.cache(compiler).load(&source).await.unwrap().tier(), Tier::Optimised);
     }
+}
+
+#[tokio::test]
+async fn baseline_code_stands_in_while_the_optimising_compiler_does_not_fit() {
+    let bench = Bench::new();
+    let source = bench.source(&module(1));
+    let script = r#"case "$*" in *baseline) exec "$@" ;; esac; kill -9 $$"#;
+    let arguments = vec!["-c".into(), script.into(), "sh".into(), std::env::current_exe().unwrap().into()];
+    let small = bench.cache(process("/bin/sh", [arguments, own_arguments()].concat(), MEMORY));
+    assert_eq!(small.load(&source).await.unwrap().tier(), Tier::Baseline);
+    assert!(matches!(small.optimise(&source).await, Err(ArtifactError::OutOfMemory { .. })));
+
+    let restarted = bench.cache(bench.counted());
+    restarted.retain(&[source.digest].into()).unwrap();
+    assert_eq!(restarted.load_quickest(&source).await.unwrap().tier(), Tier::Baseline);
+    assert_eq!(bench.starts(), 0);
+    assert_eq!(restarted.optimise(&source).await.unwrap().tier(), Tier::Optimised);
+    assert_eq!(fs::read_dir(bench.code().ancestors().nth(2).unwrap()).unwrap().count(), 1);
 }
 
 #[tokio::test]
@@ -157,14 +175,15 @@ async fn a_compiler_that_crashes_is_an_error_and_leaves_nothing() {
     let bench = Bench::new();
     let source = bench.source(&module(1));
     for (compiler, part) in [
-        (shell("kill -9 $$"), "ended by signal 9"),
+        (shell("kill -15 $$"), "ended by signal 15"),
+        (shell("kill -9 $$"), "compiling the module needs about"),
         (shell("echo thread panicked >&2; exit 101"), "exit code 101: thread panicked"),
         (shell("exit 0"), "keeping compiled code"),
         (shell("head -c 1000 /dev/zero >$2"), "its code does not load"),
         (process("/no/such/compiler", vec![], MEMORY), "starting /no/such/compiler"),
         (
             process(std::env::current_exe().unwrap().to_str().unwrap(), own_arguments(), 1 << 20),
-            "the compiler failed: ",
+            "MiB of memory, and this node can spare 1 MiB",
         ),
     ] {
         let error = bench.cache(compiler).load(&source).await.err().unwrap().to_string();

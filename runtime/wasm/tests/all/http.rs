@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use super::node::{Node, TEST_TIMEOUT, container};
 use super::text;
 
-fn serving(image: &str, ports: &[u16]) -> ContainerConfig {
+pub(crate) fn serving(image: &str, ports: &[u16]) -> ContainerConfig {
     let mut config = container(image);
     let port = |port: &u16| ContainerPort {
         host_ip: None,
@@ -24,10 +24,13 @@ fn serving(image: &str, ports: &[u16]) -> ContainerConfig {
     config
 }
 
+/// The least memory of an instance; without one, a container has a few kilobytes.
+pub(crate) const INSTANCE: u64 = 128 << 10;
+
 /// Counts its requests: 201, 202, …
 const COUNTS: &str = "(call $answer (local.get $out) (i32.add (i32.const 200) (local.get $n)))";
 
-async fn status(address: &str) -> u16 {
+pub(crate) async fn status(address: &str) -> u16 {
     let ask = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n").await.unwrap();
@@ -92,7 +95,7 @@ async fn an_idle_handler_has_no_instance_and_no_files() {
     assert!(!node.path("logs/guest/0.log").exists());
     assert_eq!(status("127.42.8.3:18081").await, 201);
     let idle = async {
-        while node.runtime.container_stats(&id).await.unwrap().memory_bytes > 0 {
+        while node.runtime.container_stats(&id).await.unwrap().memory_bytes >= INSTANCE {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -114,7 +117,7 @@ async fn no_instance_is_kept_warm_for_a_probe() {
         stream.read_to_string(&mut answer).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 201 "), "by a fresh instance: {answer}");
         let gone = async {
-            while node.runtime.container_stats(&id).await.unwrap().memory_bytes > 0 {
+            while node.runtime.container_stats(&id).await.unwrap().memory_bytes >= INSTANCE {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

@@ -19,6 +19,7 @@ mod guests;
 mod http;
 mod images;
 mod interfaces;
+mod limits;
 mod logs;
 mod mqtt_tls;
 mod node;
@@ -31,3 +32,7 @@ mod stop;
 mod text;
 mod toolbox;
 mod volumes;
+
+#[global_allocator]
+static ALLOCATOR: sampan_wasm::CountingAllocator<std::alloc::System> =
+    sampan_wasm::CountingAllocator(std::alloc::System);

@@ -185,6 +185,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),
+        priority: 0,
         ports: vec![],
         stdin: false,
         stdin_once: false,

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use sampan_http::BoxedStream;
+use sampan_resources::InFlight;
 use sampan_util::error::chain;
 use sampan_util::task::when_woken;
 use tokio::io::AsyncWriteExt as _;
@@ -47,6 +48,7 @@ struct Planned<'a> {
     logged: Option<Logged>,
     /// How many bytes the client has sent after it.
     left: usize,
+    _in_flight: InFlight,
 }
 
 /// A client's connection.
@@ -138,7 +140,9 @@ impl Relay<'_> {
             port.give_turn_back();
             return Err(NotSimple::Other);
         }
+        let descriptors = proxy.take_connection(&port.name).ok_or(NotSimple::Other)?;
         Ok(Planned {
+            _in_flight: client.connection.begin_charged_to(descriptors),
             route,
             port,
             endpoints,

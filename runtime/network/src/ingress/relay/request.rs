@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     fn forwarded(input: &[u8], host: Option<&str>, path: Option<&str>) -> Result<Vec<u8>, NotSimple> {
-        let (client, mut out) = (Client::new([192, 0, 2, 7].into(), 443, true), Vec::new());
+        let (client, mut out) = (Client::example(), Vec::new());
         let (mut room, mut forwarded) = (room(), Forwarded::default());
         let request = Simple::parse(input, &mut room)?;
         forwarded.lines(&client, "earlier");

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use sampan_resources::Lease;
 use tokio::io::unix::AsyncFd;
 use wasmtime::component::{ComponentType, Lift, Lower, Resource};
 
@@ -76,6 +77,7 @@ struct Edge {
 struct Line {
     file: Arc<AsyncFd<File>>,
     mode: Mode,
+    _descriptor: Lease,
 }
 
 fn request(chip: &File, offset: u32, settings: Settings) -> io::Result<File> {
@@ -111,8 +113,15 @@ pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
     function!(instance, "[static]line.open", |guest, name: String, offset: u32, settings: Settings| {
         let file =
             open(guest.container(), &name, Box::new(move |chip| request(&chip, offset, settings))).await;
-        let file = file.and_then(register);
-        give(guest, file.map(|file| Line { file: Arc::new(file), mode: settings.mode }))?
+        let file = file.and_then(|(file, descriptor)| Ok((register(file)?, descriptor)));
+        give(
+            guest,
+            file.map(|(file, descriptor)| Line {
+                file: Arc::new(file),
+                mode: settings.mode,
+                _descriptor: descriptor,
+            }),
+        )?
     })?;
     // These calls block if the chip is behind a slow bus.
     function!(instance, "[method]line.get", |guest, line: Resource<Line>| {
@@ -125,7 +134,7 @@ pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
     })?;
     function!(instance, "[method]line.next-edge", |guest, line: Resource<Line>, millis: u32| {
         match guest.table().get(&line)? {
-            Line { file, mode: Mode::Edges } => {
+            Line { file, mode: Mode::Edges, .. } => {
                 read(file, EVENT_BYTES, millis).await.map(|event| edge(&event))
             }
             _ => Err("the line was not opened in the mode `edges`".to_owned()),

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use sampan_resources::Lease;
 use wasmtime::component::{ComponentType, Lift, Lower, Resource};
 
 use super::kernel::{self, Message};
@@ -64,7 +65,7 @@ enum Operation {
     Write(Vec<u8>),
 }
 
-struct Bus(Arc<File>);
+struct Bus(Arc<File>, #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease);
 
 /// Adjacent operations in the same direction are one message: the interface allows no start condition between them.
 fn messages(operations: &[Operation]) -> Result<Vec<Message>, Error> {
@@ -145,6 +146,6 @@ fn check(file: File) -> io::Result<File> {
 pub(crate) fn define_open(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
     function!(instance, "open", |guest, name: String| {
         let file = open(guest.container(), &name, Box::new(check)).await;
-        give(guest, file.map(|file| Bus(Arc::new(file))))?
+        give(guest, file.map(|(file, descriptor)| Bus(Arc::new(file), descriptor)))?
     })
 }

@@ -10,18 +10,20 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
+use sampan_resources::Lease;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::{Instance, blocking};
 use crate::container::Container;
 
-/// Opens a granted device by its path in the container or by its resource, and lets `prepare` set it up.
+/// Opens a granted device by its path in the container or by its resource, and lets `prepare` set it up. The lease
+/// counts the descriptor in the container's account.
 async fn open(
     container: &Container,
     name: &str,
     prepare: Box<dyn FnOnce(File) -> io::Result<File> + Send>,
-) -> Result<File, String> {
+) -> Result<(File, Lease), String> {
     let mut devices = container.config.devices.iter();
     let Some(device) =
         devices.find(|device| device.resource == name || device.container_path.as_os_str() == name)
@@ -34,10 +36,12 @@ async fn open(
     if !device.permissions.contains('r') || !device.permissions.contains('w') {
         return Err(format!("{name} is not granted for both reading and writing"));
     }
+    let descriptor =
+        container.account.take_descriptors(1).map_err(|shortage| format!("{name}: {shortage}"))?;
     let (path, flags) = (device.host_path.clone(), libc::O_NONBLOCK | libc::O_NOCTTY);
     let opened =
         blocking(move || prepare(File::options().read(true).write(true).custom_flags(flags).open(path)?));
-    opened.await.map_err(|error| match error.raw_os_error() {
+    opened.await.map(|file| (file, descriptor)).map_err(|error| match error.raw_os_error() {
         Some(libc::ENOTTY) => format!("{name} is another kind of device"),
         _ => format!("{name}: {error}"),
     })

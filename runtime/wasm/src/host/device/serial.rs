@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use rustix::termios::{self, ControlModes, InputModes, OptionalActions, QueueSelector, Termios};
+use sampan_resources::Lease;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use wasmtime::component::{ComponentType, Lift, Resource};
@@ -98,7 +99,10 @@ impl Settings {
 }
 
 /// An open port; it has no file only while it is dropped.
-struct Port(Option<AsyncFd<File>>);
+struct Port(
+    Option<AsyncFd<File>>,
+    #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
+);
 
 impl Port {
     fn file(&self) -> io::Result<&AsyncFd<File>> {
@@ -128,7 +132,7 @@ pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
     define_resource::<Port>(instance, "port")?;
     function!(instance, "[static]port.open", |guest, name: String, settings: Settings| {
         let file = open(guest.container(), &name, Box::new(move |file| settings.prepare(file))).await;
-        give(guest, file.and_then(register).map(|file| Port(Some(file))))?
+        give(guest, file.and_then(|(file, descriptor)| Ok(Port(Some(register(file)?), descriptor))))?
     })?;
     function!(instance, "[method]port.read", |guest, port: Resource<Port>, max: u32, millis: u32| {
         read(guest.table().get(&port)?.file()?, max.min(MAX_READ_BYTES) as usize, millis).await

@@ -2,13 +2,11 @@
 
 use std::io;
 
-use wasmtime::ResourceLimiter as _;
 use wasmtime::component::{ComponentType, Lower, Resource};
 
 use super::{Bucket, define_common, files};
 use crate::guest::Guest;
 use crate::host::{Instance, blocking, define_resource, function};
-use crate::memory::StoreMemory;
 
 #[derive(ComponentType, Lower)]
 #[component(variant)]
@@ -40,7 +38,6 @@ struct Cas {
     bucket: Bucket,
     key: String,
     seen: Option<Vec<u8>>,
-    _memory: StoreMemory,
 }
 
 #[derive(ComponentType, Lower)]
@@ -63,9 +60,7 @@ impl Cas {
             Ok(seen) => seen,
             Err(error) => return Ok(Err(error.into())),
         };
-        let mut memory = StoreMemory::new(guest.container().memory.clone());
-        memory.memory_growing(0, key.len() + seen.as_ref().map_or(0, Vec::len), None)?;
-        Ok(Ok(guest.table().push(Self { bucket, key, seen, _memory: memory })?))
+        Ok(Ok(guest.table().push(Self { bucket, key, seen })?))
     }
 
     /// Writes the value unless the key has changed; returns whether it did.

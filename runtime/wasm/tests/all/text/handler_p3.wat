@@ -47,6 +47,16 @@
 (alias export $types "request" (type $request))
 (alias export $types "response" (type $response))
 (type $trailers (future (result (option (own $fields)) (error $code))))
+(import "wasi:io/poll@0.2.0" (instance $poll
+  (export "pollable" (type $pollable (sub resource)))
+  (export "[method]pollable.block" (func (param "self" (borrow $pollable))))))
+(alias export $poll "pollable" (type $pollable))
+(import "wasi:clocks/monotonic-clock@0.2.0" (instance $clock
+  (alias outer 1 $pollable (type $outer))
+  (export "pollable" (type $p (eq $outer)))
+  (export "subscribe-duration" (func (param "when" u64) (result (own $p))))))
+(core func $timer (canon lower (func $clock "subscribe-duration")))
+(core func $block (canon lower (func $poll "[method]pollable.block")))
 (core module $memory-module (memory (export "memory") 1)
   (func (export "realloc") (param i32 i32 i32 i32) (result i32) unreachable))
 (core instance $memory (instantiate $memory-module))
@@ -61,6 +71,8 @@
   (result (result (own $response) (error $code))) (memory $mem)))
 (core module $m
   (import "h" "memory" (memory 1))
+  (import "h" "timer" (func $timer (param i64) (result i32)))
+  (import "h" "block" (func $block (param i32)))
   (import "h" "fields" (func $fields (result i32)))
   (import "h" "response" (func $response (param i32 i32 i32 i32 i32)))
   (import "h" "status" (func $status (param i32 i32) (result i32)))
@@ -68,6 +80,8 @@
   (import "h" "write" (func $write (param i32 i32) (result i32)))
   (import "h" "return" (func $return (param i32 i32 i32 i64 i32 i32 i32 i32)))
   (global $count (mut i32) (i32.const 0))
+  (func $sleep (param $millis i64)
+    (call $block (call $timer (i64.mul (local.get $millis) (i64.const 1000000)))))
   (func $answer (local $ends i64) (local $r i32)
     (local.set $ends (call $future))
     (call $response (call $fields) (i32.const 0) (i32.const 0)
@@ -87,6 +101,8 @@
   (func (export "callback") (param i32 i32 i32) (result i32) unreachable))
 (core instance $i (instantiate $m (with "h" (instance
   (export "memory" (memory $mem))
+  (export "timer" (func $timer))
+  (export "block" (func $block))
   (export "fields" (func $fields))
   (export "response" (func $response))
   (export "status" (func $status))

@@ -1,5 +1,7 @@
 //! Guests in WebAssembly's text format.
 
+pub(crate) mod mistakes;
+
 /// A core module with the usual imports, a memory with `data` at 1024, and `$print` (prints
 /// `len` bytes at `ptr` to descriptor `fd`).
 pub(crate) fn core(data: &str, start: &str) -> String {

@@ -1,0 +1,16 @@
+//! What this process may use, and how its users share it.
+//!
+//! [`memory`], [`cpu_millis`] and [`limits`] read the tightest of the machine's, the cgroups' and the process's
+//! limits. A [`Pool`] divides a resource among pods and services, and [`Connections`] applies a share of descriptors
+//! to the clients of a server. This crate does not know what a pod is.
+
+mod cgroup;
+mod connections;
+pub mod limits;
+mod memory;
+mod pool;
+
+pub use cgroup::cpu_millis;
+pub use connections::{Connection, Connections, InFlight};
+pub use memory::{Memory, anonymous_memory, memory};
+pub use pool::{Lease, Pool, Share, Shares};

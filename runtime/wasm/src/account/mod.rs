@@ -1,0 +1,284 @@
+//! The one account of all that guests hold: for each container ([`Account`]), and for all together ([`NodeAccount`]).
+//!
+//! | what | counted by |
+//! |---|---|
+//! | linear memories, tables, stacks | [`instance`], before they grow |
+//! | what the host allocates for a guest | [`heap`], checked after each host call |
+//! | descriptors, and an estimate of their buffers | [`descriptors`] |
+//! | the connections of an HTTP handler | a heap of their own, and an allowance |
+//!
+//! Limits, statistics and eviction read this account. The buffers of a handler's connections count as its usage, but
+//! never end it: clients decide about them, so they are refused instead.
+
+mod descriptors;
+pub(crate) mod heap;
+mod instance;
+mod node;
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use sampan_cri::{ContainerConfig, ContainerResources};
+use sampan_resources::{Lease, Share};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::descriptors::{add_to_core_linker, add_to_linker, reserve_descriptor};
+use self::heap::{Heap, Owner};
+pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce};
+pub use self::node::Budget;
+pub(crate) use self::node::NodeAccount;
+
+/// What the kernel is assumed to hold for an open socket or file, in bytes.
+const DESCRIPTOR_BYTES: u64 = 16 << 10;
+/// The memory that a handler's connections may take, however low its limit is.
+const MIN_CONNECTION_BYTES: u64 = 4 << 20;
+
+/// The error that ends a guest which needs more memory than its container or the node has.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct OutOfMemory(pub String);
+
+/// The error that ends one instance of a handler to make room for the others. The container goes on.
+#[derive(Debug, thiserror::Error)]
+#[error("the instance was ended because there is not enough memory for so many concurrent requests")]
+pub(crate) struct Overloaded;
+
+/// What a container is short of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Shortage {
+    /// Memory within its own limit.
+    #[error("the container's memory limit has no room for another instance")]
+    MemoryLimit,
+    /// The node's memory.
+    #[error("the node has no memory to spare for another instance")]
+    NodeMemory,
+    /// The node's instances.
+    #[error("the container has as many instances as it may have on this node")]
+    Instances,
+    /// The node's descriptors.
+    #[error("the container has as many open files and sockets as it may have on this node")]
+    Descriptors,
+    /// Descriptors or memory for a handler's clients.
+    #[error("the container has as many connections as its share of open files and memory allows")]
+    Connections,
+}
+
+/// Receives a warning for the pod's events: a reason in one word, and a message.
+pub(crate) type Warn = Box<dyn Fn(&'static str, String) + Send + Sync>;
+
+/// The numbers of a container that change together.
+#[derive(Debug, Default)]
+struct Usage {
+    limit: u64,
+    request: u64,
+    instances: u64,
+    /// How many of the instances are kept for further requests.
+    idle: u64,
+    /// How many of the instances wait for memory.
+    stalled: u64,
+    /// The bytes of all instances, without the heap.
+    instance_bytes: u64,
+    /// How large an instance of its handler is expected to become; zero before the first has started.
+    expected: u64,
+    /// The number of its handler's connections.
+    connections: u64,
+    /// The bytes that the node's account has for this container.
+    charged: u64,
+    peak: u64,
+}
+
+/// All that a container holds.
+pub(crate) struct Account {
+    node: Arc<NodeAccount>,
+    priority: i32,
+    usage: Mutex<Usage>,
+    heap: Heap,
+    connection_heap: Heap,
+    /// Its shares of the node's descriptors and instances.
+    descriptors: Share,
+    commands: Share,
+    handlers: Share,
+    /// Notified when an instance has started, become idle or ended, so that a waiting request may get one.
+    pub instances_changed: Notify,
+    /// Notified when idle instances must end, because their memory or descriptors are needed.
+    pub reclaim: Notify,
+    /// Cancelled when the container must end for lack of memory, with the reason.
+    killed: (CancellationToken, OnceLock<String>),
+    warn: Warn,
+}
+
+impl Account {
+    /// Opens the account of a container.
+    pub(crate) fn open(node: &Arc<NodeAccount>, config: &ContainerConfig, warn: Warn) -> Arc<Self> {
+        let account = Arc::new(Self {
+            node: node.clone(),
+            priority: config.priority,
+            usage: Mutex::default(),
+            heap: Heap::new(),
+            connection_heap: Heap::new(),
+            descriptors: node.descriptors.share(),
+            commands: node.commands.share(),
+            handlers: node.handlers.share(),
+            instances_changed: Notify::new(),
+            reclaim: Notify::new(),
+            killed: Default::default(),
+            warn,
+        });
+        account.set_resources(&config.resources);
+        node.register(&account);
+        account
+    }
+
+    /// Changes limit and request. Memory that is in use stays; further growth is refused.
+    pub(crate) fn set_resources(&self, resources: &ContainerResources) {
+        let mut usage = self.usage.lock();
+        usage.limit = resources.memory_limit_bytes.unwrap_or(u64::MAX);
+        usage.request = resources.memory_request_bytes.unwrap_or(0);
+    }
+
+    /// The most bytes that it can have: its limit, or the node's budget.
+    pub(crate) fn limit(&self) -> u64 {
+        self.usage.lock().limit.min(self.node.budget())
+    }
+
+    /// The bytes in use now.
+    pub(crate) fn used(&self) -> u64 {
+        self.settle(&mut self.usage.lock())
+    }
+
+    /// The most bytes that were in use so far.
+    pub(crate) fn peak(&self) -> u64 {
+        self.usage.lock().peak
+    }
+
+    /// Who is charged for what the host allocates for its guests.
+    #[inline]
+    pub(crate) fn owner(&self) -> Owner {
+        self.heap.owner()
+    }
+
+    /// The account of all guests.
+    #[inline]
+    pub(crate) fn node(&self) -> &NodeAccount {
+        &self.node
+    }
+
+    /// Its share of the node's descriptors.
+    pub(crate) fn descriptors(&self) -> &Share {
+        &self.descriptors
+    }
+
+    /// Takes descriptors for the host's work on a guest's behalf.
+    ///
+    /// # Errors
+    /// When the container is at its cap; that is reported.
+    pub(crate) fn take_descriptors(&self, amount: u64) -> Result<Lease, Shortage> {
+        self.descriptors.take(amount).ok_or_else(|| self.report(Shortage::Descriptors))
+    }
+
+    /// Takes the place of a running command.
+    ///
+    /// # Errors
+    /// When the container is at its cap, or the node's address space or memory maps are used up.
+    pub(crate) fn take_command(&self) -> Result<Lease, Shortage> {
+        self.commands.take(1).ok_or(Shortage::Instances)
+    }
+
+    /// Records an event for a refusal, at most once a minute for descriptors and for instances. Returns its argument.
+    pub(crate) fn report(&self, shortage: Shortage) -> Shortage {
+        let (share, reason) = match shortage {
+            Shortage::Descriptors => (&self.descriptors, "TooManyOpenFiles"),
+            Shortage::Connections => (&self.descriptors, "TooManyConnections"),
+            _ => (&self.handlers, "TooManyRequests"),
+        };
+        if share.is_report_due() {
+            Owner::NODE.run(|| (self.warn)(reason, shortage.to_string()));
+        }
+        shortage
+    }
+
+    /// Counts a connection of its handler until the result is dropped.
+    pub(crate) fn count_connection(self: &Arc<Self>) -> ConnectionAccount {
+        let mut usage = self.usage.lock();
+        usage.connections += 1;
+        self.settle(&mut usage);
+        ConnectionAccount(self.clone())
+    }
+
+    /// Whether its memory has room for another connection.
+    pub(crate) fn has_room_for_connection(&self) -> bool {
+        let usage = self.usage.lock();
+        let (bytes, is_first) = (self.connection_bytes(&usage), usage.connections == 0);
+        is_first || (bytes < self.connection_allowance(&usage) && bytes < self.node.free())
+    }
+
+    /// Returns the reason when the container must end for lack of memory.
+    pub(crate) async fn killed(&self) -> String {
+        self.killed.0.cancelled().await;
+        self.killed.1.get().cloned().unwrap_or_default()
+    }
+
+    fn kill(&self, reason: String) {
+        self.killed.1.get_or_init(|| reason);
+        self.killed.0.cancel();
+    }
+
+    /// The bytes that count against its limit.
+    fn guest_bytes(&self, usage: &Usage) -> u64 {
+        usage.instance_bytes + self.heap.bytes()
+    }
+
+    fn connection_bytes(&self, usage: &Usage) -> u64 {
+        usage.connections * DESCRIPTOR_BYTES + self.connection_heap.bytes()
+    }
+
+    fn connection_allowance(&self, usage: &Usage) -> u64 {
+        (usage.limit.min(self.node.budget()) / 4).max(MIN_CONNECTION_BYTES)
+    }
+
+    /// Brings the node's account up to date; returns the bytes in use.
+    fn settle(&self, usage: &mut Usage) -> u64 {
+        let used = self.guest_bytes(usage) + self.connection_bytes(usage);
+        self.node.record(std::mem::replace(&mut usage.charged, used), used);
+        usage.peak = usage.peak.max(used);
+        used
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.node.record(self.usage.get_mut().charged, 0);
+    }
+}
+
+/// A connection of a handler, in its container's account.
+pub(crate) struct ConnectionAccount(Arc<Account>);
+
+impl ConnectionAccount {
+    /// Runs the connection and counts its buffers. Ends it early if it makes them grow to twice the allowance.
+    pub(crate) async fn run(&self, connection: impl Future<Output = ()>) {
+        let (account, mut connection) = (&self.0, std::pin::pin!(connection));
+        std::future::poll_fn(|cx| {
+            let (heap, before) = (&account.connection_heap, account.connection_heap.bytes());
+            let polled = heap.owner().run(|| connection.as_mut().poll(cx));
+            if heap.bytes() > before + DESCRIPTOR_BYTES / 2 {
+                let mut usage = account.usage.lock();
+                account.settle(&mut usage);
+                if account.connection_bytes(&usage) > 2 * account.connection_allowance(&usage) {
+                    return std::task::Poll::Ready(());
+                }
+            }
+            polled
+        })
+        .await;
+    }
+}
+
+impl Drop for ConnectionAccount {
+    fn drop(&mut self) {
+        let mut usage = self.0.usage.lock();
+        usage.connections -= 1;
+        self.0.settle(&mut usage);
+    }
+}

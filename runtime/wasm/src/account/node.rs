@@ -1,0 +1,255 @@
+//! The account of all guests together: it keeps them within the node's budget, and within what the machine really has
+//! available, so that a container ends before the kernel would kill the node.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use sampan_cri::eviction_rank;
+use sampan_resources::{Memory, Pool, Share};
+
+use super::Account;
+use super::heap::Owner;
+use crate::layout::Layout;
+
+/// How long a measurement of the machine's memory is used.
+const MEASUREMENT_TTL: Duration = Duration::from_millis(50);
+/// The most bytes that a guest is assumed to touch in a nanosecond of CPU time.
+const BYTES_PER_NANOSECOND: u64 = 2;
+/// The least and the most CPU time of guests between two checks of the machine's memory, in nanoseconds.
+const CHECK_INTERVAL: (u64, u64) = (1_000_000, 1_000_000_000);
+
+thread_local! {
+    /// The CPU time of guests on this thread that was not reported to a node yet, in nanoseconds.
+    static UNREPORTED_CPU: Cell<u64> = const { Cell::new(0) };
+}
+
+/// What all guests together may have.
+#[derive(Clone)]
+pub struct Budget {
+    /// Bytes of memory: the node's allocatable memory.
+    pub memory: u64,
+    /// The descriptors.
+    pub descriptors: Pool,
+    /// Measures the machine's memory.
+    pub measure: Arc<dyn Fn() -> Memory + Send + Sync>,
+}
+
+/// All that the machine has.
+impl Default for Budget {
+    fn default() -> Self {
+        let measure = || {
+            // A compiler gives way when memory runs short.
+            let Memory { total, available } = sampan_resources::memory();
+            Memory { total, available: available.saturating_add(crate::artifact::memory_of_compilers()) }
+        };
+        Self {
+            memory: Some(sampan_resources::memory().total).filter(|total| *total > 0).unwrap_or(u64::MAX),
+            descriptors: sampan_resources::limits::descriptors(),
+            measure: Arc::new(measure),
+        }
+    }
+}
+
+/// The available memory that guests leave alone: the code of running programs needs page cache.
+fn floor(total: u64) -> u64 {
+    (total / 12).min(64 << 20)
+}
+
+/// What is done about a lack of memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relief {
+    /// Idle instances or another container are ending.
+    Underway,
+    /// The container that asks is the first in rank itself.
+    Refused,
+}
+
+/// See the module's description.
+pub(crate) struct NodeAccount {
+    budget: Budget,
+    /// The bytes of all containers.
+    used: AtomicU64,
+    /// When the machine was last measured, and the most that `used` could be then.
+    ceiling: Mutex<Option<(Instant, u64)>>,
+    /// The CPU time of guests after which the machine is measured again, in nanoseconds.
+    until_check: AtomicI64,
+    accounts: Mutex<Vec<Weak<Account>>>,
+    pub(super) layout: Layout,
+    pub(super) descriptors: Pool,
+    pub(super) commands: Pool,
+    pub(super) handlers: Pool,
+}
+
+impl NodeAccount {
+    /// An account without containers; `commands` of them can run at the same time.
+    pub(crate) fn new(budget: Budget, layout: Layout, commands: u64) -> Self {
+        Self {
+            descriptors: budget.descriptors.clone(),
+            commands: Pool::new(commands, 2),
+            handlers: Pool::new(layout.handlers, 2),
+            budget,
+            layout,
+            used: AtomicU64::new(0),
+            ceiling: Mutex::new(None),
+            until_check: AtomicI64::new(0),
+            accounts: Mutex::default(),
+        }
+    }
+
+    pub(super) fn register(&self, account: &Arc<Account>) {
+        let mut accounts = self.accounts.lock();
+        if accounts.len() == accounts.capacity() {
+            accounts.retain(|account| account.strong_count() > 0);
+        }
+        accounts.push(Arc::downgrade(account));
+    }
+
+    /// The bytes that all guests together may have.
+    pub(crate) fn budget(&self) -> u64 {
+        self.budget.memory
+    }
+
+    /// A share of descriptors for a handler's clients. It is apart from the container's, so that they cannot take the
+    /// descriptors that the instances need to serve them.
+    pub(crate) fn share_for_connections(&self) -> Share {
+        self.descriptors.share()
+    }
+
+    /// The most bytes that one host call may copy from or to a guest.
+    pub(crate) fn largest_copy(&self) -> usize {
+        usize::try_from(self.budget() / 4).unwrap_or(usize::MAX).max(1 << 20)
+    }
+
+    /// Records that a container's usage has changed.
+    pub(super) fn record(&self, before: u64, after: u64) {
+        if before != after {
+            self.used.fetch_add(after.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    /// Adds `bytes` to the usage if they fit, together with `transient` ones that are freed again at once.
+    pub(super) fn reserve(&self, bytes: u64, transient: u64) -> bool {
+        let ceiling = self.ceiling();
+        let fits =
+            |used: u64| used.checked_add(bytes).filter(|wanted| wanted.saturating_add(transient) <= ceiling);
+        self.used.fetch_update(Relaxed, Relaxed, fits).is_ok()
+    }
+
+    /// The bytes that guests can still get.
+    pub(super) fn free(&self) -> u64 {
+        self.ceiling().saturating_sub(self.used.load(Relaxed))
+    }
+
+    /// The bytes that guests have beyond what they may have.
+    pub(super) fn overdraft(&self) -> u64 {
+        let ceiling = self.ceiling();
+        self.used.load(Relaxed).saturating_sub(ceiling)
+    }
+
+    /// The most that guests may have now: the budget, or less if other programs have taken the memory.
+    fn ceiling(&self) -> u64 {
+        let mut known = self.ceiling.lock();
+        if let Some((_, ceiling)) = known.filter(|(measured, _)| measured.elapsed() < MEASUREMENT_TTL) {
+            return ceiling;
+        }
+        let Memory { total, available } = (self.budget.measure)();
+        let possible = self.used.load(Relaxed).saturating_add(available).saturating_sub(floor(total));
+        let ceiling = if total == 0 { self.budget() } else { self.budget().min(possible) };
+        *known = Some((Instant::now(), ceiling));
+        ceiling
+    }
+
+    fn containers(&self) -> Vec<Arc<Account>> {
+        self.accounts.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Asks all idle instances to end; returns whether there are any.
+    pub(super) fn reclaim_idle(&self) -> bool {
+        let mut containers = self.containers();
+        containers.retain(|account| account.usage.lock().idle > 0);
+        containers.iter().for_each(|account| account.reclaim.notify_waiters());
+        !containers.is_empty()
+    }
+
+    /// Frees memory for a container that wants `wanted` bytes more: ends idle instances, else the container that
+    /// Kubernetes would evict first.
+    pub(super) fn relieve(&self, asking: &Account, wanted: u64) -> Relief {
+        if asking.used().saturating_add(wanted) > self.budget() {
+            return Relief::Refused;
+        }
+        match self.victim(Some((asking, wanted))) {
+            Some(victim) if std::ptr::eq(&*victim, asking) => Relief::Refused,
+            Some(victim) => {
+                victim.kill(self.explain(victim.used()));
+                Relief::Underway
+            }
+            None => Relief::Underway,
+        }
+    }
+
+    /// The container that must end next; `None` if memory is being freed already.
+    fn victim(&self, asking: Option<(&Account, u64)>) -> Option<Arc<Account>> {
+        if self.reclaim_idle() {
+            return None;
+        }
+        let mut candidates = Vec::new();
+        for account in self.containers() {
+            let wanted =
+                asking.filter(|(asking, _)| std::ptr::eq(*asking, &*account)).map(|(_, bytes)| bytes);
+            let mut usage = account.usage.lock();
+            let used = account.settle(&mut usage).saturating_add(wanted.unwrap_or(0));
+            // The end of a container without instances would free next to nothing.
+            if usage.instances == 0 {
+                continue;
+            }
+            if account.killed.0.is_cancelled() && wanted.is_none() {
+                return None;
+            }
+            let rank = eviction_rank(used, usage.request, account.priority);
+            drop(usage);
+            candidates.push((rank, account));
+        }
+        candidates.into_iter().max_by_key(|(rank, _)| *rank).map(|(_, account)| account)
+    }
+
+    /// The message of a container that ends for the node's sake.
+    pub(super) fn explain(&self, wanted: u64) -> String {
+        format!(
+            "the node is out of memory: its WebAssembly containers may have {} KiB together, and this one, \
+             with {} KiB, was the first in the order of eviction",
+            self.ceiling() >> 10,
+            wanted >> 10
+        )
+    }
+
+    /// Called after a guest has used CPU time. It may have touched memory that was granted when the machine had more,
+    /// or filled buffers of the kernel: so the machine is measured again before guests can have used up the rest.
+    #[inline]
+    pub(crate) fn ran(&self, nanoseconds: u64) {
+        let unreported = UNREPORTED_CPU.get() + nanoseconds;
+        if unreported < CHECK_INTERVAL.0 {
+            return UNREPORTED_CPU.set(unreported);
+        }
+        UNREPORTED_CPU.set(0);
+        let unreported = unreported.cast_signed();
+        if self.until_check.fetch_sub(unreported, Relaxed) <= unreported {
+            Owner::NODE.run(|| self.check_machine());
+        }
+    }
+
+    fn check_machine(&self) {
+        let Memory { total, available } = (self.budget.measure)();
+        let critical = floor(total) / 2;
+        let interval = available.saturating_sub(critical) / BYTES_PER_NANOSECOND;
+        self.until_check.store(interval.clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1).cast_signed(), Relaxed);
+        // If another program has taken the memory, ending small containers would not help.
+        if available < critical
+            && let Some(victim) = self.victim(None).filter(|victim| victim.used() >= critical)
+        {
+            victim.kill(self.explain(victim.used()));
+        }
+    }
+}

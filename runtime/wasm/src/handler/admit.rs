@@ -1,0 +1,54 @@
+//! Admits a handler's connections within its container's share of descriptors and memory.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use sampan_resources::Connection;
+
+use super::Handler;
+use crate::account::Shortage;
+
+/// How long after the last admitted connection a listener waits for room. Meanwhile, further clients are in the kernel's
+/// backlog, where they need no descriptor; afterwards they are refused.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How often it looks for room.
+const RETRY: Duration = Duration::from_millis(10);
+
+const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\n\
+    content-length: 21\r\n\r\ntoo many connections\n";
+
+impl Handler {
+    /// A place for a new connection, perhaps that of an idle one.
+    pub(super) fn admit(&self) -> Option<Connection> {
+        if self.container.account.has_room_for_connection() {
+            self.clients.admit(Instant::now())
+        } else {
+            self.clients.replace_idle(Instant::now())
+        }
+    }
+
+    /// The same for a listener, which may wait; `last` is when it last admitted a connection.
+    pub(super) async fn admit_patiently(&self, last: &mut Instant) -> Option<Connection> {
+        loop {
+            if let Some(admitted) = self.admit() {
+                *last = Instant::now();
+                return Some(admitted);
+            }
+            if last.elapsed() >= PATIENCE || self.is_ending() {
+                return None;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Responds with 503 and closes the connection, without waiting for the client.
+    pub(super) fn refuse(&self, mut stream: TcpStream) {
+        self.container.account.report(Shortage::Connections);
+        if stream.set_nonblocking(true).is_ok() {
+            // Closing with an unread request would reset the connection. Errors only cost the client the explanation.
+            let _ = stream.read(&mut [0; 4096]);
+            let _ = stream.write(REFUSAL);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The line of requests for which no further instance fits: the first in it tries again whenever something has changed.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::account::{Account, Shortage};
+
+/// How often the first in line tries again without a change of its container: other containers may have made room.
+const RETRY: Duration = Duration::from_millis(50);
+/// After this wait, the pod gets an event.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+
+/// See the module's description.
+#[derive(Default)]
+pub(super) struct Line {
+    /// tokio's mutex is fair.
+    first: tokio::sync::Mutex<()>,
+    length: AtomicUsize,
+    shortage: Mutex<Option<Shortage>>,
+}
+
+/// Counts as waiting until it is dropped.
+struct Waiting<'a>(&'a Line);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.length.fetch_sub(1, SeqCst);
+    }
+}
+
+impl Line {
+    /// Whether nobody waits.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.length.load(SeqCst) == 0
+    }
+
+    /// Why the last request had to wait.
+    pub(super) fn shortage(&self) -> Shortage {
+        self.shortage.lock().unwrap_or(Shortage::Instances)
+    }
+
+    /// Waits for its turn, and then until `attempt` succeeds.
+    pub(super) async fn until<T>(
+        &self,
+        account: &Account,
+        mut attempt: impl FnMut() -> Result<T, Shortage>,
+    ) -> T {
+        self.length.fetch_add(1, SeqCst);
+        let (_waiting, since) = (Waiting(self), Instant::now());
+        let _first = self.first.lock().await;
+        loop {
+            let changed = account.instances_changed.notified();
+            let shortage = match attempt() {
+                Ok(granted) => return granted,
+                Err(shortage) => shortage,
+            };
+            *self.shortage.lock() = Some(shortage);
+            if since.elapsed() >= REPORT_AFTER {
+                account.report(shortage);
+            }
+            // The timeout is the other reason to try again.
+            let _ = tokio::time::timeout(RETRY, changed).await;
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Divides the address space among instances. Pure, but for [`Layout::of_this_process`].
+//!
+//! Code needs no bounds checks if each linear memory has 4 GiB of address space, which takes a kernel with 47 address
+//! bits or so. With less, as on many Arm boards, memories get a smaller reservation and the code checks each access.
+
+use std::sync::LazyLock;
+
+use sampan_resources::limits;
+
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+/// From this size of the address space on, each memory gets all that it can address.
+const LARGE_ADDRESS_SPACE: u64 = 1 << 46;
+/// The most instances of HTTP handlers and of commands on any machine.
+const MAX_HANDLERS: u64 = 1_000;
+const MAX_COMMANDS: u64 = 25_000;
+/// What the node's own heap, threads and code take of a small address space, at most.
+const OWN_ADDRESS_SPACE: u64 = 2 * GIB;
+/// The address space of an instance besides its memory: its stack, and guard pages.
+const STACK: u64 = 3 * MIB;
+/// The memory maps of the process without guests, of a handler's slots in both pools, and of a command.
+const OWN_MAPS: u64 = 2_000;
+const MAPS_PER_HANDLER: u64 = 20;
+const MAPS_PER_COMMAND: u64 = 7;
+
+/// How instances lie in the address space, and how many fit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// `None` if memories are not bounded. Compiled code depends on it.
+    pub bounded: Option<Bounded>,
+    /// How many instances of HTTP handlers may exist at the same time, including idle ones.
+    pub handlers: u64,
+    /// How many commands fit into the rest of the address space.
+    pub commands: u64,
+}
+
+/// The address space of a linear memory, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bounded {
+    /// What it gets at first.
+    reservation: u64,
+    /// What it gets beyond its size when it outgrows that, and is copied.
+    growth: u64,
+}
+
+impl Layout {
+    /// The layout for this process. The compiler's process inherits the limits, and so finds the same `bounded`.
+    pub(crate) fn of_this_process() -> Self {
+        static LAYOUT: LazyLock<Layout> = LazyLock::new(|| {
+            Layout::plan(limits::address_space(), sampan_resources::memory().total, limits::memory_maps())
+        });
+        *LAYOUT
+    }
+
+    pub(crate) fn plan(address_space: u64, memory: u64, maps: u64) -> Self {
+        let handlers = (memory / MIB).min(maps / 64).clamp(32, MAX_HANDLERS);
+        if address_space >= LARGE_ADDRESS_SPACE {
+            // Each of the two pools has two memories for each handler.
+            let memories = (address_space - address_space / 16) / (4 * GIB + 64 * MIB + STACK);
+            return Self { bounded: None, handlers, commands: (memories - 4 * handlers).min(MAX_COMMANDS) };
+        }
+        let reservation = 1 << (address_space / 2048).clamp(8 * MIB, 256 * MIB).ilog2();
+        let growth = (address_space / 64).min(4 * GIB);
+        // An eighth is kept for memories that have outgrown their reservation.
+        let usable = address_space - address_space / 8 - OWN_ADDRESS_SPACE.min(address_space * 3 / 4);
+        let instances = usable / (reservation + STACK);
+        let handlers = handlers.min(instances / 4).max(1);
+        let commands = instances.saturating_sub(handlers).min(MAX_COMMANDS);
+        Self { bounded: Some(Bounded { reservation, growth }), handlers, commands }
+    }
+
+    /// The size up to which a memory can grow in place.
+    pub(crate) fn reservation(&self) -> u64 {
+        self.bounded.map_or(u64::MAX, |bounded| bounded.reservation)
+    }
+
+    /// How much more a memory can grow in place after it was copied.
+    pub(crate) fn reservation_for_growth(&self) -> u64 {
+        self.bounded.map_or(0, |bounded| bounded.growth)
+    }
+
+    /// How many commands fit into `maps` memory maps, beside the handlers.
+    pub(crate) fn commands_within(&self, maps: u64) -> u64 {
+        maps.saturating_sub(OWN_MAPS + self.handlers * MAPS_PER_HANDLER) / MAPS_PER_COMMAND
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_fit_into_the_address_space() {
+        for (address_space, memory, reservation, handlers, commands) in [
+            (1 << 47, 24 * GIB, u64::MAX, 1_000, 25_000),
+            (1 << 47, 64 * MIB, u64::MAX, 64, 25_000),
+            (512 * GIB, 4 * GIB, 256 * MIB, 440, 1_323),
+            (4 * GIB, 512 * MIB, 8 * MIB, 34, 105),
+        ] {
+            let layout = Layout::plan(address_space, memory, 65_530);
+            assert_eq!(
+                (layout.reservation(), layout.handlers, layout.commands),
+                (reservation, handlers, commands)
+            );
+        }
+    }
+}
