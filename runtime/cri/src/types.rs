@@ -94,6 +94,15 @@ pub struct Mount {
     pub read_only: bool,
 }
 
+/// A pod's writable volumes that are in memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryVolumes {
+    /// Their directories on the node, all in one file system.
+    pub directories: Vec<PathBuf>,
+    /// The memory limit of the whole pod in bytes, if it has one.
+    pub limit_bytes: Option<u64>,
+}
+
 /// A device of the node that a container may use, because its resource limits ask for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
@@ -158,6 +167,9 @@ pub struct ContainerConfig {
     pub working_dir: Option<String>,
     /// Its mounts.
     pub mounts: Vec<Mount>,
+    /// Its pod's volumes in memory, if it can write to one of them.
+    #[serde(default)]
+    pub memory_volumes: Option<MemoryVolumes>,
     /// The devices that are assigned to it.
     #[serde(default)]
     pub devices: Vec<Device>,

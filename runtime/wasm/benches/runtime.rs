@@ -105,6 +105,7 @@ impl Bench {
             mounts: vec![],
             devices: vec![],
             resources,
+            memory_volumes: None,
             priority: 0,
             ports: vec![],
             stdin: false,

@@ -24,7 +24,7 @@ use sampan_resources::limits;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
-use crate::account::{Budget, NodeAccount};
+use crate::account::{Budget, MemoryFiles, NodeAccount};
 use crate::artifact::{Artifact, Digest};
 use crate::container::Container;
 use crate::cpu::Turns;
@@ -124,6 +124,8 @@ struct Sandbox {
     record: SandboxRecord,
     net: Arc<PodNet>,
     ready: bool,
+    /// Its volumes in memory, from the first container on that can write to them.
+    files: Option<Arc<MemoryFiles>>,
 }
 
 /// A container that the runtime knows.
@@ -185,7 +187,7 @@ impl WasmRuntime {
         let network = config.network.clone();
         let earlier = sandboxes.into_iter().map(|record| {
             let net = Arc::new(PodNet::new(&record.config, network.clone()));
-            (record.id.clone(), Sandbox { record, net, ready: false })
+            (record.id.clone(), Sandbox { record, net, ready: false, files: None })
         });
         let past = containers.into_iter().map(|record| (record.id.clone(), Known::Earlier(Box::new(record))));
         let tables = Tables { sandboxes: earlier.collect(), containers: past.collect() };
@@ -336,7 +338,11 @@ impl ContainerRuntime for WasmRuntime {
         let net = Arc::new(PodNet::new(&record.config, self.inner.config.network.clone()));
         let (records, saved) = (self.inner.records.clone(), record.clone());
         self.inner.blocking("recording a sandbox", move || records.save_sandbox(&saved)).await?;
-        self.inner.tables.lock().sandboxes.insert(id.clone(), Sandbox { record, net, ready: true });
+        self.inner
+            .tables
+            .lock()
+            .sandboxes
+            .insert(id.clone(), Sandbox { record, net, ready: true, files: None });
         Ok(id)
     }
 

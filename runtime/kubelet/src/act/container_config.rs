@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use sampan_client::EventType;
-use sampan_cri::{ContainerConfig, ContainerId, ContainerPort, Device, ImageInfo, LinuxContainer, Mount};
+use sampan_cri::{
+    ContainerConfig, ContainerId, ContainerPort, Device, ImageInfo, LinuxContainer, MemoryVolumes, Mount,
+};
 
 use super::{env_files, limits, linux, mixed, termination_message};
 use crate::context::Context;
@@ -65,6 +67,7 @@ pub async fn build(
         args: built.args,
         env: built.env,
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
+        memory_volumes: memory_volumes(context, request, &mounts),
         mounts,
         devices: block_devices(request)?,
         resources: limits::of_container(pod, container.resources.as_ref()),
@@ -96,6 +99,22 @@ pub async fn build(
     };
     context.devices.assign(pod, container, &mut config).await?;
     Ok(config)
+}
+
+/// The pod's `emptyDir` volumes that really are in memory, if one of `mounts` can write to them.
+fn memory_volumes(context: &Context, request: Request<'_>, mounts: &[Mount]) -> Option<MemoryVolumes> {
+    let volumes = spec::spec(request.pod)?.volumes.iter().flatten();
+    let directories: Vec<PathBuf> = volumes
+        .filter(|volume| {
+            volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() == Some("Memory"))
+        })
+        .filter_map(|volume| Some(request.volumes.get(&volume.name)?.path.clone()))
+        .filter(|path| !path.starts_with(&context.config.data_dir))
+        .collect();
+    let writes =
+        |mount: &Mount| !mount.read_only && directories.iter().any(|path| mount.host_path.starts_with(path));
+    let limit_bytes = limits::of_pod(request.pod).memory_limit_bytes;
+    mounts.iter().any(writes).then_some(MemoryVolumes { directories, limit_bytes })
 }
 
 fn port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPort> {

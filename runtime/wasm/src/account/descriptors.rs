@@ -55,6 +55,11 @@ impl Descriptors {
         self.until_census == 0
     }
 
+    /// Makes the next census due after at most `calls` host calls.
+    pub(super) fn hasten_census(&mut self, calls: u64) {
+        self.until_census = self.until_census.min(calls);
+    }
+
     /// The bytes that were added to the buffers and removed from them since the last call.
     #[inline]
     pub(super) fn buffer_change(&mut self) -> (u64, u64) {

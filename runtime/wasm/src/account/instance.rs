@@ -23,6 +23,8 @@ const BASE_BYTES: u64 = 48 << 10;
 const MAX_STACK_BYTES: usize = 512 << 10;
 /// Changes of the heap and of the stack's depth are recorded in steps of so many bytes.
 const STEP: u64 = 16 << 10;
+/// The host calls between two checks of volumes in memory: each can write 64 KiB.
+const FILES_INTERVAL: u64 = 16;
 /// How far a guest may take the node beyond its budget while another container ends.
 const MAX_OVERDRAFT: u64 = 2 << 20;
 /// How often a stalled instance tries again.
@@ -84,9 +86,9 @@ impl InstanceAccount {
     /// has to give up, and leaves as much to others as it has beyond its request.
     pub(crate) fn handler(account: &Arc<Account>, preopens: u64) -> Result<Self, Shortage> {
         let mut usage = account.usage.lock();
-        if usage.instances > 0 {
+        if usage.handlers > 0 {
             let each = usage.expected;
-            let total = (usage.instances * each).max(usage.instance_bytes) + account.heap.bytes() + each;
+            let total = (usage.handlers * each).max(usage.instance_bytes) + account.heap.bytes() + each;
             // An eighth of the limit stays free for the growth of the instances that run.
             if each == 0 || usage.stalled > 0 || total > usage.limit - usage.limit / 8 {
                 return Err(Shortage::MemoryLimit);
@@ -95,16 +97,20 @@ impl InstanceAccount {
                 return Err(Shortage::NodeMemory);
             }
         }
-        let slot = account.handlers.take(1).ok_or(Shortage::Instances);
-        let leases = slot
-            .and_then(|slot| Ok((slot, account.descriptors.take(preopens).ok_or(Shortage::Descriptors)?)));
-        let is_first = usage.instances == 0;
-        usage.instances += u64::from(leases.is_ok());
+        let (slot, preopens) = match (account.handlers.take(1), account.descriptors.take(preopens)) {
+            (Some(slot), Some(preopens)) => (slot, preopens),
+            (slot, _) => {
+                let is_first = usage.handlers == 0;
+                drop(usage);
+                if is_first {
+                    account.node.reclaim_idle();
+                }
+                return Err(if slot.is_none() { Shortage::Instances } else { Shortage::Descriptors });
+            }
+        };
+        usage.instances += 1;
+        usage.handlers += 1;
         drop(usage);
-        if leases.is_err() && is_first {
-            account.node.reclaim_idle();
-        }
-        let (slot, preopens) = leases?;
         Ok(Self::new(account, Role::Handler { _slot: slot, has_started: false }, preopens))
     }
 
@@ -121,6 +127,9 @@ impl InstanceAccount {
             stack: (0, 0),
         };
         instance.adjust(BASE_BYTES, 0);
+        if account.files.is_some() {
+            instance.descriptors.hasten_census(1);
+        }
         instance
     }
 
@@ -137,6 +146,10 @@ impl InstanceAccount {
         let mut usage = self.account.usage.lock();
         usage.expected = usage.expected.max(self.bytes);
         self.account.instances_changed.notify_waiters();
+    }
+
+    fn is_handler(&self) -> bool {
+        matches!(self.role, Role::Handler { .. })
     }
 
     /// Records a change that has happened already.
@@ -180,22 +193,19 @@ impl InstanceAccount {
 
     /// Succeeds if it is worth waiting for `wanted` bytes.
     fn make_room(&self, shortage: Shortage, wanted: u64, since: Instant) -> wasmtime::Result<()> {
-        let (instances, stalled, idle, limit) = {
+        let (handlers, stalled, idle, limit) = {
             let usage = self.account.usage.lock();
-            (usage.instances, usage.stalled, usage.idle, usage.limit)
+            (usage.handlers, usage.stalled, usage.idle, usage.limit)
         };
         let fits_alone = shortage == Shortage::NodeMemory || self.bytes.saturating_add(wanted) <= limit;
-        if matches!(self.role, Role::Handler { .. }) && instances > 1 && fits_alone {
-            if idle > 0 {
-                self.account.reclaim.notify_waiters();
-            }
+        if fits_alone && idle > 0 {
+            self.account.reclaim.notify_waiters();
+            return Ok(());
+        }
+        if fits_alone && self.is_handler() && handlers > 1 {
             let is_reclaiming = shortage == Shortage::NodeMemory && self.account.node.reclaim_idle();
             // If all instances wait for each other, this one gives way.
-            return if stalled < instances || is_reclaiming {
-                Ok(())
-            } else {
-                Err(self.overloaded(shortage))
-            };
+            return if stalled < handlers || is_reclaiming { Ok(()) } else { Err(self.overloaded(shortage)) };
         }
         if shortage == Shortage::NodeMemory
             && since.elapsed() < RELIEF_TIMEOUT
@@ -227,7 +237,7 @@ impl InstanceAccount {
             }
             _ => self.account.node.explain(total),
         };
-        if matches!(self.role, Role::Handler { .. }) {
+        if self.is_handler() {
             self.account.kill(reason.clone());
         }
         OutOfMemory(reason).into()
@@ -240,13 +250,13 @@ impl InstanceAccount {
         if self.heap + added <= before + removed {
             return Ok(());
         }
-        let (is_over_limit, instances) = {
+        let (is_over_limit, handlers) = {
             let usage = self.account.usage.lock();
-            (self.account.guest_bytes(&usage) > usage.limit, usage.instances)
+            (self.account.guest_bytes(&usage) > usage.limit, usage.handlers)
         };
         let (node, overdraft) = (&self.account.node, self.account.node.overdraft());
         let shortage = if is_over_limit { Shortage::MemoryLimit } else { Shortage::NodeMemory };
-        let has_siblings = matches!(self.role, Role::Handler { .. }) && instances > 1;
+        let has_siblings = self.is_handler() && handlers > 1;
         if !is_over_limit && overdraft == 0 {
             self.overdrawn = 0;
             return Ok(());
@@ -268,6 +278,14 @@ impl InstanceAccount {
             return Err(self.overloaded(shortage));
         }
         Err(self.out_of_memory(shortage, 0))
+    }
+
+    /// Ends the container if its pod's volumes in memory have grown too large.
+    fn check_files(&mut self) -> wasmtime::Result<()> {
+        let Some(files) = &self.account.files else { return Ok(()) };
+        files.check().inspect_err(|error| self.account.kill(error.to_string()))?;
+        self.descriptors.hasten_census(if files.are_full() { 1 } else { FILES_INTERVAL });
+        Ok(())
     }
 
     /// How much deeper than before the guest's stack is, seen from a host call at the address `here`.
@@ -293,6 +311,7 @@ impl Drop for InstanceAccount {
         self.adjust(0, size);
         let mut usage = self.account.usage.lock();
         usage.instances -= 1;
+        usage.handlers -= u64::from(self.is_handler());
         // One unusually large request is forgotten after a few instances.
         if matches!(self.role, Role::Handler { has_started: true, .. }) {
             usage.expected = size.max(usage.expected / 2);
@@ -412,6 +431,7 @@ pub(crate) fn enforce<T: Accounted>(store: &mut Store<T>) {
 fn after_host_call<T: Accounted>(store: &mut StoreContextMut<'_, T>, here: usize) -> wasmtime::Result<()> {
     if store.data_mut().accounted().0.descriptors.is_census_due() {
         census(store);
+        store.data_mut().accounted().0.check_files()?;
     }
     let (instance, _) = store.data_mut().accounted();
     let (added, removed) = instance.descriptors.buffer_change();

@@ -5,16 +5,19 @@
 //! | linear memories, tables, stacks | [`instance`], before they grow |
 //! | what the host allocates for a guest | [`heap`], checked after each host call |
 //! | descriptors, and an estimate of their buffers | [`descriptors`] |
+//! | a pod's volumes in memory | [`files`], checked with the descriptors |
 //! | the connections of an HTTP handler | a heap of their own, and an allowance |
 //!
 //! Limits, statistics and eviction read this account. The buffers of a handler's connections count as its usage, but
 //! never end it: clients decide about them, so they are refused instead.
 
 mod descriptors;
+mod files;
 pub(crate) mod heap;
 mod instance;
 mod node;
 
+use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -24,6 +27,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::descriptors::{add_to_core_linker, add_to_linker, reserve_descriptor};
+pub(crate) use self::files::MemoryFiles;
 use self::heap::{Heap, Owner};
 pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce};
 pub use self::node::Budget;
@@ -59,9 +63,6 @@ pub(crate) enum Shortage {
     /// The node's descriptors.
     #[error("the container has as many open files and sockets as it may have on this node")]
     Descriptors,
-    /// Descriptors or memory for a handler's clients.
-    #[error("the container has as many connections as its share of open files and memory allows")]
-    Connections,
 }
 
 /// Receives a warning for the pod's events: a reason in one word, and a message.
@@ -73,6 +74,8 @@ struct Usage {
     limit: u64,
     request: u64,
     instances: u64,
+    /// How many of the instances are its handler's; the others are commands.
+    handlers: u64,
     /// How many of the instances are kept for further requests.
     idle: u64,
     /// How many of the instances wait for memory.
@@ -95,6 +98,8 @@ pub(crate) struct Account {
     usage: Mutex<Usage>,
     heap: Heap,
     connection_heap: Heap,
+    /// Its pod's volumes in memory, if it can write to them.
+    files: Option<Arc<MemoryFiles>>,
     /// Its shares of the node's descriptors and instances.
     descriptors: Share,
     commands: Share,
@@ -110,13 +115,19 @@ pub(crate) struct Account {
 
 impl Account {
     /// Opens the account of a container.
-    pub(crate) fn open(node: &Arc<NodeAccount>, config: &ContainerConfig, warn: Warn) -> Arc<Self> {
+    pub(crate) fn open(
+        node: &Arc<NodeAccount>,
+        config: &ContainerConfig,
+        files: Option<Arc<MemoryFiles>>,
+        warn: Warn,
+    ) -> Arc<Self> {
         let account = Arc::new(Self {
             node: node.clone(),
             priority: config.priority,
             usage: Mutex::default(),
             heap: Heap::new(),
             connection_heap: Heap::new(),
+            files,
             descriptors: node.descriptors.share(),
             commands: node.commands.share(),
             handlers: node.handlers.share(),
@@ -185,17 +196,20 @@ impl Account {
         self.commands.take(1).ok_or(Shortage::Instances)
     }
 
-    /// Records an event for a refusal, at most once a minute for descriptors and for instances. Returns its argument.
+    /// Records an event for a refusal, at most once a minute for each reason. Returns its argument.
     pub(crate) fn report(&self, shortage: Shortage) -> Shortage {
-        let (share, reason) = match shortage {
-            Shortage::Descriptors => (&self.descriptors, "TooManyOpenFiles"),
-            Shortage::Connections => (&self.descriptors, "TooManyConnections"),
-            _ => (&self.handlers, "TooManyRequests"),
-        };
-        if share.is_report_due() {
-            Owner::NODE.run(|| (self.warn)(reason, shortage.to_string()));
+        match shortage {
+            Shortage::Descriptors => self.warn(&self.descriptors, "TooManyOpenFiles", &shortage),
+            _ => self.warn(&self.handlers, "TooManyRequests", &shortage),
         }
         shortage
+    }
+
+    /// Records an event, unless there was one about this share within the last minute.
+    pub(crate) fn warn(&self, share: &Share, reason: &'static str, message: &dyn Display) {
+        if share.is_report_due() {
+            Owner::NODE.run(|| (self.warn)(reason, message.to_string()));
+        }
     }
 
     /// Counts a connection of its handler until the result is dropped.

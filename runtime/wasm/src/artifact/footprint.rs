@@ -13,8 +13,9 @@ use crate::engine::Tier;
 
 /// Exit code: the compiler needs more memory; standard error has the estimate in bytes.
 pub(super) const EXHAUSTED: u8 = 66;
-/// How often the process's memory is measured.
-const INTERVAL: Duration = Duration::from_millis(10);
+/// The least and the most time between two measurements, in nanoseconds. In between, it is the time in which the
+/// compiler could use up its room at a byte a nanosecond.
+const INTERVAL: (u64, u64) = (5_000_000, 200_000_000);
 
 /// The bytes that a compiler may take beyond what is in use now. It leaves more than the default threshold of
 /// eviction, so that no pod is evicted for it.
@@ -51,10 +52,11 @@ pub(super) fn enforce(limit: u64) -> io::Result<()> {
     let watch = move || {
         loop {
             let used = anonymous_memory(None);
-            if used > limit || spare() == 0 {
+            let room = limit.saturating_sub(used).min(spare());
+            if room == 0 {
                 give_up(used + used / 4);
             }
-            std::thread::sleep(INTERVAL);
+            std::thread::sleep(Duration::from_nanos(room.clamp(INTERVAL.0, INTERVAL.1)));
         }
     };
     std::thread::Builder::new().name("memory".to_owned()).spawn(watch).map(drop)

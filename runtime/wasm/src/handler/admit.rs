@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use sampan_resources::Connection;
 
 use super::Handler;
-use crate::account::Shortage;
 
 /// How long after the last admitted connection a listener waits for room. Meanwhile, further clients are in the kernel's
 /// backlog, where they need no descriptor; afterwards they are refused.
@@ -44,7 +43,8 @@ impl Handler {
 
     /// Responds with 503 and closes the connection, without waiting for the client.
     pub(super) fn refuse(&self, mut stream: TcpStream) {
-        self.container.account.report(Shortage::Connections);
+        let message = "the container has as many connections as its share of open files and memory allows";
+        self.container.account.warn(self.clients.share(), "TooManyConnections", &message);
         if stream.set_nonblocking(true).is_ok() {
             // Closing with an unread request would reset the connection. Errors only cost the client the explanation.
             let _ = stream.read(&mut [0; 4096]);

@@ -8,7 +8,7 @@ use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, PodRef, Ru
 use sampan_resources::Lease;
 
 use super::{Inner, Known, io_error, not_found, random_id};
-use crate::account::{Account, Warn};
+use crate::account::{Account, MemoryFiles, Warn};
 use crate::command;
 use crate::container::{Container, Making};
 use crate::engine::Tier;
@@ -43,13 +43,19 @@ impl Inner {
         sandbox: &SandboxId,
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
-        let (sandbox, net) = {
-            let tables = self.tables.lock();
-            let found = tables.sandboxes.get(sandbox).ok_or_else(|| not_found("sandbox", &sandbox.0))?;
+        let (sandbox, net, files) = {
+            let mut tables = self.tables.lock();
+            let found = tables.sandboxes.get_mut(sandbox).ok_or_else(|| not_found("sandbox", &sandbox.0))?;
             if !found.ready {
                 return Err(RuntimeError::Invalid { why: "the sandbox has been stopped".into() });
             }
-            (found.record.clone(), found.net.clone())
+            let files = config.memory_volumes.clone().map(|volumes| {
+                found
+                    .files
+                    .get_or_insert_with(|| Arc::new(MemoryFiles::new(self.account.clone(), volumes)))
+                    .clone()
+            });
+            (found.record.clone(), found.net.clone(), files)
         };
         let net = match &config.linux.network_namespace {
             Some(path) => {
@@ -83,7 +89,12 @@ impl Inner {
             plan,
             name_files,
             turns: self.turns.clone(),
-            account: Account::open(&self.account, &config, self.warn(&sandbox.config.pod, &config.name)),
+            account: Account::open(
+                &self.account,
+                &config,
+                files,
+                self.warn(&sandbox.config.pod, &config.name),
+            ),
         };
         let container = Arc::new(Container::new(config, making));
         self.tables.lock().containers.insert(id.clone(), Known::Current(container));

@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, ContainerRuntime as _, ContainerState, EventStream,
+    MemoryVolumes, Mount, Streams,
 };
 use sampan_resources::{Memory, Pool};
 use sampan_wasm::artifact::Flavor;
@@ -120,6 +121,55 @@ async fn guests_do_not_get_memory_that_other_programs_have_taken() {
     available.store(MIB, Relaxed);
     assert_eq!(node.ended(&busy).await.reason, "OOMKilled");
     assert_eq!(pod.run(holding(&image, "late", 1)).await.1.reason, "OOMKilled");
+}
+
+#[tokio::test]
+async fn volumes_in_memory_count_against_the_pods_limit_and_the_nodes_budget() {
+    for (limit_bytes, most) in [(Some(4 * MIB), 6 * MIB), (None, 18 * MIB)] {
+        let node = Node::with(|config| config.budget.memory = 32 * MIB);
+        let (pod, volume) = (node.pod("127.42.62.15").await, tempfile::tempdir_in("/dev/shm").unwrap());
+        let run = async |image: String, args: &str| {
+            pod.run(ContainerConfig {
+                args: args.split(' ').map(str::to_owned).collect(),
+                mounts: vec![Mount {
+                    container_path: "/v".into(),
+                    host_path: volume.path().into(),
+                    read_only: false,
+                }],
+                memory_volumes: Some(MemoryVolumes { directories: vec![volume.path().into()], limit_bytes }),
+                ..container(&image)
+            })
+            .await
+            .1
+        };
+        let exit = run(node.image(Flavor::CoreP1, &mistakes::fills_a_file(4)), "").await;
+        assert!(exit.reason == "OOMKilled" && exit.message.contains("volumes in memory"), "{exit:?}");
+        assert!(volume.path().join("f").metadata().unwrap().len() < most);
+        assert_eq!(
+            run(node.guest("testguest-core.wasm"), "remove /v/f then fill /v/small 400").await.code,
+            0
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_command_in_a_handlers_container_does_not_block_its_requests() {
+    let node = Node::new();
+    let pod = node.pod("127.42.62.16").await;
+    std::fs::create_dir(node.path("data")).unwrap();
+    std::fs::write(node.path("data/spin.wasm"), wat::parse_str(text::spinner()).unwrap()).unwrap();
+    let mut config = serving(&node.image(Flavor::HttpP2, &mistakes::slow_handler(0, 0)), &[18_081]);
+    config.mounts =
+        vec![Mount { container_path: "/data".into(), host_path: node.path("data"), read_only: true }];
+    let id = pod.start(config).await;
+    let request = async {
+        until_memory(&node, &id, |bytes| bytes > INSTANCE).await;
+        status("127.42.62.16:18081").await
+    };
+    tokio::select! {
+        ended = node.runtime.exec(&id, vec!["/data/spin.wasm".into()], Streams::default()) => panic!("{ended:?}"),
+        status = request => assert_eq!(status, 200),
+    }
 }
 
 #[tokio::test]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use sampan_cri::*;
-use sampan_wasm::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig, detect};
+use sampan_wasm::artifact::{Artifact, ArtifactKind, Digest, Flavor, ImageConfig, detect, engine_class};
 use sampan_wasm::engine::Engines;
 use sampan_wasm::{ArtifactSource, RuntimeConfig, WasmRuntime};
 use wasmtime::Module;
@@ -18,12 +18,19 @@ use wasmtime::component::Component;
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-struct Images(Mutex<HashMap<String, Arc<Artifact>>>);
+struct Images(Mutex<HashMap<String, Arc<Artifact>>>, OnceLock<Engines>);
 
 #[async_trait::async_trait]
 impl ArtifactSource for Images {
     async fn artifact(&self, image_id: &str) -> Result<Arc<Artifact>, String> {
         self.0.lock().unwrap().get(image_id).cloned().ok_or_else(|| format!("no image {image_id}"))
+    }
+
+    async fn module(&self, _: Digest, module: bytes::Bytes) -> Result<Arc<Artifact>, String> {
+        let engines = self.1.get().ok_or("no engines")?;
+        let kind =
+            ArtifactKind::CoreCommand(Module::new(engines.get(engine_class(&module)), module).unwrap());
+        Ok(Arc::new(Artifact { kind, flavor: Flavor::CoreP1, config: ImageConfig::default() }))
     }
 }
 
@@ -60,7 +67,8 @@ impl Node {
         config.tune_host = false;
         change(&mut config);
         let images = Arc::new(Images::default());
-        let runtime = WasmRuntime::new(config, Engines::new().unwrap(), images.clone()).unwrap();
+        let engines = images.1.get_or_init(|| Engines::new().unwrap()).clone();
+        let runtime = WasmRuntime::new(config, engines, images.clone()).unwrap();
         Self { runtime, images, directory, serial: AtomicU64::new(0) }
     }
 
@@ -90,7 +98,7 @@ impl Node {
     }
 
     fn compile(&self, flavor: Flavor, bytes: &[u8]) -> String {
-        let engine = self.runtime.engines().get(sampan_wasm::artifact::engine_class(bytes));
+        let engine = self.runtime.engines().get(engine_class(bytes));
         let kind = match flavor {
             Flavor::CoreP1 => ArtifactKind::CoreCommand(Module::new(engine, bytes).unwrap()),
             _ => ArtifactKind::Component(Component::new(engine, bytes).unwrap()),
@@ -185,6 +193,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),
+        memory_volumes: None,
         priority: 0,
         ports: vec![],
         stdin: false,

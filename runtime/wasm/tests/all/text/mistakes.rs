@@ -62,6 +62,21 @@ pub(crate) fn leaks_files() -> String {
     )
 }
 
+/// Writes 40 MiB to the file `f` in the directory with this descriptor, 64 KiB at a time.
+pub(crate) fn fills_a_file(directory: u32) -> String {
+    core(
+        "f",
+        &format!(
+            "(local $n i32)
+             (drop (call $open (i32.const {directory}) (i32.const 0) (i32.const 1024) (i32.const 1) (i32.const 1)
+               (i64.const 64) (i64.const 0) (i32.const 0) (i32.const 16)))
+             (loop
+               (call $print (i32.load (i32.const 16)) (i32.const 65536) (i32.const 65536))
+               (br_if 0 (i32.ne (local.tee $n (i32.add (local.get $n) (i32.const 1))) (i32.const 640))))"
+        ),
+    )
+}
+
 /// A handler that needs `mebibytes` of memory for a request, and responds after `millis`.
 pub(crate) fn slow_handler(mebibytes: u32, millis: u64) -> String {
     handler(&format!(

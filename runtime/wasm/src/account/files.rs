@@ -1,0 +1,96 @@
+//! A pod's volumes in memory (`emptyDir` with `medium: Memory`). They outlive its containers, which all may write them:
+//! so they count once in the node's account, and against the limit of the whole pod, as in Kubernetes.
+//!
+//! They are directories of a tmpfs that others use, too. They are only walked when that file system's usage has changed.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use sampan_cri::MemoryVolumes;
+
+use super::{NodeAccount, OutOfMemory};
+
+/// The least change of the file system's usage for which the volumes are measured again, in bytes.
+const STEP: u64 = 256 << 10;
+/// What the kernel holds for a file besides its pages, in bytes.
+const INODE_BYTES: u64 = 1 << 10;
+
+/// See the module's description.
+pub(crate) struct MemoryFiles {
+    node: Arc<NodeAccount>,
+    volumes: MemoryVolumes,
+    measured: Mutex<Measured>,
+}
+
+#[derive(Default)]
+struct Measured {
+    /// The bytes of the whole file system.
+    file_system: u64,
+    /// The bytes of the volumes.
+    bytes: u64,
+}
+
+impl MemoryFiles {
+    /// Counts the volumes from now on.
+    pub(crate) fn new(node: Arc<NodeAccount>, volumes: MemoryVolumes) -> Self {
+        Self { node, volumes, measured: Mutex::default() }
+    }
+
+    /// Whether the volumes have more than the pod's limit, or more than the node has left.
+    pub(super) fn are_full(&self) -> bool {
+        self.measured.lock().bytes > self.cap()
+    }
+
+    fn cap(&self) -> u64 {
+        self.volumes.limit_bytes.unwrap_or(u64::MAX).min(self.node.free())
+    }
+
+    /// Brings the node's account up to date.
+    ///
+    /// # Errors
+    /// When the volumes have grown, and are full. A guest that only reads or removes files goes on.
+    pub(super) fn check(&self) -> Result<(), OutOfMemory> {
+        let mut measured = self.measured.lock();
+        let Some(Ok(stat)) = self.volumes.directories.first().map(rustix::fs::statvfs) else { return Ok(()) };
+        let (pages, files) =
+            (stat.f_blocks.saturating_sub(stat.f_bfree), stat.f_files.saturating_sub(stat.f_ffree));
+        let file_system = pages * stat.f_frsize + files * INODE_BYTES;
+        if file_system.abs_diff(measured.file_system) < STEP.max(measured.bytes / 64) {
+            return Ok(());
+        }
+        let bytes = size(self.volumes.directories.clone());
+        let before = std::mem::replace(&mut *measured, Measured { file_system, bytes }).bytes;
+        self.node.record(before, bytes);
+        if bytes > before && bytes > self.cap() {
+            let (used, cap) = (bytes >> 10, self.cap() >> 10);
+            return Err(OutOfMemory(format!(
+                "the pod's volumes in memory hold {used} KiB, and may have {cap} KiB"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for MemoryFiles {
+    fn drop(&mut self) {
+        self.node.record(self.measured.get_mut().bytes, 0);
+    }
+}
+
+/// The memory of all files in these directories. Symbolic links are not followed.
+fn size(mut directories: Vec<PathBuf>) -> u64 {
+    let mut bytes = 0;
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let Ok(file) = entry.metadata() else { continue };
+            bytes += INODE_BYTES + file.blocks() * 512;
+            if file.is_dir() {
+                directories.push(entry.path());
+            }
+        }
+    }
+    bytes
+}
