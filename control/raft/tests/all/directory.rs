@@ -51,10 +51,6 @@ async fn a_directory_is_one_store_at_a_time() {
 async fn a_directory_of_something_else_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("family.jpg"), b"irreplaceable").unwrap();
-    let before = everything(dir.path());
-    let error = refusal(&small(dir.path())).await;
-    assert!(matches!(&error, OpenError::Foreign { found, .. } if found == "family.jpg"), "{error:?}");
-    assert_eq!(everything(dir.path()), before);
     for text in ["another program's\n", ""] {
         std::fs::write(dir.path().join("format"), text).unwrap();
         let before = everything(dir.path());
@@ -104,11 +100,26 @@ async fn an_unfinished_beginning_is_begun_again() {
     open(&config).await.close().await.unwrap();
     // Killed before the store was marked whole.
     std::fs::remove_file(dir.path().join("format")).unwrap();
+    std::fs::remove_dir_all(dir.path().join("wal")).unwrap();
+    drop(std::fs::remove_file(dir.path().join("last-good.snapshot")));
     std::fs::write(dir.path().join("state.redb"), b"half").unwrap();
+    std::fs::write(dir.path().join("format.new"), b"").unwrap();
     let store = open(&config).await;
     put(&store, "/a", "1").await;
     store.close().await.unwrap();
     assert!(get(&open(&config).await, "/a").await.is_some());
+}
+
+#[tokio::test]
+async fn a_store_without_its_format_file_keeps_its_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, format) = (small(dir.path()), dir.path().join("format"));
+    let store = open(&config).await;
+    put(&store, "/a", "1").await;
+    store.close().await.unwrap();
+    std::fs::remove_file(&format).unwrap();
+    assert!(get(&open(&config).await, "/a").await.is_some());
+    assert!(std::fs::read_to_string(&format).unwrap().starts_with("sampan-store "));
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The data directory: its owner, its lock and its files.
 //!
-//! A directory is ours once `format` says so; that file is written last when a store is made.
+//! A directory holds a store once `format` says so; that file is written last when a store is made, and again if it
+//! is lost. Files of other names are ignored.
 //! The lock on `lock` is held as long as the store is open.
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -18,6 +19,7 @@ use crate::level::Level;
 // The format of 0.1.0 is 1: its log knows one node only, its tables no cluster. From 2 on it
 // follows the group's level, see [`Level::format`].
 const FORMAT_WORD: &str = "sampan-store";
+const OLDEST_FORMAT: u32 = 1;
 
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
@@ -30,8 +32,6 @@ const SEALED_FILE: &str = "sealed";
 const JOINING_FILE: &str = "joining";
 const LAST_GOOD_FILE: &str = "last-good.snapshot";
 const NEW_LAST_GOOD_FILE: &str = "last-good.snapshot.new";
-/// What a file system of its own has at its root.
-const LOST_AND_FOUND: &str = "lost+found";
 const DAMAGED_PREFIX: &str = "damaged-";
 
 /// A data directory of ours, locked.
@@ -53,21 +53,20 @@ impl Drop for DataDir {
 }
 
 impl DataDir {
-    /// Takes the directory, if it is ours or empty, and holds nothing of a newer level than
-    /// `newest`; `keys` may lie in it as well.
-    pub(super) fn take(path: &Path, keys: &Path, newest: Level) -> Result<Self, OpenError> {
+    /// Takes the directory, unless it has another program's `format` or data of a newer level than `newest`.
+    pub(super) fn take(path: &Path, newest: Level) -> Result<Self, OpenError> {
         let unusable = |source| OpenError::io(path, source);
         match std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(unusable(error)),
             _ => {}
         }
-        is_ours(path, keys, newest)?;
+        is_ours(path, newest)?;
         let lock = lock(path)?;
         // A program that ended in between may have renamed files in here without making that
         // durable: a power cut must not bring the old ones back under a log that goes on.
         sync_dir(path).map_err(unusable)?;
         // Another process may have made the store before this one got the lock.
-        let format = is_ours(path, keys, newest)?.unwrap_or(0);
+        let format = is_ours(path, newest)?.unwrap_or(0);
         let (fresh, format) = (format == 0, Mutex::new(format));
         Ok(Self { path: path.to_owned(), lock: Mutex::new(Some(lock)), fresh, format })
     }
@@ -121,13 +120,13 @@ impl DataDir {
 
     /// The last good snapshot, if there is one.
     pub(super) fn kept_snapshot(&self) -> Option<PathBuf> {
-        Some(self.last_good()).filter(|path| path.exists())
+        Some(self.last_good()).filter(|path| std::fs::metadata(path).is_ok_and(|file| file.len() > 0))
     }
 
     /// The member that waits here to be added to a group.
     pub(super) fn joining(&self) -> io::Result<Option<u64>> {
-        match std::fs::read_to_string(self.path.join(JOINING_FILE)) {
-            Ok(text) => Ok(u64::from_str_radix(text.trim_end(), 16).ok()),
+        match std::fs::read(self.path.join(JOINING_FILE)) {
+            Ok(text) => Ok(u64::from_str_radix(String::from_utf8_lossy(&text).trim_end(), 16).ok()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -182,51 +181,42 @@ impl DataDir {
     }
 }
 
-/// The format of the store that `path` holds, if it is one; an error where it holds anything else.
-fn is_ours(path: &Path, keys: &Path, newest: Level) -> Result<Option<u32>, OpenError> {
-    let format = path.join(FORMAT_FILE);
-    match std::fs::read_to_string(&format) {
-        Ok(text) => check_format(path, &text, newest).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let entries = std::fs::read_dir(path).map_err(|source| OpenError::io(path, source))?;
-            for entry in entries {
-                let entry = entry.map_err(|source| OpenError::io(path, source))?;
-                let name = entry.file_name();
-                let name = name.to_string_lossy();
-                let ours = [
-                    LOCK_FILE,
-                    TABLES_FILE,
-                    RESTORED_FILE,
-                    RECEIVED_FILE,
-                    WAL_DIR,
-                    SEALED_FILE,
-                    JOINING_FILE,
-                    LOST_AND_FOUND,
-                ];
-                let known = ours.contains(&&*name) || entry.path() == keys;
-                if !known {
-                    return Err(OpenError::Foreign { path: path.to_owned(), found: name.into_owned() });
-                }
-            }
-            Ok(None)
-        }
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => check_format(path, "", newest).map(Some),
-        Err(source) => Err(OpenError::io(&format, source)),
-    }
-}
-
-fn check_format(path: &Path, text: &str, newest: Level) -> Result<u32, OpenError> {
+/// The format of the store that `path` holds, if it holds one.
+fn is_ours(path: &Path, newest: Level) -> Result<Option<u32>, OpenError> {
+    let file = path.join(FORMAT_FILE);
+    let content = match std::fs::read(&file) {
+        Ok(content) => Some(content),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(source) => return Err(OpenError::io(&file, source)),
+    };
     let supported = newest.format();
-    let found =
-        text.trim_end().strip_prefix(FORMAT_WORD).and_then(|number| number.trim().parse::<u32>().ok());
-    match found {
-        Some(found) if (1..=supported).contains(&found) => Ok(found),
+    match content.as_deref().and_then(parse_format) {
+        Some(found) if (1..=supported).contains(&found) => Ok(Some(found)),
         Some(found) => Err(OpenError::NewerFormat { path: path.to_owned(), found, supported }),
+        // The tables and the log state their own versions, and `DataDir::mark` writes the file again.
+        None if was_used(path).map_err(|source| OpenError::io(path, source))? => Ok(Some(OLDEST_FORMAT)),
+        None if content.is_none() => Ok(None),
         None => Err(OpenError::Foreign {
             path: path.to_owned(),
             found: format!("a file `{FORMAT_FILE}` of something else"),
         }),
     }
+}
+
+fn parse_format(content: &[u8]) -> Option<u32> {
+    std::str::from_utf8(content).ok()?.strip_prefix(FORMAT_WORD)?.trim().parse().ok()
+}
+
+/// Whether the directory has files that are only written after `format`: a log segment, or the last good snapshot.
+fn was_used(path: &Path) -> io::Result<bool> {
+    let has_segment = match std::fs::read_dir(path.join(WAL_DIR)) {
+        Ok(entries) => {
+            entries.flatten().any(|entry| entry.path().extension().is_some_and(|end| end == "wal"))
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(error) => return Err(error),
+    };
+    Ok(has_segment || path.join(LAST_GOOD_FILE).exists())
 }
 
 fn lock(path: &Path) -> Result<File, OpenError> {

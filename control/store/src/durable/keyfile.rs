@@ -107,18 +107,21 @@ fn check_proofs(ring: &Keyring, proofs: &BTreeMap<u32, Vec<u8>>) -> Result<(), S
     Ok(())
 }
 
+/// The proofs on file. Damaged ones are left out; [`prove`] writes them again.
 fn read_proofs(dir: &DataDir) -> Result<BTreeMap<u32, Vec<u8>>, OpenError> {
     let path = dir.sealed();
-    match std::fs::read_to_string(&path) {
-        Ok(text) => lines(&text)
-            .ok_or_else(|| OpenError::corrupt(&path, "it has a line of unknown form", dir.kept_snapshot())),
+    match read(&path) {
+        Ok(text) => {
+            let proofs = text.lines().filter_map(lines).flatten();
+            Ok(proofs.filter(|(_, proof)| proof.len() == Keyring::OVERHEAD + PROOF.len()).collect())
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
         Err(source) => Err(OpenError::io(&path, source)),
     }
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    std::fs::read_to_string(path)
+    Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
 }
 
 fn parse(text: &str) -> Option<BTreeMap<u32, Secret>> {

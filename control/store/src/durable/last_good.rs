@@ -25,7 +25,7 @@ pub(super) struct LastGood {
 
 impl LastGood {
     pub(super) fn new(dir: &DataDir, interval: Duration) -> Self {
-        let written = std::fs::metadata(dir.last_good()).and_then(|metadata| metadata.modified()).ok();
+        let written = dir.kept_snapshot().and_then(|path| std::fs::metadata(path).ok()?.modified().ok());
         Self { interval, written, changed: None }
     }
 

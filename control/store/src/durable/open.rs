@@ -23,7 +23,7 @@ pub(super) fn open(config: DurableConfig) -> Result<Opened, OpenError> {
     if let Some(why) = config.problem() {
         return Err(OpenError::Config { why });
     }
-    let dir = DataDir::take(&config.dir, &config.keys, config.level)?;
+    let dir = DataDir::take(&config.dir, config.level)?;
     open_in(dir, config)
 }
 
@@ -33,6 +33,11 @@ pub(super) fn open_in(dir: DataDir, config: DurableConfig) -> Result<Opened, Ope
     let disks = (Disk::new(config.faults.clone()), Disk::new(config.faults.clone()));
     let tables = open_tables(&dir, &config, &disks.1)?;
     let position = &tables.meta().position;
+    // The file `format` says this earlier, unless it was lost.
+    if position.level > config.level {
+        let (found, supported) = (position.level.format(), config.level.format());
+        return Err(OpenError::NewerFormat { path: dir.path().to_owned(), found, supported });
+    }
     let (wal, recovered) =
         Wal::open(&dir.wal(), config.segment_bytes, &disks.0, position.applied, position.order.installed)
             .map_err(|error| OpenError::wal(dir.kept_snapshot(), error))?;

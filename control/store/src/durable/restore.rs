@@ -161,7 +161,7 @@ impl Machine {
             return Err(OpenError::Config { why });
         }
         let refuse = |source| OpenError::Snapshot { path: name.to_owned(), source };
-        let dir = DataDir::take(&config.dir, &config.keys, config.level)?;
+        let dir = DataDir::take(&config.dir, config.level)?;
         let codec = Arc::new(open::codec(&dir, &config)?);
         let disk = Disk::new(config.faults.clone());
         let volatile = config.volatile_prefixes.clone();

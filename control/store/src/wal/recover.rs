@@ -71,6 +71,10 @@ pub(super) fn recover(
 }
 
 fn scan(bytes: &[u8], number: u64, path: &std::path::Path) -> Result<Scan, WalError> {
+    // A segment gets its name only when it has its full length. Its entries may have been acknowledged.
+    if bytes.is_empty() {
+        return Err(corrupt(path.to_owned(), "the file is empty"));
+    }
     let mut chain = Chain::of_segment(number);
     let mut records = Vec::new();
     let mut rest = bytes;
