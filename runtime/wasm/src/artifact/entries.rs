@@ -24,7 +24,7 @@ use wasmtime::Engine;
 use super::digest::Digest;
 use super::durable;
 use super::key::NodeKey;
-use super::native::Verified;
+use super::native::{self, Verified};
 
 const CODE: &str = "code";
 const MAC: &str = "mac";
@@ -90,7 +90,8 @@ impl Entries {
     pub(super) fn find(&self, module: &Digest) -> io::Result<Option<Verified>> {
         let entry = self.directory.join(module.hex());
         let mut code = match File::open(entry.join(CODE)) {
-            Ok(code) => code,
+            // If this is a copy, the copy is verified.
+            Ok(code) => native::executable(code)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // An incomplete entry would be in the way of a complete one.
                 durable::remove(&entry)?;
