@@ -264,6 +264,9 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
             let _ = fs::remove_file(&path);
             continue;
         }
+        if !path.is_file() {
+            continue;
+        }
         match serde_json::from_slice(&fs::read(&path)?) {
             Ok(record) => records.push(record),
             Err(error) => {

@@ -1,7 +1,7 @@
 //! The images on disk, and those that are built into the program:
 //!
 //! ```text
-//! <images>/index.json            names, IDs, modules
+//! <images>/index.json            names, IDs, modules; `index.copy.json` has the same
 //! <images>/blobs/sha256/<hex>    manifests, configurations, modules
 //! <images>/tmp/…                 imports under way
 //! <images>/pull-…                pulls under way
@@ -191,6 +191,28 @@ impl Library {
         Ok(())
     }
 
+    /// Restores a damaged index, and removes pulled images whose archive of files is missing or truncated, so that they
+    /// are pulled again. A damaged module is noticed when it is compiled.
+    pub(crate) fn repair(&self) -> Result<(), LibraryError> {
+        self.list.repair(&self.tmp)?;
+        let size = |blob: &Digest| fs::metadata(self.blobs.join(blob.hex())).map_or(0, |file| file.len());
+        for image in self.index()?.images.iter().filter(|image| image.origin == Origin::Pulled) {
+            let is_short = image.content.blobs.iter().map(size).sum::<u64>() < image.size;
+            if is_short && image.content.files.is_some_and(|files| !self.has(&files)) {
+                tracing::warn!(names = ?image.names, "the files of an image are damaged; it is pulled again");
+                self.remove(&image.id.to_string())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the library has a blob, complete.
+    fn has(&self, digest: &Digest) -> bool {
+        let there =
+            File::open(self.blobs.join(digest.hex())).and_then(|mut file| Digest::of_reader(&mut file));
+        there.is_ok_and(|(found, _)| found == *digest)
+    }
+
     fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<Held, LibraryError> {
         let _lock = self.lock()?;
         let staging =
@@ -261,8 +283,7 @@ impl Library {
     /// Copies a blob into the library unless the library has it already, complete.
     fn adopt(&self, blob: &Blob) -> Result<(), Fault> {
         let path = self.blobs.join(blob.digest.hex());
-        let there = File::open(&path).and_then(|mut file| Digest::of_reader(&mut file));
-        if there.is_ok_and(|(found, _)| found == blob.digest) {
+        if self.has(&blob.digest) {
             return Ok(());
         }
         let mut from = File::open(&blob.path).map_err(Fault::io("reading", &blob.path))?;

@@ -56,6 +56,10 @@ impl ImageStore {
         let store = Self::beside(directory, engines, compiler)?;
         store.library.clear_pulls()?;
         store.cache.clear()?;
+        let volumes = VolumeLibrary::open(store.library.clone())?;
+        if let Err(error) = store.library.repair().and(volumes.repair()) {
+            tracing::error!(error = error.full(), "the images cannot be repaired");
+        }
         match store.library.modules() {
             Ok(modules) => store.cache.retain(&modules)?,
             // Built-in images can run nevertheless; pods with other images get an error.

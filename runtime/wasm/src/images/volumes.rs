@@ -106,6 +106,11 @@ impl VolumeLibrary {
         Ok(removed)
     }
 
+    /// Restores a damaged index.
+    pub(super) fn repair(&self) -> Result<(), LibraryError> {
+        self.list.repair(&self.tmp())
+    }
+
     fn tmp(&self) -> PathBuf {
         self.directory.join("tmp")
     }

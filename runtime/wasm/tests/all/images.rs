@@ -418,6 +418,22 @@ fn a_damaged_index_of_images_is_reported() {
     }
 }
 
+#[test]
+fn a_node_restores_a_damaged_index_from_its_copy_or_begins_a_new_one() {
+    let place = Place::new();
+    place.import("one", &place.file("1.wasm", &module(1))).unwrap();
+    for (emptied, images) in [
+        (&["index.json"][..], 1),
+        (&["index.copy.json"], 1),
+        (&["index.json"], 1),
+        (&["index.json", "index.copy.json"], 0),
+    ] {
+        emptied.iter().for_each(|name| fs::write(place.images().join(name), "").unwrap());
+        place.store();
+        assert_eq!(place.imported().len(), images, "{emptied:?}");
+    }
+}
+
 #[tokio::test]
 async fn errors_for_the_kubelet_name_the_fault_of_a_reference() {
     let place = Place::new();
