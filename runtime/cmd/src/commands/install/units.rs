@@ -22,8 +22,7 @@ pub(super) fn systemd(program: &str, options: &ServiceOptions) -> String {
 # {} or /etc/systemd/system/sampan.service.d/.
 [Unit]
 Description=WebAssembly edge orchestrator with the Kubernetes API
-Wants=network-online.target
-After=network-online.target containerd.service crio.service
+After=network.target containerd.service crio.service
 StartLimitIntervalSec=0
 
 [Service]
@@ -37,6 +36,8 @@ RestartSec=2
 TimeoutStartSec=infinity
 TimeoutStopSec={}
 KillMode=mixed
+# If the kernel kills the compiler for lack of memory, the pods keep running.
+OOMPolicy=continue
 LimitNOFILE=1048576
 TasksMax=infinity
 {user}
@@ -97,7 +98,7 @@ set +a
 
 depend() {{
   need localmount
-  want net dns containerd
+  want containerd
   after firewall
 }}
 ",
@@ -148,6 +149,14 @@ mod tests {
             r#""/usr/local/bin/sampan" "server" "--node-label=a=b c" "--audit-log-path=/$$HOME/100%%\\\"""#
         );
         assert!(unit.contains("\nTimeoutStopSec=90\n"));
+    }
+
+    #[test]
+    fn the_service_needs_no_network_and_survives_its_compiler() {
+        let unit = systemd("/usr/local/bin/sampan", &options());
+        assert!(unit.contains("\nOOMPolicy=continue\n") && !unit.contains("network-online"), "{unit}");
+        let script = openrc("/usr/local/bin/sampan", &options());
+        assert!(!script.split_whitespace().any(|word| word == "net"), "{script}");
     }
 
     #[test]
