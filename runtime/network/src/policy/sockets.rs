@@ -7,10 +7,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{OwnedFd, RawFd};
+use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
 
 use rustix::net::{Shutdown, SocketType, getpeername, getsockname, shutdown, sockopt};
-use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 /// A TCP connection of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +25,8 @@ pub struct Connection {
 /// Ends the connections for which `forbidden` returns true. Returns their number.
 ///
 /// # Errors
-/// When this process cannot access its own descriptors, for example because the kernel is old.
+/// When this process cannot list its own descriptors.
 pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
-    let own = pidfd_open(getpid(), PidfdFlags::empty())?;
     // The list is complete before the first copy is made: copies would appear in it, and be copied again.
     let numbers: Vec<RawFd> = std::fs::read_dir("/proc/self/fd")?
         .flatten()
@@ -37,7 +35,7 @@ pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
         })
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
-    let sockets = || numbers.iter().filter_map(|number| copy(&own, *number));
+    let sockets = || numbers.iter().filter_map(|number| copy(*number));
     let listening: BTreeSet<SocketAddr> = sockets()
         .filter_map(|(socket, local)| sockopt::socket_acceptconn(&socket).ok()?.then_some(local))
         .collect();
@@ -55,10 +53,19 @@ pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
 }
 
 /// A copy of a TCP socket's descriptor, and its address. `None` for anything else: the descriptor may have been closed.
-fn copy(process: &OwnedFd, number: RawFd) -> Option<(OwnedFd, SocketAddr)> {
-    let socket = pidfd_getfd(process, number, PidfdGetfdFlags::empty()).ok()?;
+fn copy(number: RawFd) -> Option<(OwnedFd, SocketAddr)> {
+    let socket = duplicate(number)?;
     let local = getsockname(&socket).ok()?.try_into().ok()?;
     (sockopt::socket_type(&socket) == Ok(SocketType::STREAM)).then_some((socket, local))
+}
+
+/// Duplicates whatever descriptor has this number now.
+#[allow(unsafe_code, reason = "the safe way, `pidfd_getfd`, needs Linux 5.6")]
+fn duplicate(number: RawFd) -> Option<OwnedFd> {
+    // SAFETY: the call accesses no memory, does not change the descriptor, and fails if that is closed.
+    let copy = unsafe { libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 0) };
+    // SAFETY: the copy is new, so nothing else owns it.
+    (copy >= 0).then(|| unsafe { OwnedFd::from_raw_fd(copy) })
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use cap_primitives::fs::{OpenOptions, OpenOptionsExt as _};
 
 use super::base_name;
 use crate::fs::Preopen;
@@ -31,12 +31,13 @@ pub(crate) enum Executable {
 /// When the file is no program or cannot be read.
 pub(crate) fn read(preopens: &[Preopen], working_dir: &str, path: &str) -> io::Result<Option<Executable>> {
     let Some((directory, below)) = locate(preopens, working_dir, path) else { return Ok(None) };
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let file = match openat2(File::open(&directory.host)?, below, flags, Mode::empty(), resolve) {
-        Ok(file) => File::from(file),
-        Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => return Ok(None),
-        Err(error) => return Err(error.into()),
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(libc::O_NONBLOCK);
+    let file = match cap_primitives::fs::open(&File::open(&directory.host)?, below.as_ref(), &options) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Ok(None);
+        }
+        opened => opened?,
     };
     if !file.metadata()?.is_file() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "permission denied"));
