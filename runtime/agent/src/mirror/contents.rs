@@ -20,6 +20,9 @@ const OVERHEAD: usize = 64;
 const URGENT_DELAY: Duration = Duration::from_secs(1);
 /// any other after this time.
 const WRITE_DELAY: Duration = Duration::from_secs(300);
+/// How long the file may lack the pod of a Job; most have ended by then. It is no multiple of a minute, so that the file
+/// is not written just while a CronJob's next pod runs.
+pub(crate) const JOB_DELAY: Duration = Duration::from_secs(930);
 
 /// An object from a server, perhaps with changes that the node itself made.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -69,6 +72,29 @@ pub(crate) fn urgency(old: Option<&[u8]>, new: Option<&[u8]>) -> Option<Duration
     without_heartbeats(&mut before);
     without_heartbeats(&mut after);
     (before != after).then_some(WRITE_DELAY)
+}
+
+/// A pod that belongs to a Job. If a start without servers misses it, it runs when a server is back; Jobs allow for a
+/// pod that runs twice.
+pub(crate) struct JobPod {
+    pub(crate) uid: String,
+    pub(crate) has_ended: bool,
+}
+
+impl JobPod {
+    /// `None` for other pods.
+    pub(crate) fn of(pod: &[u8]) -> Option<Self> {
+        let pod: Value = serde_json::from_slice(pod).ok()?;
+        let mut owners = pod.pointer("/metadata/ownerReferences")?.as_array()?.iter();
+        let is_job = |owner: &Value| owner.get("kind").and_then(Value::as_str) == Some("Job");
+        owners.any(is_job).then(|| Self {
+            uid: ObjectMeta::of(&pod).uid().to_owned(),
+            has_ended: matches!(
+                pod.pointer("/status/phase").and_then(Value::as_str),
+                Some("Succeeded" | "Failed")
+            ),
+        })
+    }
 }
 
 fn take_status(object: &mut Value) -> Value {

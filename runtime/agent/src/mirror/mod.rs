@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::AgentError;
-use contents::{Contents, Row, TokenRow};
+use contents::{Contents, JOB_DELAY, JobPod, Row, TokenRow};
 use seal::Seal;
 use store::CopyStore;
 
@@ -86,6 +86,8 @@ struct Saving {
     last: Option<Instant>,
     /// The hash of the content that was written last.
     written: u64,
+    /// The UIDs of Jobs' pods that came after the last write.
+    unsaved_jobs: BTreeSet<String>,
 }
 
 impl std::fmt::Debug for Mirror {
@@ -191,13 +193,14 @@ impl Mirror {
         if old.is_some_and(|old| old.revision > new.revision && uid(&old.value.text()) == uid(&new.value)) {
             return;
         }
-        let due = contents::urgency(old.map(|old| old.value.text()).as_deref(), Some(&new.value));
+        let before = old.map(|old| old.value.text());
         let fresh = old.is_none();
         held.left_out.remove(&new.key);
         self.sent.lock().remove(&new.key);
         self.absent.lock().remove(&new.key);
         held.rows.insert(new.key.clone(), Row { value: new.value.clone().into(), revision: new.revision });
         drop(held);
+        let due = self.urgency(resource, before.as_deref(), Some(&new.value));
         if let Some(store) = self.store.get() {
             store.put(new.key, new.value, Some(new.revision));
         }
@@ -216,7 +219,27 @@ impl Mirror {
         if let Some(store) = self.store.get() {
             store.remove(&key);
         }
-        self.changed(resource, true, contents::urgency(Some(&old.value.text()), None));
+        self.changed(resource, true, self.urgency(resource, Some(&old.value.text()), None));
+    }
+
+    /// How long a server's change may wait. The file is written whole, so a CronJob's pods would cost the device that
+    /// much at each run. They wait, unless the file has them as running: a start from it would run them again.
+    fn urgency(&self, resource: &Resource, old: Option<&[u8]>, new: Option<&[u8]>) -> Option<Duration> {
+        let due = contents::urgency(old, new)?;
+        if resource.plural != "pods" {
+            return Some(due);
+        }
+        let (before, after) = (old.map(JobPod::of), new.map(JobPod::of));
+        let unsaved = &mut self.saving.lock().unsaved_jobs;
+        let may_wait = match (before, after) {
+            (None, Some(Some(pod))) => {
+                unsaved.insert(pod.uid);
+                true
+            }
+            (Some(Some(pod)), None | Some(Some(_))) => pod.has_ended || unsaved.contains(&pod.uid),
+            _ => false,
+        };
+        Some(if may_wait { JOB_DELAY } else { due })
     }
 
     fn note_absent(&self, resource: &Resource, key: &Bytes) {
@@ -318,7 +341,8 @@ impl Mirror {
     pub fn put_token(&self, asked: String, pod: &str, answer: Bytes) {
         let token = TokenRow { pod: pod.to_owned(), answer };
         let known = self.held.lock().tokens.insert(asked, token).is_some();
-        self.hurry(contents::token_urgency(known));
+        let may_wait = self.saving.lock().unsaved_jobs.contains(pod);
+        self.hurry(if may_wait { JOB_DELAY } else { contents::token_urgency(known) });
     }
 
     /// Namespaces and service accounts of pods that are missing here, as `(resource,
@@ -407,6 +431,7 @@ impl Mirror {
         let contents = {
             let mut saving = self.saving.lock();
             (saving.due, saving.last) = (None, Some(Instant::now()));
+            saving.unsaved_jobs.clear();
             let mut held = self.held.lock();
             let unused = held.forget_unused();
             if let Some(store) = self.store.get() {

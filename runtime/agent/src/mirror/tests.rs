@@ -260,3 +260,34 @@ fn missing_namespaces_and_accounts_of_pods_are_listed() {
     mirror.put(resource("serviceaccounts"), object("ns", "robot", "1", json!({})));
     assert!(missing().is_empty());
 }
+
+#[tokio::test]
+async fn a_jobs_pod_is_written_late_unless_the_file_has_it_as_running() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mirror, pods) = (open(dir.path()), resource("pods"));
+    let put = |name: &str, version: &str, phase: &str| {
+        let mut pod = pod(name, version);
+        pod["metadata"]["ownerReferences"] =
+            json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j"}]);
+        pod["status"]["phase"] = phase.into();
+        mirror.put(pods, pod);
+    };
+    let is_urgent = || {
+        let saving = mirror.saving.lock();
+        saving.due.unwrap() < saving.last.unwrap() + JOB_DELAY
+    };
+    mirror.save().await.unwrap();
+    put("short", "1", "Pending");
+    mirror.put_token("asked".into(), "uid-short", "the token".into());
+    put("short", "2", "Succeeded");
+    put("long", "3", "Running");
+    assert!(!is_urgent());
+    mirror.save().await.unwrap();
+    mirror.remove(pods, "ns", "short");
+    assert!(!is_urgent());
+    put("long", "4", "Succeeded");
+    assert!(is_urgent());
+    mirror.save().await.unwrap();
+    mirror.put(pods, pod("no-job", "5"));
+    assert!(is_urgent());
+}
