@@ -9,8 +9,8 @@ use crate::JoinError;
 
 /// A file's text, if it is there.
 pub(crate) fn read(path: &Path) -> Result<Option<String>, JoinError> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(source) => Err(error(path, source)),
     }
@@ -26,7 +26,7 @@ pub(crate) fn make_dir(path: &Path) -> Result<(), JoinError> {
     file::make_private_dir(path).map_err(|source| error(path, source))
 }
 
-/// Gives a directory its name, for good.
+/// Renames a file or directory durably.
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), JoinError> {
     std::fs::File::open(from)
         .and_then(|dir| dir.sync_all())

@@ -88,6 +88,18 @@ impl MachineKey {
         Ok(Self { key })
     }
 
+    /// The same, but a damaged key is renamed to `machine.key.damaged` and replaced: the machine gets a new identity.
+    pub fn load_or_replace(dir: &Path) -> Result<Self, JoinError> {
+        match Self::load_or_create(dir) {
+            Err(JoinError::Key { path, .. }) => {
+                tracing::warn!(path = %path.display(), "this machine's key is damaged and is replaced");
+                files::rename(&path, &path.with_added_extension("damaged"))?;
+                Self::load_or_create(dir)
+            }
+            outcome => outcome,
+        }
+    }
+
     fn from_pem(pem: &str, path: &Path) -> Result<Self, JoinError> {
         let key =
             KeyPair::from_pem(pem).map_err(|source| JoinError::Key { path: path.to_owned(), source })?;

@@ -22,7 +22,7 @@ mod wire;
 pub use client::update_addresses;
 pub use client::{
     AdminClient, Enrollment, Joined, RenewFrom, Renewal, Renewer, Snapshot, enroll, join_members, joined,
-    measure_skew, prepare_server, removal, renew,
+    joined_name, measure_skew, prepare_server, removal, renew,
 };
 pub use error::JoinError;
 pub use key::{KEY_FILE, KeyId, KeyIdError, MachineKey};

@@ -127,11 +127,11 @@ impl Authority {
         }
     }
 
-    /// Whether this authority signed the certificate and the key fits it.
-    pub(crate) fn signed(&self, identity: &Identity) -> Result<bool, PkiError> {
-        let Ok(key) = KeyPair::from_pem(&identity.key_pem) else { return Ok(false) };
-        Ok(fits(&identity.certificate_pem, &key)?
-            && is_issued_by(&identity.certificate_pem, &self.certificate_pem)?)
+    /// Whether this authority signed the certificate and the key fits it; `false` if either is damaged.
+    pub(crate) fn signed(&self, identity: &Identity) -> bool {
+        let Ok(key) = KeyPair::from_pem(&identity.key_pem) else { return false };
+        fits(&identity.certificate_pem, &key).unwrap_or(false)
+            && is_issued_by(&identity.certificate_pem, &self.certificate_pem).unwrap_or(false)
     }
 }
 

@@ -39,8 +39,8 @@ impl Vault {
             Self::Memory(texts) => Ok(texts.lock().get(name).cloned()),
             Self::Directory(dir) => {
                 let path = dir.join(name);
-                match std::fs::read_to_string(&path) {
-                    Ok(text) => Ok(Some(text)),
+                match std::fs::read(&path) {
+                    Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
                     Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
                     Err(source) => Err(file_error(&path, source)),
                 }
@@ -68,6 +68,20 @@ impl Vault {
                 file::replace_private(&path, text.as_bytes()).map_err(|source| file_error(&path, source))
             }
         }
+    }
+
+    /// Renames a file that cannot be used to `NAME.damaged`, if it exists, so that a new one can take its place.
+    pub(crate) fn set_aside(&self, name: &str) -> Result<(), PkiError> {
+        let Self::Directory(dir) = self else { return Ok(()) };
+        let path = dir.join(name);
+        match std::fs::rename(&path, path.with_added_extension("damaged")) {
+            Ok(()) => {
+                tracing::warn!(path = %path.display(), "a key or certificate cannot be used and is replaced")
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(source) => return Err(file_error(&path, source)),
+        }
+        Ok(())
     }
 
     /// A certificate with its key, if both are there.

@@ -1,7 +1,7 @@
 //! The cluster's own keys and certificates: two authorities (one for servers, one for clients), the
 //! serving certificate, the administrator's, and the key that signs service account tokens.
 //!
-//! [`Pki::load_or_create`] is idempotent: what exists and is good stays, what is missing is made,
+//! [`Pki::load_or_create`] is idempotent: what exists and is good stays, what is missing or damaged is made,
 //! what is about to expire or does not name this machine any more is made anew. Private files are
 //! 0600 in a directory of 0700, and each is replaced atomically. Nothing here knows HTTP.
 
@@ -31,15 +31,15 @@ pub use front_proxy::{FRONT_PROXY, FrontProxy};
 pub use kubeconfig::kubeconfig;
 pub use roots::{Authorities, Root, Stage, Succession, fingerprint};
 pub use serving::ServingNames;
-pub use stored::{shared_files, stored_admin_kubeconfig, user_kubeconfig};
+pub use stored::{TOKEN_KEY_FILE, has_token_key, shared_files, stored_admin_kubeconfig, user_kubeconfig};
 pub use verifier::{Moment, Time};
 
 use authority::Authority;
 use files::Vault;
 use serving::ReloadableCertificate;
 use stored::{
-    ADMIN, CLIENT_FILE, SERVER_FILE, TOKEN_KEY_FILE, issue_admin, load_or_create_authorities,
-    load_or_create_key, load_or_issue_admin, write_authorities,
+    ADMIN, CLIENT_FILE, SERVER_FILE, issue_admin, load_or_create_authorities, load_or_create_key,
+    load_or_issue_admin, write_authorities,
 };
 use verifier::LiveVerifier;
 
@@ -317,13 +317,13 @@ impl Pki {
         let names = self.names.read().clone();
         let mut renewed = false;
         let serving = self.serving.identity();
-        if serving::is_due(&serving, &names, (now, self.life.0))? || !server.signed(&serving)? {
+        if serving::is_due(&serving, &names, (now, self.life.0))? || !server.signed(&serving) {
             let identity = serving::issue(&self.vault, &server, &names, (now, self.life.0))?;
             self.serving.replace(&identity)?;
             renewed = true;
         }
         let admin = self.admin();
-        if authority::expires_soon(&admin.certificate_pem, now, self.life.0)? || !client.signed(&admin)? {
+        if authority::expires_soon(&admin.certificate_pem, now, self.life.0)? || !client.signed(&admin) {
             *self.admin.write() = issue_admin(&self.vault, &client, (now, self.life.0))?;
             renewed = true;
         }
@@ -436,14 +436,29 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_named_and_left_alone() {
+    fn a_damaged_authority_is_set_aside_and_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        Pki::load_or_create(dir.path(), names()).unwrap();
-        let path = dir.path().join("server-ca.key");
-        std::fs::write(&path, "rubbish").unwrap();
-        let error = Pki::load_or_create(dir.path(), names()).err().unwrap();
-        assert!(error.to_string().contains("server-ca"), "{error}");
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), "rubbish");
+        let first = Pki::load_or_create(dir.path(), names()).unwrap();
+        std::fs::write(dir.path().join("server-ca.key"), "rubbish").unwrap();
+        let second = Pki::load_or_create(dir.path(), names()).unwrap();
+        assert_ne!(second.ca_pem(), first.ca_pem());
+        assert_eq!(second.admin(), first.admin());
+        let aside = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        assert_eq!(aside("server-ca.key.damaged"), "rubbish");
+        assert_eq!(aside("server-ca.crt.damaged"), first.ca_pem());
+    }
+
+    #[test]
+    fn changed_authorities_survive_the_loss_of_either_of_their_files() {
+        for name in ["authorities.json", "server-ca.key", "client-ca.crt"] {
+            let dir = tempfile::tempdir().unwrap();
+            let (first, now) = (Pki::load_or_create(dir.path(), names()).unwrap(), Timestamp::now());
+            first.adopt(first.authorities().staged(now).unwrap().unwrap().switched(now).retired()).unwrap();
+            std::fs::write(dir.path().join(name), "").unwrap();
+            let second = Pki::load_or_create(dir.path(), names()).unwrap();
+            assert_eq!((second.ca_pem(), second.admin()), (first.ca_pem(), first.admin()), "{name}");
+            user_kubeconfig(dir.path(), "https://localhost", "u", &[], Life::default().0).unwrap();
+        }
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub(crate) fn load_or_issue(
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
     if let Some(found) = vault.read_identity(FILE)?
-        && authority.signed(&found)?
+        && authority.signed(&found)
         && !is_due(&found, names, (now, life))?
     {
         return Ok(found);

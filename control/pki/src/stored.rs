@@ -15,8 +15,8 @@ use crate::{Identity, PkiError, Subject};
 pub(crate) const ADMIN: &str = "kubernetes-admin";
 pub(crate) const SERVER_FILE: &str = "server-ca";
 pub(crate) const CLIENT_FILE: &str = "client-ca";
-/// The key of service account tokens.
-pub(crate) const TOKEN_KEY_FILE: &str = "service-account.key";
+/// The file with the key that signs service account tokens.
+pub const TOKEN_KEY_FILE: &str = "service-account.key";
 /// All authorities, where they were ever changed.
 const AUTHORITIES_FILE: &str = "authorities.json";
 
@@ -33,18 +33,26 @@ pub fn shared_files(
 }
 
 /// The authorities on file: all of them where they were ever changed, else one of each kind; new
-/// ones where there are none.
+/// ones where there are none that can be used. A server replaces these by the cluster's, which its store holds.
 pub(crate) fn load_or_create_authorities(vault: &Vault, now: Timestamp) -> Result<Authorities, PkiError> {
-    if let Some(text) = vault.read(AUTHORITIES_FILE)? {
-        return serde_json::from_str(&text)
-            .map_err(|e| PkiError::Unusable { what: format!("{AUTHORITIES_FILE}: {e}") });
+    match read_changed_authorities(vault) {
+        Ok(Some(authorities)) => {
+            if read_authority(vault, SERVER_FILE)?.is_none() || read_authority(vault, CLIENT_FILE)?.is_none()
+            {
+                write_authorities(vault, &authorities)?;
+            }
+            return Ok(authorities);
+        }
+        Ok(None) => {}
+        Err(error @ PkiError::File { .. }) => return Err(error),
+        Err(_) => vault.set_aside(AUTHORITIES_FILE)?,
     }
-    let (server, client) = (vault.read_identity(SERVER_FILE)?, vault.read_identity(CLIENT_FILE)?);
+    let (server, client) = (read_authority(vault, SERVER_FILE)?, read_authority(vault, CLIENT_FILE)?);
     let authorities = match (server, client) {
         (Some(server), Some(client)) => return Ok(Authorities::from_identities(server, client)),
         (None, None) => Authorities::create(now)?,
         (server, client) => {
-            // An earlier start was interrupted: what is there may be in use already.
+            // What is there may be in use already.
             let new = Authorities::create(now)?;
             let or = |found: Option<Identity>, made: &Root| {
                 found.unwrap_or(Identity {
@@ -57,6 +65,26 @@ pub(crate) fn load_or_create_authorities(vault: &Vault, now: Timestamp) -> Resul
     };
     write_authorities(vault, &authorities)?;
     Ok(authorities)
+}
+
+/// The authorities, if they were ever changed.
+fn read_changed_authorities(vault: &Vault) -> Result<Option<Authorities>, PkiError> {
+    let Some(text) = vault.read(AUTHORITIES_FILE)? else { return Ok(None) };
+    let authorities: Authorities = serde_json::from_str(&text)
+        .map_err(|e| PkiError::Unusable { what: format!("{AUTHORITIES_FILE}: {e}") })?;
+    authorities.check()?;
+    Ok(Some(authorities))
+}
+
+/// An authority's certificate and key, if they can be used. Otherwise both files are set aside.
+fn read_authority(vault: &Vault, name: &str) -> Result<Option<Identity>, PkiError> {
+    let found =
+        vault.read_identity(name)?.filter(|found| Authority::from_identity(name, found.clone()).is_ok());
+    if found.is_none() {
+        vault.set_aside(&format!("{name}.crt"))?;
+        vault.set_aside(&format!("{name}.key"))?;
+    }
+    Ok(found)
 }
 
 /// All of them first, then those that sign in files of their own, which older versions read.
@@ -81,8 +109,8 @@ pub fn stored_admin_kubeconfig(dir: &Path, server: &str) -> Result<String, PkiEr
     let missing =
         |what: &str| PkiError::Unusable { what: format!("{what} in {}: it is missing", dir.display()) };
     let vault = Vault::existing(dir);
-    let ca = match vault.read(AUTHORITIES_FILE)? {
-        Some(_) => load_or_create_authorities(&vault, Timestamp::now())?.server_pem(),
+    let ca = match read_changed_authorities(&vault)? {
+        Some(authorities) => authorities.server_pem(),
         None => vault.read("server-ca.crt")?.ok_or_else(|| missing("server-ca.crt"))?,
     };
     let admin = vault.read_identity("admin")?.ok_or_else(|| missing("admin.crt"))?;
@@ -100,22 +128,33 @@ pub fn user_kubeconfig(
     life: SignedDuration,
 ) -> Result<String, PkiError> {
     let (vault, now) = (Vault::existing(dir), Timestamp::now());
-    for file in [SERVER_FILE, CLIENT_FILE] {
+    let read = |file: &str| {
         let missing =
             || PkiError::Unusable { what: format!("{file}.key in {}: it is missing", dir.display()) };
-        vault.read_identity(file)?.ok_or_else(missing)?;
-    }
-    let authorities = load_or_create_authorities(&vault, now)?;
+        vault.read_identity(file)?.ok_or_else(missing)
+    };
+    let first = Authorities::from_identities(read(SERVER_FILE)?, read(CLIENT_FILE)?);
+    let authorities = read_changed_authorities(&vault)?.unwrap_or(first);
     let authority = crate::roots::authority(authorities.signing_client()?, CLIENT_FILE)?;
     let identity = authority.issue(&Subject::Client { user, groups }, now, life)?;
     Ok(kubeconfig(server, &authorities.server_pem(), user, &identity))
 }
 
+/// Whether `dir` has a usable key for service account tokens. If not, [`crate::Pki::load_or_create`] creates one.
+pub fn has_token_key(dir: &Path) -> bool {
+    read_key(&Vault::existing(dir), TOKEN_KEY_FILE).is_ok_and(|key| key.is_some())
+}
+
+fn read_key(vault: &Vault, file: &str) -> Result<Option<KeyPair>, PkiError> {
+    Ok(vault.read(file)?.and_then(|pem| KeyPair::from_pem(&pem).ok()))
+}
+
 pub(crate) fn load_or_create_key(vault: &Vault, file: &str) -> Result<KeyPair, PkiError> {
-    let bad = |source| PkiError::Certificate { what: file.to_owned(), source };
-    if let Some(pem) = vault.read(file)? {
-        return KeyPair::from_pem(&pem).map_err(bad);
+    if let Some(key) = read_key(vault, file)? {
+        return Ok(key);
     }
+    vault.set_aside(file)?;
+    let bad = |source| PkiError::Certificate { what: file.to_owned(), source };
     let key = KeyPair::generate().map_err(bad)?;
     vault.write_private(file, &key.serialize_pem())?;
     Ok(key)
@@ -127,7 +166,7 @@ pub(crate) fn load_or_issue_admin(
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
     if let Some(found) = vault.read_identity("admin")?
-        && authority.signed(&found)?
+        && authority.signed(&found)
         && !authority::expires_soon(&found.certificate_pem, now, life)?
     {
         return Ok(found);

@@ -14,14 +14,6 @@ pub enum AgentError {
         #[source]
         source: std::io::Error,
     },
-    /// The key that seals the cache has the wrong length.
-    #[error(
-        "{path}: not a key of 32 bytes; with another key the cache cannot be read, so remove the file only to start without a cache"
-    )]
-    Key {
-        /// The key's file.
-        path: PathBuf,
-    },
     /// The system provides no random numbers.
     #[error("no random numbers can be had")]
     Random(#[source] getrandom::Error),

@@ -31,3 +31,4 @@ pub use link::{Connected, Link, LinkConfig, LinkState, Timing};
 pub use mirror::{Mirror, MirrorConfig};
 pub use own::OwnNode;
 pub use router::{IsPod, NodeRouter};
+pub use servers::stored_addresses;

@@ -36,6 +36,11 @@ pub(crate) struct Known {
     path: PathBuf,
 }
 
+/// The servers' addresses (`host:port` each) that an earlier run stored in `directory`.
+pub fn stored_addresses(directory: &Path) -> Vec<String> {
+    Known::load(directory, Vec::new()).view.servers.into_iter().flat_map(|server| server.addresses).collect()
+}
+
 impl Known {
     /// Loads the list that an earlier run stored in `directory`; `seeds` are the configured addresses.
     pub(crate) fn load(directory: &Path, seeds: Vec<String>) -> Self {

@@ -9,6 +9,8 @@
 //! manifests/   objects that the server applies
 //! replaced-…/  keys and databases that were replaced by those of a snapshot
 //! ```
+//!
+//! Other entries are ignored.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -17,8 +19,9 @@ use crate::cluster_keys;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
 
-/// The entries of a data directory; a directory with others belongs to another program.
-const ENTRIES: [&str; 17] = [
+/// The known entries of a data directory.
+const ENTRIES: [&str; 18] = [
+    crate::registries::DEFAULT,
     "db",
     "tls",
     "tls.joining",
@@ -89,20 +92,42 @@ fn unusable(path: &Path, what: &str, error: std::io::Error) -> CommandError {
     )
 }
 
-/// Creates the directory if it is missing; refuses one that belongs to another program. Changes nothing else.
+/// The name of an entry that sampan does not know, if the directory has one.
+pub(crate) fn stray_entry(path: &Path) -> Result<Option<String>, CommandError> {
+    let entries = std::fs::read_dir(path).map_err(|error| unusable(path, "read", error))?;
+    let mut names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    // A crash may leave `NAME.new` beside a file that was being replaced.
+    let is_known = |name: &str| {
+        ENTRIES.contains(&name.trim_end_matches(".new")) || name.starts_with(cluster_keys::REPLACED)
+    };
+    Ok(names.find(|name| !is_known(name)))
+}
+
+/// A directory of another program in which a node would delete files, such as `kubelet` in `/var/lib`. A node creates
+/// its own only after `images/blobs`.
+fn conflicting_entry(path: &Path) -> Option<&'static str> {
+    let is_ours = ["images/blobs", "tls/machine.key"].iter().any(|name| path.join(name).exists());
+    let has_files =
+        |name: &&str| std::fs::read_dir(path.join(name)).is_ok_and(|mut all| all.next().is_some());
+    ["kubelet/pods", "runtime/containers", "runtime/sandboxes"]
+        .into_iter()
+        .find(has_files)
+        .filter(|_| !is_ours)
+}
+
+/// Creates the directory if it is missing; refuses one whose use would harm another program. Changes nothing else.
 pub(crate) fn prepare(path: &Path) -> Result<(), CommandError> {
     if !path.exists() {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
         return made.map_err(|error| unusable(path, "made", error));
     }
-    let entries = std::fs::read_dir(path).map_err(|error| unusable(path, "read", error))?;
-    let names: Vec<String> =
-        entries.flatten().map(|e| e.file_name().to_string_lossy().into_owned()).collect();
-    let ours = |name: &str| ENTRIES.contains(&name) || name.starts_with(cluster_keys::REPLACED);
-    if let Some(foreign) = names.iter().find(|name| !ours(name)) {
+    if let Some(name) = stray_entry(path)? {
+        tracing::info!(path = %path.join(name).display(), "an unknown entry of the data directory is ignored");
+    }
+    if let Some(name) = conflicting_entry(path) {
         return Err(CommandError::new(format!(
-            "data directory {} holds {foreign:?}, which is not sampan's; name an empty directory with --data-dir",
-            path.display()
+            "{} belongs to another program, and sampan would delete files there; name another directory with --data-dir",
+            path.join(name).display()
         )));
     }
     let mode =
@@ -134,11 +159,24 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_directory_is_refused_untouched() {
+    fn stray_entries_are_found_and_do_not_prevent_a_start() {
         let path = tempfile::tempdir().unwrap();
+        for name in ["registries.yaml", "server.new"] {
+            std::fs::write(path.path().join(name), "x").unwrap();
+        }
+        assert_eq!(stray_entry(path.path()).unwrap(), None);
         std::fs::write(path.path().join("thesis.tex"), "x").unwrap();
+        assert_eq!(stray_entry(path.path()).unwrap().as_deref(), Some("thesis.tex"));
+        prepare(path.path()).unwrap();
+    }
+
+    #[test]
+    fn the_pods_of_another_kubelet_are_protected() {
+        let path = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(path.path().join("kubelet/pods/1234")).unwrap();
         let text = prepare(path.path()).unwrap_err().to_string();
-        assert!(text.contains("thesis.tex"), "{text}");
-        assert_eq!(std::fs::read_dir(path.path()).unwrap().count(), 1);
+        assert!(text.contains("kubelet/pods belongs to another program"), "{text}");
+        std::fs::create_dir_all(path.path().join("images/blobs")).unwrap();
+        prepare(path.path()).unwrap();
     }
 }

@@ -2,14 +2,36 @@
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use tokio::net::TcpListener;
 
 use crate::error::CommandError;
+use crate::server::SERVER_FILE;
 use crate::settings::Settings;
 
 /// How often a port is tried until one is free for both.
 const ATTEMPTS: u32 = 20;
+
+/// How often the machine is checked for an address that it does not have yet.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether the machine lacks the address on which this server listened in its last run, as after a boot without a
+/// network. Any other missing address is taken for a mistake.
+pub(crate) fn address_is_pending(settings: &Settings) -> bool {
+    let url = format!("https://{}", SocketAddr::new(settings.bind_address, settings.port));
+    UdpSocket::bind((settings.bind_address, 0))
+        .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+        && std::fs::read_to_string(settings.node.data_dir.join(SERVER_FILE)).is_ok_and(|last| last == url)
+}
+
+/// Waits until the machine has that address.
+pub(crate) async fn address_appears(settings: &Settings) {
+    tracing::warn!(address = %settings.bind_address, "the API waits until this machine has its address; pods start meanwhile");
+    while address_is_pending(settings) {
+        tokio::time::sleep(ADDRESS_INTERVAL).await;
+    }
+}
 
 /// Listens for clients only.
 pub(crate) async fn tcp(settings: &Settings) -> Result<TcpListener, CommandError> {

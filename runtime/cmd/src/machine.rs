@@ -15,8 +15,14 @@ use crate::error::{CommandError, Doing};
 /// The machine's identity for connections to other machines.
 pub(crate) fn identity(joined: &Joined, role: MachineRole) -> Result<Identity, CommandError> {
     let unusable = || "this machine's certificate cannot be used".to_owned();
-    let own = joined.identity(role).ok_or_else(|| CommandError::new(unusable()))?;
-    let credentials = Credentials::from_pem(&own.certificate_pem, &own.key_pem, &joined.client_pem);
+    let (own, authorities) = match joined.identity(role) {
+        Some(own) => (own, joined.client_pem.clone()),
+        None => {
+            tracing::warn!(directory = %joined.dir.display(), "this machine's certificate is lost; a server is asked for a new one");
+            joined.placeholder(role).doing(unusable)?
+        }
+    };
+    let credentials = Credentials::from_pem(&own.certificate_pem, &own.key_pem, &authorities);
     credentials.and_then(Identity::new).doing(unusable)
 }
 

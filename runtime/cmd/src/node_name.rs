@@ -1,9 +1,14 @@
-//! The node's name: by default the host name, converted to a DNS subdomain.
+//! The node's name: by default the host name at the first start, converted to a DNS subdomain.
 
-use crate::error::CommandError;
+use std::path::Path;
 
-/// The given name if it is valid, or the machine's host name.
-pub(crate) fn choose(given: Option<&str>) -> Result<String, CommandError> {
+use crate::error::{CommandError, Doing};
+
+/// The file in `tls/` with the name of the node of `sampan dev`. Other machines have theirs in their certificates.
+const FILE: &str = "node-name";
+
+/// The given name if it is valid, else the name that the data directory's node has, else the machine's host name.
+pub(crate) fn choose(given: Option<&str>, data_dir: &Path) -> Result<String, CommandError> {
     if let Some(name) = given {
         let mistakes = sampan_api::names::is_dns1123_subdomain(name);
         return match mistakes.first() {
@@ -11,8 +16,23 @@ pub(crate) fn choose(given: Option<&str>) -> Result<String, CommandError> {
             Some(mistake) => Err(CommandError::new(format!("--node-name {name:?}: {mistake}"))),
         };
     }
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    Ok(from_host(&host))
+    let tls = data_dir.join("tls");
+    let known = sampan_join::joined_name(&tls).or_else(|| stored(&tls));
+    Ok(known.unwrap_or_else(|| from_host(&rustix::system::uname().nodename().to_string_lossy())))
+}
+
+/// Stores the name of a node that joins no cluster, for its next start.
+pub(crate) fn store(tls: &Path, name: &str) -> Result<(), CommandError> {
+    let path = tls.join(FILE);
+    crate::kubeconfig_file::replace(&path, &format!("{name}\n"), 0o600)
+        .doing(|| format!("{} cannot be written", path.display()))
+}
+
+/// The stored name. Without its line feed, the file was truncated.
+fn stored(tls: &Path) -> Option<String> {
+    let text = std::fs::read_to_string(tls.join(FILE)).ok()?;
+    let name = text.strip_suffix('\n')?;
+    sampan_api::names::is_dns1123_subdomain(name).is_empty().then(|| name.to_owned())
 }
 
 /// Converts to lower case, and characters that a DNS subdomain cannot have to dashes.
@@ -48,7 +68,19 @@ mod tests {
 
     #[test]
     fn a_bad_name_is_refused() {
-        assert!(choose(Some("Not_Good")).is_err());
-        assert_eq!(choose(Some("good-1")).unwrap(), "good-1");
+        assert!(choose(Some("Not_Good"), Path::new("/")).is_err());
+        assert_eq!(choose(Some("good-1"), Path::new("/")).unwrap(), "good-1");
+    }
+
+    #[test]
+    fn a_stored_name_comes_before_the_host_name_unless_it_is_truncated() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let (tls, chosen) = (data_dir.path().join("tls"), |given| choose(given, data_dir.path()).unwrap());
+        let host = chosen(None);
+        std::fs::create_dir(&tls).unwrap();
+        store(&tls, "former-host").unwrap();
+        assert_eq!((chosen(None), chosen(Some("given"))), ("former-host".to_owned(), "given".to_owned()));
+        std::fs::write(tls.join(FILE), "former").unwrap();
+        assert_eq!(chosen(None), host);
     }
 }

@@ -8,7 +8,7 @@ use sampan_util::text;
 use sampan_wasm::images::{Registries, Registry};
 
 /// The file's name in the data directory.
-const DEFAULT: &str = "registries.yaml";
+pub(crate) const DEFAULT: &str = "registries.yaml";
 
 /// The file `registries.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]

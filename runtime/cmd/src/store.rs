@@ -83,6 +83,16 @@ pub(crate) fn explain(error: sampan_raft::OpenError, data_dir: &Path) -> Command
         sampan_raft::OpenError::Store(Store::NewerFormat { found, supported, .. }) => {
             newer_format(Level::of_format(*found), Level::of_format(*supported))
         }
+        sampan_raft::OpenError::Store(Store::Keys { .. }) => {
+            "put back a copy with mode 600 (each server of the cluster has one), or restore a snapshot that was saved \
+             with --passphrase-file: 'sampan snapshot restore FILE --passphrase-file FILE --on-other-keys replace'"
+                .to_owned()
+        }
+        sampan_raft::OpenError::Foreign { .. } => format!(
+            "{} is not the key with which this server joined: put back a copy, or run 'sampan member remove NAME' on \
+             another server and join again with an empty --data-dir",
+            data_dir.join("tls").join(sampan_join::KEY_FILE).display()
+        ),
         sampan_raft::OpenError::Store(Store::NoSpace { .. }) => "make room on the disk".to_owned(),
         sampan_raft::OpenError::Store(Store::Snapshot { source, .. }) if lacks_keys(source) => {
             "restore it where the keys of its cluster are, or restore one that was saved with --passphrase-file, which \

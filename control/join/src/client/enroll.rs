@@ -52,7 +52,7 @@ pub async fn enroll(wanted: &Enrollment) -> Result<Joined, JoinError> {
     }
     let staging = layout::staging(&wanted.dir);
     files::make_dir(&staging)?;
-    let key = MachineKey::load_or_create(&staging)?;
+    let key = MachineKey::load_or_replace(&staging)?;
     let request = EnrollRequest {
         token: token.to_string(),
         name: wanted.name.clone(),

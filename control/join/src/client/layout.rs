@@ -8,12 +8,14 @@
 //! server-ca.crt …        authorities (a server's: with keys, see `sampan_pki`)
 //! seal.keys              the store's keys, where a server joined one that seals values
 //! ```
+//!
+//! The key is the machine's identity. Any other one of these files may be lost: see [`Joined::is_complete`].
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
-use sampan_pki::{Identity, MachineRole, Pki};
+use sampan_pki::{Identity, Life, MachineRole, Pki, ServingNames};
 use serde::{Deserialize, Serialize};
 
 use super::trust::certificate_subject;
@@ -21,6 +23,8 @@ use crate::wire::{Membership, RoleCertificate};
 use crate::{JoinError, MachineKey, Member, files};
 
 const CLUSTER_FILE: &str = "cluster.json";
+const SERVER_CA_FILE: &str = "server-ca.crt";
+const CLIENT_CA_FILE: &str = "client-ca.crt";
 /// The store's keys as a joining server got them.
 const SEAL_FILE: &str = "seal.keys";
 
@@ -51,9 +55,24 @@ pub struct Joined {
     pub servers: Vec<Member>,
     /// The cluster's settings.
     pub settings: BTreeMap<String, String>,
+    complete: bool,
 }
 
 impl Joined {
+    /// Whether all files were intact. Otherwise a certificate may be missing, or the servers and settings. A server gets
+    /// them again from [`prepare_server`], an agent from [`crate::renew`].
+    pub fn is_complete(&self) -> bool {
+        self.complete
+    }
+
+    /// A certificate over the machine's key, and the CA (PEM) that signed it and is then discarded. With these, a machine
+    /// that has lost its certificate can open its endpoint, though no connection succeeds before a renewal.
+    pub fn placeholder(&self, role: MachineRole) -> Result<(Identity, String), JoinError> {
+        let pki = Pki::in_memory(ServingNames::new([], []))?;
+        let certificate_pem = pki.issue_machine(role, &self.name, &self.key.request()?)?;
+        Ok((Identity { certificate_pem, key_pem: self.key.pem() }, pki.authorities().client_pem()))
+    }
+
     /// The certificate for a role, with the key.
     pub fn identity(&self, role: MachineRole) -> Option<Identity> {
         let found = self.certificates.iter().find(|certificate| certificate.role == role)?;
@@ -76,7 +95,9 @@ impl Joined {
         self.client_pem = answer.authority.client_pem;
         self.servers = answer.servers;
         self.settings = answer.settings;
-        self.write()
+        self.write()?;
+        self.complete = true;
+        Ok(())
     }
 
     /// Writes everything but the key; each file whole.
@@ -85,8 +106,8 @@ impl Joined {
             files::write(&self.dir.join(certificate_file(certificate.role)), &certificate.pem)?;
         }
         if !self.roles.contains(&MachineRole::Server) {
-            files::write(&self.dir.join("server-ca.crt"), &self.server_pem)?;
-            files::write(&self.dir.join("client-ca.crt"), &self.client_pem)?;
+            files::write(&self.dir.join(SERVER_CA_FILE), &self.server_pem)?;
+            files::write(&self.dir.join(CLIENT_CA_FILE), &self.client_pem)?;
         }
         let cluster = Cluster {
             name: self.name.clone(),
@@ -119,26 +140,71 @@ struct Cluster {
     settings: BTreeMap<String, String>,
 }
 
-/// What the directory holds; `None` where the machine has not joined by it.
-///
-/// Errors: a file is missing, damaged, or of another machine.
-pub fn joined(dir: &Path) -> Result<Option<Joined>, JoinError> {
+/// The name with which the machine has joined, if it has.
+pub fn joined_name(dir: &Path) -> Option<String> {
+    read_cluster(dir).ok()?.map(|(cluster, _)| cluster.name)
+}
+
+/// Where a [`Cluster`] was read from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    ClusterFile,
+    Certificates,
+}
+
+/// The content of `cluster.json`; if that is lost, the part of it that the certificates have.
+fn read_cluster(dir: &Path) -> Result<Option<(Cluster, Source)>, JoinError> {
     let path = dir.join(CLUSTER_FILE);
-    let Some(text) = files::read(&path)? else { return Ok(None) };
-    let cluster: Cluster = serde_json::from_str(&text)
-        .map_err(|error| JoinError::Damaged { path: path.clone(), what: error.to_string() })?;
+    let damage = match files::read(&path)?.map(|text| serde_json::from_str(&text)) {
+        Some(Ok(cluster)) => return Ok(Some((cluster, Source::ClusterFile))),
+        Some(Err(error)) => Some(JoinError::Damaged { path, what: error.to_string() }),
+        None => None,
+    };
+    let (mut name, mut roles) = (None, Vec::new());
+    for role in [MachineRole::Server, MachineRole::Node] {
+        let Some(pem) = files::read(&dir.join(certificate_file(role)))? else { continue };
+        let user = certificate_subject(&pem).map(|(user, _)| user).unwrap_or_default();
+        name = name.or(user.strip_prefix(&role.user("")).map(str::to_owned));
+        roles.push(role);
+    }
+    let Some(name) = name else { return damage.map_or(Ok(None), Err) };
+    let cluster = Cluster {
+        name,
+        roles,
+        cluster_id: String::new(),
+        life_seconds: Life::default().0.as_secs(),
+        generation: 0,
+        server_pem: files::read(&dir.join(SERVER_CA_FILE))?.unwrap_or_default(),
+        client_pem: files::read(&dir.join(CLIENT_CA_FILE))?.unwrap_or_default(),
+        servers: Vec::new(),
+        settings: BTreeMap::new(),
+    };
+    Ok(Some((cluster, Source::Certificates)))
+}
+
+/// What the directory holds; `None` where the machine has not joined by it. Changes nothing.
+///
+/// Errors: the key is missing or damaged, or no file has the machine's name.
+pub fn joined(dir: &Path) -> Result<Option<Joined>, JoinError> {
+    let Some((cluster, source)) = read_cluster(dir)? else { return Ok(None) };
     if files::read(&dir.join(crate::KEY_FILE))?.is_none() {
         return Err(JoinError::Damaged { path: dir.join(crate::KEY_FILE), what: "is missing".to_owned() });
     }
     let key = MachineKey::load_or_create(dir)?;
     let mut certificates = Vec::new();
     for role in &cluster.roles {
-        let path = dir.join(certificate_file(*role));
-        let missing = || JoinError::Damaged { path: path.clone(), what: "is missing".to_owned() };
-        certificates.push(RoleCertificate { role: *role, pem: files::read(&path)?.ok_or_else(missing)? });
+        let pem = files::read(&dir.join(certificate_file(*role)))?.unwrap_or_default();
+        if fits(&pem, &role.user(&cluster.name), &key) {
+            certificates.push(RoleCertificate { role: *role, pem });
+        }
     }
-    check(&certificates, &cluster.name, &cluster.roles, &key)
-        .map_err(|what| JoinError::Damaged { path: dir.to_owned(), what })?;
+    let has =
+        |name: &str, pem: &str| files::read(&dir.join(name)).is_ok_and(|held| held.as_deref() == Some(pem));
+    // A server's CA files belong to its `Pki`.
+    let has_authorities = cluster.roles.contains(&MachineRole::Server)
+        || has(SERVER_CA_FILE, &cluster.server_pem) && has(CLIENT_CA_FILE, &cluster.client_pem);
+    let complete =
+        source == Source::ClusterFile && certificates.len() == cluster.roles.len() && has_authorities;
     Ok(Some(Joined {
         dir: dir.to_owned(),
         name: cluster.name,
@@ -152,12 +218,13 @@ pub fn joined(dir: &Path) -> Result<Option<Joined>, JoinError> {
         client_pem: cluster.client_pem,
         servers: cluster.servers,
         settings: cluster.settings,
+        complete,
     }))
 }
 
 /// What a server needs before its store is open: a key, and certificates from the authorities that it
 /// holds itself, in the directory of `pki`. The first server of a cluster gets them in this way, and
-/// every server whose name or roles have changed; what is there already and fits stays. Names must be
+/// every server whose name or roles have changed or that has lost a file; what is there already and fits stays. Names must be
 /// recorded once the store is open ([`crate::JoinService::record_self`]).
 pub fn prepare_server(dir: &Path, pki: &Pki, name: &str, roles: &[MachineRole]) -> Result<Joined, JoinError> {
     let found = joined(dir)?;
@@ -168,7 +235,7 @@ pub fn prepare_server(dir: &Path, pki: &Pki, name: &str, roles: &[MachineRole]) 
     }
     let trust = pki.trust().borrow().clone();
     let (cluster_id, servers, settings) = match found {
-        Some(found) if found.name == name && found.roles == roles => return Ok(found),
+        Some(found) if found.complete && found.name == name && found.roles == roles => return Ok(found),
         Some(found) => (found.cluster_id, found.servers, found.settings),
         None => Default::default(),
     };
@@ -186,6 +253,7 @@ pub fn prepare_server(dir: &Path, pki: &Pki, name: &str, roles: &[MachineRole]) 
         client_pem: trust.client_pem,
         servers,
         settings,
+        complete: true,
     };
     joined.write()?;
     Ok(joined)
@@ -247,6 +315,7 @@ pub(crate) fn settle(
         client_pem: answer.authority.client_pem,
         servers: answer.servers,
         settings: answer.settings,
+        complete: true,
     };
     joined.write()?;
     files::rename(&staging, dir)?;
@@ -263,14 +332,16 @@ fn check(
 ) -> Result<(), String> {
     for role in roles {
         let found = certificates.iter().find(|certificate| certificate.role == *role);
-        let fits = found
-            .and_then(|certificate| certificate_subject(&certificate.pem))
-            .is_some_and(|(user, over)| user == role.user(name) && over == key.id());
-        if !fits {
+        if !found.is_some_and(|certificate| fits(&certificate.pem, &role.user(name), key)) {
             return Err(format!("there is no certificate for {} over this machine's key", role.user(name)));
         }
     }
     Ok(())
+}
+
+/// Whether a certificate has this user name and this key.
+fn fits(pem: &str, user: &str, key: &MachineKey) -> bool {
+    certificate_subject(pem).is_some_and(|(named, over)| named == user && over == key.id())
 }
 
 fn certificate_file(role: MachineRole) -> &'static str {

@@ -11,7 +11,7 @@ pub use admin::{AdminClient, Snapshot};
 #[cfg(feature = "testing")]
 pub use enroll::update_addresses;
 pub use enroll::{Enrollment, enroll, join_members, measure_skew, removal, renew};
-pub use layout::{Joined, joined, prepare_server};
+pub use layout::{Joined, joined, joined_name, prepare_server};
 pub use renewer::{RenewFrom, Renewal, Renewer};
 
 pub(crate) use trust::certificate_subject;

@@ -18,6 +18,8 @@ use crate::JoinError;
 /// The longest time between two checks.
 const LONGEST: Duration = Duration::from_secs(3600);
 const SHORTEST: Duration = Duration::from_secs(1);
+/// The time between two attempts of a machine that has lost a file.
+const INCOMPLETE: Duration = Duration::from_secs(10);
 
 /// Where new certificates come from.
 #[derive(Clone)]
@@ -168,6 +170,7 @@ impl Renewer {
 
     fn pause(&self) -> Duration {
         let base = Duration::try_from(self.joined.life / 24).unwrap_or(LONGEST).clamp(SHORTEST, LONGEST);
+        let base = if self.joined.is_complete() { base } else { base.min(INCOMPLETE) };
         // So that machines which started together do not ask together.
         base.mul_f64(rand::rng().random_range(0.75..1.25))
     }
@@ -180,9 +183,12 @@ async fn changed<T>(changes: &mut watch::Receiver<T>) {
     }
 }
 
-/// Whether a certificate is to be renewed: two thirds of its life are over, or another authority (the
-/// first of `client_pem`) signs by now.
+/// Whether a certificate is to be renewed: a file is lost, two thirds of its life are over, or another authority
+/// (the first of `client_pem`) signs by now.
 fn is_due(joined: &Joined, client_pem: &str, now: Timestamp) -> Result<bool, JoinError> {
+    if !joined.is_complete() {
+        return Ok(true);
+    }
     for certificate in &joined.certificates {
         let left: SignedDuration = not_after(&certificate.pem)?.duration_since(now);
         if left < joined.life / 3 || !trust::is_issued_by(&certificate.pem, client_pem) {

@@ -258,18 +258,21 @@ async fn a_foreign_directory_is_left_alone() {
 }
 
 #[tokio::test]
-async fn a_damaged_directory_is_named() {
+async fn a_lost_certificate_is_renewed_and_a_lost_key_is_named() {
     let cluster = cluster().await;
     let (machine, _) = cluster.node("n1").await;
     let (_other, other) = cluster.node("n2").await;
     let dir = &machine.wanted.dir;
     std::fs::write(dir.join("machine-node.crt"), &other.certificates[0].pem).unwrap();
-    let error = joined(dir).unwrap_err().to_string();
-    assert!(error.contains("there is no certificate for system:node:n1 over this machine's key"), "{error}");
+    let mut found = joined(dir).unwrap().unwrap();
+    assert!(!found.is_complete() && found.certificates.is_empty());
+    sampan_join::renew(&mut found, &[cluster.url()], &[]).await.unwrap();
+    assert!(joined(dir).unwrap().unwrap().is_complete());
     std::fs::remove_file(dir.join(KEY_FILE)).unwrap();
     let error = joined(dir).unwrap_err().to_string();
     assert!(error.ends_with("machine.key: is missing"), "{error}");
     std::fs::write(dir.join("cluster.json"), "rubbish").unwrap();
+    std::fs::write(dir.join("machine-node.crt"), "").unwrap();
     let error = joined(dir).unwrap_err().to_string();
     assert!(error.contains("cluster.json"), "{error}");
 }

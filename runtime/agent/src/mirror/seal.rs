@@ -42,22 +42,22 @@ pub(crate) struct Seal {
 }
 
 impl Seal {
-    /// Loads the key in `path`, or creates it if it is missing.
+    /// Loads the key in `path`, or creates one if it is missing or damaged. A file that the old key sealed is then lost.
     pub(crate) fn load_or_create(path: &Path, node: &str) -> Result<Self, AgentError> {
         let failed = |source| AgentError::File { path: path.to_owned(), source };
-        let key = match std::fs::read(path) {
-            Ok(key) => key,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let mut key = vec![0; 32];
-                getrandom::fill(&mut key).map_err(AgentError::Random)?;
-                file::replace_private(path, &key).map_err(failed)?;
-                key
-            }
+        let held = match std::fs::read(path) {
+            Ok(key) => <[u8; 32]>::try_from(key)
+                .inspect_err(|_| tracing::warn!(path = %path.display(), "the key is damaged and is replaced"))
+                .ok(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(failed(error)),
         };
-        let cipher =
-            XChaCha20Poly1305::new_from_slice(&key).map_err(|_| AgentError::Key { path: path.to_owned() })?;
-        Ok(Self { cipher, node: node.to_owned() })
+        let mut key = held.unwrap_or_default();
+        if held.is_none() {
+            getrandom::fill(&mut key).map_err(AgentError::Random)?;
+            file::replace_private(path, &key).map_err(failed)?;
+        }
+        Ok(Self { cipher: XChaCha20Poly1305::new(&key.into()), node: node.to_owned() })
     }
 
     /// Encrypts in place.
@@ -126,11 +126,11 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_the_wrong_length_is_refused_and_left_alone() {
+    fn a_key_of_the_wrong_length_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         std::fs::write(&path, "short").unwrap();
-        assert!(matches!(Seal::load_or_create(&path, "n1"), Err(AgentError::Key { .. })));
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), "short");
+        let sealed = Seal::load_or_create(&path, "n1").unwrap().seal(b"text".into()).unwrap();
+        assert_eq!(Seal::load_or_create(&path, "n1").unwrap().open(&sealed).unwrap(), b"text");
     }
 }

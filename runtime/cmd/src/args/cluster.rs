@@ -21,7 +21,7 @@ pub(crate) struct NodeArgs {
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) data: DataDirArgs,
-    /// Name of this node [default: the host name]
+    /// Name of this node [default: the host name at the first start]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_name: Option<String>,
     /// Address of this node, or one of each family [default: those of the default routes]

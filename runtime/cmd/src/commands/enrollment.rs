@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sampan_join::{Enrollment, JoinToken, Joined, enroll, joined};
+use sampan_join::{Enrollment, JoinError, JoinToken, Joined, enroll, joined, renew};
 use sampan_pki::MachineRole;
 
 use crate::error::{CommandError, Doing};
@@ -18,9 +18,12 @@ const TOKEN_FILE: &str = "joined-with";
 /// Returns this machine's identity and settings in its cluster; joins the cluster first if it has not joined yet.
 pub(super) async fn join(settings: &AgentSettings) -> Result<Joined, CommandError> {
     let tls = settings.node.data_dir.join("tls");
-    let known = joined(&tls).doing(|| "this machine's keys cannot be used".to_owned())?;
+    let known = joined(&tls).map_err(|error| match error {
+        JoinError::File { .. } => CommandError::caused("this machine's keys cannot be used", error),
+        _ => cannot_continue(settings, &sampan_util::error::chain(&error)),
+    })?;
     match (known, &settings.join) {
-        (Some(known), _) => as_node(known, settings),
+        (Some(known), _) => with_settings(as_node(known, settings)?, settings).await,
         (None, Some(join)) => first_time(settings, join, &tls).await,
         (None, None) => Err(CommandError::new(
             "this machine has not joined a cluster yet: name one with --server https://HOST:6443 and --token; \
@@ -45,9 +48,43 @@ fn as_node(known: Joined, settings: &AgentSettings) -> Result<Joined, CommandErr
     Ok(known)
 }
 
+/// The error for a machine that has lost its identity, with the cure.
+fn cannot_continue(settings: &AgentSettings, why: &str) -> CommandError {
+    CommandError::new(format!(
+        "{why}; put back a copy of the file, or run 'sampan node remove {}' on a server, delete {}, and start with \
+         --server and a new --token",
+        settings.node.name,
+        settings.node.data_dir.join("tls").display()
+    ))
+}
+
+/// Fetches the cluster's settings again if their file is lost: the node cannot start without its address ranges.
+async fn with_settings(mut known: Joined, settings: &AgentSettings) -> Result<Joined, CommandError> {
+    if known.is_complete() || !known.settings.is_empty() {
+        return Ok(known);
+    }
+    let lost = format!("{} is missing or damaged", known.dir.join("cluster.json").display());
+    let stored = sampan_agent::stored_addresses(&settings.node.data_dir.join("agent"));
+    let mut servers: Vec<String> = stored.iter().map(|address| format!("https://{address}")).collect();
+    servers.extend(settings.join.iter().map(|join| join.url.clone()));
+    if servers.is_empty() {
+        return Err(CommandError::new(format!("{lost}; name a server with --server, which sends it again")));
+    }
+    loop {
+        let Err(error) = renew(&mut known, &servers, &[]).await else { return Ok(known) };
+        let why = format!("{lost}, and no server has sent it again: {}", sampan_util::error::chain(&error));
+        if !error.may_pass() {
+            return Err(cannot_continue(settings, &why));
+        }
+        tracing::warn!("{why}");
+        settings.node.supervisor.waiting(&why);
+        tokio::time::sleep(ASK_AGAIN).await;
+    }
+}
+
 async fn first_time(settings: &AgentSettings, join: &Join, tls: &Path) -> Result<Joined, CommandError> {
     let data_dir = &settings.node.data_dir;
-    if tls.exists() {
+    if std::fs::read_dir(tls).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(CommandError::new(format!(
             "{} holds a cluster of its own; to join another, start with an empty directory (--data-dir)",
             data_dir.display()

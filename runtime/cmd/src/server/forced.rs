@@ -58,6 +58,8 @@ impl Forced {
         let file = directory.join(FILE);
         let unusable = || format!("{} cannot be used", file.display());
         let note = match std::fs::read(&file) {
+            // Without the option, the note is only removed.
+            _ if !asked => None,
             Ok(text) => serde_json::from_slice::<Note>(&text)
                 .map(Some)
                 .doing(|| format!("{}; remove it to force anew", unusable()))?,

@@ -14,6 +14,7 @@ mod figures;
 mod forced;
 mod group;
 mod look_up;
+mod lost_keys;
 mod names;
 mod own_node;
 mod peers;
@@ -63,19 +64,29 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 
 async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
-    let listener = match settings.mode {
-        Mode::Dev => listen::tcp(settings).await?,
-        Mode::Server | Mode::Agent => listen::tcp_and_udp(settings).await?,
+    let listener = if listen::address_is_pending(settings) { None } else { Some(bind(settings).await?) };
+    let port = match &listener {
+        Some(listener) => listener.local_addr().doing(|| "the API's port".to_owned())?.port(),
+        None => settings.port,
     };
-    let port = listener.local_addr().doing(|| "the API's port".to_owned())?.port();
     data_dir::prepare(&settings.node.data_dir)?;
     let mut node = OwnNode::start(settings, port)?;
+    let prepare = async {
+        let listener = match listener {
+            Some(listener) => listener,
+            None => {
+                listen::address_appears(settings).await;
+                bind(settings).await?
+            }
+        };
+        Ok((ServerSetup::prepare(settings, port, &listener).await?, listener))
+    };
     let prepared = tokio::select! {
-        setup = ServerSetup::prepare(settings, port, &listener) => setup.map(Some),
+        setup = prepare => setup.map(Some),
         () = stop.asked() => Ok(None),
         error = node.failed() => Err(error),
     };
-    let setup = match prepared {
+    let (setup, listener) = match prepared {
         Ok(Some(setup)) => setup,
         other => {
             node.stop().await;
@@ -88,6 +99,13 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     let outcome = serve_on(settings, &setup, node, (listener, port), &mut stop).await;
     setup.close().await?;
     outcome
+}
+
+async fn bind(settings: &Settings) -> Result<TcpListener, CommandError> {
+    match settings.mode {
+        Mode::Dev => listen::tcp(settings).await,
+        Mode::Server | Mode::Agent => listen::tcp_and_udp(settings).await,
+    }
 }
 
 async fn serve_on(

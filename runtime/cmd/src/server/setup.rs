@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sampan_gateway::Gateway;
-use sampan_join::{
-    Enrollment, JoinToken, Joined, KeyId, MachineKey, enroll, join_members, joined, prepare_server,
-};
+use sampan_join::{Enrollment, JoinToken, Joined, KeyId, MachineKey, enroll, join_members, prepare_server};
 use sampan_pki::{MachineRole, Pki};
 use sampan_raft::{Member, NoPeers, Peers, QuicPeers, RaftConfig, RaftStore, Start, Timing};
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
@@ -19,12 +17,13 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::forced::Forced;
+use super::lost_keys::{self, TokenKey};
 use super::waiting::Waiting;
 use super::{names, peers};
 use crate::cluster_facts::ClusterFacts;
 use crate::error::{CommandError, Doing};
 use crate::settings::{Join, Mode, Settings};
-use crate::{machine, node, store};
+use crate::{machine, node, node_name, store};
 
 /// A server is also a node with the same name, even if it runs no pods at present.
 pub(super) const ROLES: [MachineRole; 2] = [MachineRole::Server, MachineRole::Node];
@@ -80,7 +79,8 @@ impl ServerSetup {
         listener: &TcpListener,
     ) -> Result<Self, CommandError> {
         let tls = settings.node.data_dir.join("tls");
-        let known = joined(&tls).doing(|| "this machine's keys cannot be used".to_owned())?;
+        let known = lost_keys::joined(&settings.node.data_dir)?;
+        let token_key = TokenKey::find(&tls);
         match (&known, &settings.join) {
             (Some(known), _) => check(known, settings)?,
             (None, Some(join)) => drop(Self::enroll(settings, join, port).await?),
@@ -88,7 +88,7 @@ impl ServerSetup {
         }
         let pki = Pki::load_or_create(&tls, names::serving(settings))
             .doing(|| "certificates cannot be made".to_owned())?;
-        let opening = Opening { settings, pki: Arc::new(pki), port, listener };
+        let opening = Opening { settings, pki: Arc::new(pki), token_key, port, listener };
         match settings.replication {
             None => opening.alone(&tls, known.is_some()).await,
             Some(replication) => opening.with_others(&tls, replication.force_new_cluster).await,
@@ -97,7 +97,7 @@ impl ServerSetup {
 
     async fn enroll(settings: &Settings, join: &Join, port: u16) -> Result<Joined, CommandError> {
         let data_dir = &settings.node.data_dir;
-        if data_dir.join("db").exists() {
+        if ["db/format", "db/state.redb"].iter().any(|name| data_dir.join(name).exists()) {
             return Err(CommandError::new(format!(
                 "{} holds a cluster of its own; to join another, start with an empty directory (--data-dir)",
                 data_dir.display()
@@ -200,6 +200,7 @@ fn is_of_its_own(store: &RaftStore, join: &Join, began: bool, pki: &Pki) -> bool
 struct Opening<'a> {
     settings: &'a Settings,
     pki: Arc<Pki>,
+    token_key: TokenKey,
     port: u16,
     listener: &'a TcpListener,
 }
@@ -250,6 +251,7 @@ impl Opening<'_> {
         let key = MachineKey::load_or_create(tls).doing(|| "this machine's key cannot be used".to_owned())?;
         let config = self.config(key.id(), None);
         let store = self.open(config, Start::Bootstrap, Arc::new(NoPeers)).await?;
+        node_name::store(tls, &self.settings.node.name)?;
         let facts = ClusterFacts::alone(&*store, self.settings).await?;
         self.setup(store, facts, None)
     }
@@ -278,6 +280,10 @@ impl Opening<'_> {
                 self.settings.node.data_dir.display(),
                 join.url
             )));
+        }
+        if let Err(error) = self.token_key.check(tls, store.members().len()) {
+            store.close().await.doing(|| "closing the database".to_owned())?;
+            return Err(error);
         }
         forced.opened(&store.cluster_id().to_string())?;
         machines.accept(&store);

@@ -48,6 +48,12 @@ pub(super) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CommandError> {
     let held = machine.path(&data_dir);
     if args.purge && held.exists() {
         data_dir::prepare(&held)?;
+        if let Some(name) = data_dir::stray_entry(&held)? {
+            return Err(CommandError::new(format!(
+                "{} is not sampan's, and would be deleted as well: move it away, or uninstall without --purge",
+                held.join(name).display()
+            )));
+        }
         if let Some(mount) = mount_below(&held) {
             return Err(CommandError::new(format!(
                 "{} is mounted, and its files would be deleted as well: unmount it, or uninstall without --purge",
