@@ -87,8 +87,12 @@ async fn idle(node: &NodeProcess, seconds: u64) -> Result<(f64, f64), BenchError
 
 async fn compare_starts(pods: &Api<Pod>, containerd: &Containerd, folder: &Path) -> Result<(), BenchError> {
     let rotation = Rotation { max_bytes: 1 << 20, max_files: 2 };
-    let config =
-        Config { directory: folder.join("direct"), keeps_running: false, host_addresses: vec![], rotation };
+    let config = Config {
+        directory: folder.join("direct"),
+        keeps_running: false,
+        host_addresses: tokio::sync::watch::channel(vec![]).1,
+        rotation,
+    };
     let direct = LinuxRuntime::new(Client::new(&containerd.socket()), config)?;
     let mut running = watch_running(pods.clone());
     let (mut by_ctr, mut by_cri, mut by_api) = (Vec::new(), Vec::new(), Vec::new());

@@ -180,6 +180,7 @@ fn pod_network(settings: &NodeSettings, place: &Place) -> Result<Arc<PodNetwork>
 /// Copies the kubelet's settings from the command line.
 fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reached: &NodeRouter) {
     config.storage_dir.clone_from(&settings.storage_dir);
+    config.log_storage = settings.pods.log_storage;
     config.node_labels.clone_from(&settings.labels);
     config.node_taints.clone_from(&settings.taints);
     let machine = reached.machine().and_then(|machine| serde_json::to_string(&machine).ok());
@@ -273,6 +274,7 @@ fn containers(
         );
     }
     config.rotation = settings.pods.logs;
+    config.log_flush_interval = settings.pods.log_flush_interval;
     config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())
         .doing(|| "the WebAssembly runtime cannot start".to_owned())?;

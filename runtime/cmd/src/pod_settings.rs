@@ -3,16 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use sampan_kubelet::Reserved;
 use sampan_kubelet::devices::Grant;
 use sampan_kubelet::eviction::{Eviction, thresholds};
+use sampan_kubelet::{LogStorage, Reserved};
 use sampan_wasm::{Budget, Rotation};
 
-use crate::args::PodArgs;
+use crate::args::{LogStorageArg, PodArgs};
 use crate::error::CommandError;
 
 /// The default folder in the data directory.
 const FOLDER: &str = "static-pods";
+/// The default size of a container's log in memory.
+const MEMORY_LOGS: Rotation = Rotation { max_bytes: 128 << 10, max_files: 2 };
 
 /// See the module's description.
 #[derive(Clone, Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct PodSettings {
     pub(crate) eviction: Eviction,
     pub(crate) reserved: Reserved,
     pub(crate) logs: Rotation,
+    pub(crate) log_storage: LogStorage,
+    pub(crate) log_flush_interval: Duration,
     /// How long all pods may take to end when the node stops.
     pub(crate) shutdown_grace: Duration,
     /// The part of that time for critical pods, which end last.
@@ -44,6 +48,10 @@ impl PodSettings {
                 "--shutdown-grace-period-critical-pods {critical:?} must not be more than --shutdown-grace-period {grace:?}"
             )));
         }
+        let (log_storage, logs, log_flush_interval) = match args.container_log_storage {
+            LogStorageArg::Disk => (LogStorage::Disk, Rotation::default(), args.container_log_flush_interval),
+            LogStorageArg::Memory => (LogStorage::Memory, MEMORY_LOGS, Duration::ZERO),
+        };
         Ok(Self {
             manifests: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(FOLDER)),
             devices: args.device,
@@ -59,9 +67,11 @@ impl PodSettings {
                 pod_grace: Duration::from_secs(args.eviction_max_pod_grace_period.into()),
             },
             logs: Rotation {
-                max_bytes: args.container_log_max_size,
-                max_files: args.container_log_max_files.into(),
+                max_bytes: args.container_log_max_size.unwrap_or(logs.max_bytes),
+                max_files: args.container_log_max_files.map_or(logs.max_files, usize::from),
             },
+            log_storage,
+            log_flush_interval,
             shutdown_grace: grace,
             shutdown_grace_critical: critical,
         })

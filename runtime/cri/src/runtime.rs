@@ -189,6 +189,9 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         false
     }
 
+    /// Writes the lines that the runtime has buffered to the container's log file.
+    async fn flush_log(&self, _id: &ContainerId) {}
+
     /// The directory with the container's files outside its volumes, if the node can measure it.
     fn own_files(&self, _id: &ContainerId) -> Option<PathBuf> {
         None

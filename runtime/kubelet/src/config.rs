@@ -30,6 +30,16 @@ pub struct Capacity {
     pub ephemeral_storage_bytes: Option<u64>,
 }
 
+/// Where containers' logs are kept.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogStorage {
+    /// In the data directory.
+    #[default]
+    Disk,
+    /// In a tmpfs, until the machine restarts.
+    Memory,
+}
+
 /// When unused images are removed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ImageCollection {
@@ -100,6 +110,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The folder for claims' folders; they outlive pods and the agent.
     pub storage_dir: PathBuf,
+    /// Where containers' logs are kept.
+    pub log_storage: LogStorage,
     /// The client of the API server.
     pub client: kube::Client,
     /// Whether `client` can reach the API server, if that can change: when the connection is restored, failed
@@ -187,6 +199,7 @@ impl Config {
             node_taints: Vec::new(),
             image_dir: data_dir.clone(),
             storage_dir: data_dir.join("storage"),
+            log_storage: LogStorage::default(),
             data_dir,
             client,
             link: None,

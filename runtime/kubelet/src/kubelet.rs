@@ -29,6 +29,7 @@ use crate::pod::{ledger, resources, spec};
 use crate::static_pods::keeper::Keeper;
 use crate::status::StatusManager;
 use crate::volumes::Volumes;
+use crate::volumes::claim_directories::ClaimDirectories;
 use crate::volumes::claims::Claims;
 use crate::volumes::tokens::Tokens;
 use crate::{claim_usage, image_collection, server};
@@ -68,9 +69,11 @@ impl Kubelet {
     /// Creates the agent: lists the runtime's containers of an earlier run, but changes nothing yet.
     /// Must be called inside a tokio runtime.
     pub async fn new(config: Config) -> Result<Self, KubeletError> {
-        let paths = Paths::new(&config.data_dir);
+        let paths = Paths::new(&config.data_dir).with_logs(config.log_storage);
         for path in [paths.pods(), paths.logs()] {
-            std::fs::create_dir_all(&path).map_err(|source| KubeletError::Directory { path, source })?;
+            // In a tmpfs, no private data directory keeps other users from the logs.
+            sampan_util::file::make_private_dir(&path)
+                .map_err(|source| KubeletError::Directory { path, source })?;
         }
         let sandboxes = config.runtime.list_sandboxes().await?;
         let containers = config.runtime.list_containers(None).await?;
@@ -89,7 +92,8 @@ impl Kubelet {
         ));
         let allocatable =
             resources::amounts(Some(&describe::allocatable(&config, &describe::capacity(&config))));
-        let asked = (Tokens::new(config.client.clone()), Claims::new(config.client.clone()));
+        let directories = ClaimDirectories::new(&config.storage_dir, paths.used_volumes());
+        let asked = (Tokens::new(config.client.clone()), Claims::new(config.client.clone(), directories));
         let context = Context {
             recorder: Recorder::new(config.client.clone(), "kubelet", &config.node_name),
             statuses: StatusManager::new(config.client.clone()),

@@ -27,6 +27,6 @@ pub mod status;
 mod timers;
 pub mod volumes;
 
-pub use config::{Capacity, ClockSkew, Config, ImageCollection, Periods};
+pub use config::{Capacity, ClockSkew, Config, ImageCollection, LogStorage, Periods};
 pub use kubelet::{Kubelet, KubeletError};
 pub use node::reserved::Reserved;

@@ -18,8 +18,10 @@ impl Leftovers {
     pub fn find(paths: &Paths) -> Self {
         let pods = std::iter::once(paths.pods()).chain(paths.memory_pods());
         let by_uid = pods.flat_map(|root| entries(&root));
-        let logs =
-            entries(&paths.logs()).into_iter().map(|(name, path)| (uid_of_logs(&name).to_owned(), path));
+        let logs = paths
+            .all_logs()
+            .flat_map(|root| entries(&root))
+            .map(|(name, path)| (uid_of_logs(&name).to_owned(), path));
         Self { found: by_uid.chain(logs).collect() }
     }
 

@@ -2,15 +2,18 @@
 //!
 //! `DATA/pods/UID/` holds volumes and termination messages, `DATA/logs/NS_NAME_UID/` logs.
 //! Data that must not reach the disk (secrets, tokens, `medium: Memory`) is in a tmpfs if the
-//! machine has one with enough space.
+//! machine has one with enough space; so are the logs, with [`LogStorage::Memory`].
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::os::fd::OwnedFd;
+use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
+use crate::config::LogStorage;
 use crate::pod::spec;
 
 /// A tmpfs with less free space than this is not used.
@@ -21,18 +24,35 @@ const MIN_TMPFS_SPACE: u64 = 32 << 20;
 pub struct Paths {
     data: PathBuf,
     memory: Option<PathBuf>,
+    logs: PathBuf,
 }
 
 impl Paths {
     /// Directories under `data`, and in a tmpfs if the machine has one.
     pub fn new(data: &Path) -> Self {
-        Self { data: data.to_owned(), memory: find_tmpfs().map(|root| root.join(memory_name(data))) }
+        let memory = find_tmpfs().map(|root| root.join(memory_name(data)));
+        Self { data: data.to_owned(), memory, logs: data.join("logs") }
+    }
+
+    /// The same with logs in the given place.
+    #[must_use]
+    pub fn with_logs(mut self, storage: LogStorage) -> Self {
+        match (storage, &self.memory) {
+            (LogStorage::Memory, Some(memory)) => self.logs = memory.join("logs"),
+            (LogStorage::Memory, None) => {
+                tracing::warn!(
+                    "containers' logs are written to the disk: this machine has no tmpfs with room for them"
+                );
+            }
+            (LogStorage::Disk, _) => {}
+        }
+        self
     }
 
     /// Directories under `data` only.
     #[cfg(test)]
     pub(crate) fn on_disk_only(data: &Path) -> Self {
-        Self { data: data.to_owned(), memory: None }
+        Self { data: data.to_owned(), memory: None, logs: data.join("logs") }
     }
 
     /// All pods' directories.
@@ -47,7 +67,17 @@ impl Paths {
 
     /// All pods' logs.
     pub fn logs(&self) -> PathBuf {
-        self.data.join("logs")
+        self.logs.clone()
+    }
+
+    /// All places of logs: an earlier run may have had another [`LogStorage`].
+    pub fn all_logs(&self) -> impl Iterator<Item = PathBuf> {
+        std::iter::once(&self.data).chain(&self.memory).map(|root| root.join("logs"))
+    }
+
+    /// The records of the persistent volumes that this node has mounted.
+    pub fn used_volumes(&self) -> PathBuf {
+        self.data.join("used-volumes")
     }
 
     /// The list of containers that ended only because the node was shut down.
@@ -93,9 +123,15 @@ impl Paths {
         self.subpaths(uid).join(volume).join(container).join(index.to_string())
     }
 
-    /// The file for a container's termination message.
+    /// The file for a container's termination message. It has no directory of its own, which would cost the device a
+    /// block, unless an earlier version has started the container.
     pub fn termination_message(&self, uid: &str, container: &str, attempt: u32) -> PathBuf {
-        self.pod(uid).join("containers").join(container).join(attempt.to_string())
+        let earlier = self.pod(uid).join("containers").join(container).join(attempt.to_string());
+        if earlier.is_symlink() || earlier.exists() {
+            earlier
+        } else {
+            self.pod(uid).join(format!("message.{container}.{attempt}"))
+        }
     }
 
     /// Removes a pod's directories, including its volumes in memory.
@@ -158,9 +194,50 @@ fn room(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Opens a file that a container made. Links in its path cannot lead outside the volume.
+/// Opens a file that a container made. Its path may contain no link, and cannot lead outside the volume.
+///
+/// The path is resolved one name at a time, because `openat2` needs Linux 5.6.
 pub(crate) fn open_beneath(volume: &Path, inside: &Path) -> std::io::Result<File> {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    Ok(rustix::fs::openat2(File::open(volume)?, inside, flags, Mode::empty(), resolve)?.into())
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::NOCTTY;
+    let (mut current, mut parents) = (OwnedFd::from(File::open(volume)?), Vec::new());
+    for component in inside.components() {
+        match component {
+            Component::CurDir => {}
+            Component::Normal(name) => {
+                let next = rustix::fs::openat(&current, name, flags, Mode::empty())?;
+                parents.push(std::mem::replace(&mut current, next));
+            }
+            Component::ParentDir => current = parents.pop().ok_or(Errno::XDEV)?,
+            Component::RootDir | Component::Prefix(_) => return Err(Errno::XDEV.into()),
+        }
+    }
+    Ok(current.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_leads_out_of_a_volume() {
+        let node = tempfile::tempdir().unwrap();
+        let volume = node.path().join("volume");
+        std::fs::create_dir_all(volume.join("a")).unwrap();
+        for file in ["volume/a/file", "file"] {
+            std::fs::write(node.path().join(file), "").unwrap();
+        }
+        std::os::unix::fs::symlink("..", volume.join("up")).unwrap();
+        std::os::unix::fs::symlink("a/file", volume.join("link")).unwrap();
+        let absolute = node.path().join("file");
+        for (path, opens) in [
+            ("a/file", true),
+            ("./a/../a/file", true),
+            ("a/../../file", false),
+            ("up/file", false),
+            ("link", false),
+            (absolute.to_str().unwrap(), false),
+        ] {
+            assert_eq!(open_beneath(&volume, Path::new(path)).is_ok(), opens, "{path}");
+        }
+    }
 }

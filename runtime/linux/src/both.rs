@@ -368,6 +368,10 @@ impl ContainerRuntime for Both {
         self.of(&id.0).declares_unready(id)
     }
 
+    async fn flush_log(&self, id: &ContainerId) {
+        self.of(&id.0).flush_log(id).await;
+    }
+
     fn own_files(&self, id: &ContainerId) -> Option<std::path::PathBuf> {
         self.of(&id.0).own_files(id)
     }

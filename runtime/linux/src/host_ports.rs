@@ -50,7 +50,13 @@ pub(crate) struct Leads {
 /// The sockets of running containers, by container ID. Dropping them closes them with their connections.
 #[derive(Default)]
 pub(crate) struct HostPorts {
-    open: Mutex<HashMap<String, JoinSet<()>>>,
+    open: Mutex<HashMap<String, Sockets>>,
+}
+
+/// The tasks that serve a container's ports, and the machine's addresses for which they were started.
+struct Sockets {
+    at: Vec<IpAddr>,
+    tasks: JoinSet<()>,
 }
 
 /// The targets of a container's host ports.
@@ -78,15 +84,17 @@ pub(crate) fn of(sandbox: &SandboxConfig, config: &ContainerConfig) -> Result<Le
 }
 
 impl HostPorts {
-    /// Opens the missing ports of running containers, and closes those of others.
+    /// Opens the missing ports of running containers, and closes those of others. If the machine's addresses have
+    /// changed, all ports are opened anew.
     pub(crate) fn set(&self, at: &[IpAddr], running: Vec<(String, Leads)>) {
         let mut open = self.open.lock();
-        open.retain(|id, _| running.iter().any(|(other, _)| other == id));
+        open.retain(|id, sockets| sockets.at == at && running.iter().any(|(other, _)| other == id));
         for (id, leads) in running {
             if leads == Leads::default() || open.contains_key(&id) {
                 continue;
             }
-            let sockets = open.entry(id).or_default();
+            let sockets =
+                &mut open.entry(id).or_insert(Sockets { at: at.to_vec(), tasks: JoinSet::new() }).tasks;
             for (from, pod) in leads.tcp.iter().flat_map(|lead| lead.pairs(at)) {
                 sockets.spawn(async move { serve(bound(from, TcpListener::bind).await, pod).await });
             }

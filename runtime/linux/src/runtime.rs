@@ -36,7 +36,7 @@ pub struct Config {
     /// Whether pods continue to run when the node's program ends.
     pub keeps_running: bool,
     /// The machine's addresses, for host ports.
-    pub host_addresses: Vec<IpAddr>,
+    pub host_addresses: tokio::sync::watch::Receiver<Vec<IpAddr>>,
     /// When logs are rotated.
     pub rotation: Rotation,
 }

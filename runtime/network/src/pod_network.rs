@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::plan::{self, Addressing, Choice, NetworkError, RangeConfig};
 use crate::range::PodRange;
@@ -31,6 +32,7 @@ pub struct PodNetwork {
     node: Mutex<Vec<IpAddr>>,
     /// Whether the user has named them.
     node_is_fixed: bool,
+    host_ports: watch::Sender<Vec<IpAddr>>,
 }
 
 impl PodNetwork {
@@ -61,7 +63,14 @@ impl PodNetwork {
         let node_is_fixed = !config.node_addresses.is_empty();
         let node = if node_is_fixed { config.node_addresses.clone() } else { vec![node_address::primary()] };
         let range = Mutex::new(PodRange::new(config.prefix()));
-        let network = Self { range, net, set_up, node: Mutex::new(node), node_is_fixed };
+        let network = Self {
+            range,
+            net,
+            set_up,
+            node: Mutex::new(node),
+            node_is_fixed,
+            host_ports: watch::Sender::default(),
+        };
         network.detect_node_addresses();
         Ok(network)
     }
@@ -81,20 +90,24 @@ impl PodNetwork {
         self.node.lock().clone()
     }
 
-    /// The addresses at which host ports are opened: the loopback address and the node's own.
-    pub fn host_port_addresses(&self) -> Vec<IpAddr> {
-        let mut all = [vec![Ipv4Addr::LOCALHOST.into()], self.node_addresses()].concat();
-        all.dedup();
-        all
+    /// The addresses at which host ports are opened, and their changes: the loopback address and the node's own.
+    pub fn host_port_addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
+        self.host_ports.subscribe()
     }
 
     /// Looks up the machine's present address in each family of its pods, unless the user has named the addresses.
     /// While the machine has none, the node keeps the last ones.
     pub fn detect_node_addresses(&self) {
         let found: Vec<IpAddr> = self.net.families().filter_map(node_address::of_family).collect();
+        let mut node = self.node.lock();
         if !self.node_is_fixed && !found.is_empty() {
-            *self.node.lock() = found;
+            *node = found;
+        } else if !self.node_is_fixed && node.iter().all(IpAddr::is_loopback) {
+            *node = vec![node_address::primary()];
         }
+        let mut all = [&[Ipv4Addr::LOCALHOST.into()], node.as_slice()].concat();
+        all.dedup();
+        self.host_ports.send_if_modified(|held| std::mem::replace(held, all) != *held);
     }
 
     /// Allocates a pod's addresses: one of each family, at the same offset in their ranges.

@@ -22,6 +22,7 @@ mod handler;
 mod host;
 mod host_ports;
 mod hot;
+mod later_addresses;
 mod launch;
 mod layout;
 mod logs;

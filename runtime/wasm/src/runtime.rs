@@ -21,7 +21,7 @@ use sampan_cri::{
     Streams,
 };
 use sampan_resources::limits;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
 use crate::account::{Budget, NodeAccount};
@@ -84,12 +84,14 @@ pub struct RuntimeConfig {
     pub directory: PathBuf,
     /// When logs are rotated.
     pub rotation: Rotation,
+    /// How long the lines of a container that logs steadily may stay in memory before they are written to its file.
+    pub log_flush_interval: Duration,
     /// The settings of HTTP handlers.
     pub handlers: HandlerSettings,
     /// Name resolution and connections of pods.
     pub network: Arc<dyn PodConnectivity>,
     /// The node's own addresses, on which host ports are served.
-    pub host_addresses: Vec<IpAddr>,
+    pub host_addresses: watch::Receiver<Vec<IpAddr>>,
     /// The number of threads of each guest runtime.
     pub threads: usize,
     /// Whether limits of the machine (`vm.max_map_count`) may be raised.
@@ -108,9 +110,10 @@ impl RuntimeConfig {
         Self {
             directory,
             rotation: Rotation::default(),
+            log_flush_interval: Duration::ZERO,
             handlers: HandlerSettings::default(),
             network: Arc::new(HostNetwork::default()),
-            host_addresses: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
+            host_addresses: watch::channel(vec![IpAddr::V4(Ipv4Addr::LOCALHOST)]).1,
             threads: std::thread::available_parallelism().map_or(1, usize::from),
             tune_host: true,
             budget: Budget::default(),
@@ -468,6 +471,12 @@ impl ContainerRuntime for WasmRuntime {
     fn declares_unready(&self, id: &ContainerId) -> bool {
         let Ok(container) = self.inner.container(id) else { return false };
         container.host.as_ref().is_some_and(|host| !host.lifecycle.is_ready())
+    }
+
+    async fn flush_log(&self, id: &ContainerId) {
+        if let Ok(container) = self.inner.container(id) {
+            container.log.flush().await;
+        }
     }
 
     fn own_files(&self, id: &ContainerId) -> Option<PathBuf> {

@@ -21,7 +21,7 @@ pub(crate) use dashboard::DashboardArgs;
 pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};
 pub(crate) use new::{Language, NewArgs};
 pub(crate) use oidc::OidcArgs;
-pub(crate) use pods::PodArgs;
+pub(crate) use pods::{LogStorageArg, PodArgs};
 pub(crate) use snapshot::{
     BucketLookupType, OnOtherKeys, S3Args, SnapshotArgs, SnapshotCommand, SnapshotTargetArgs,
 };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use sampan_kubelet::Reserved;
 use sampan_kubelet::devices::Grant;
 
@@ -48,18 +48,31 @@ pub(crate) struct PodArgs {
     /// How long the node reports pressure after its cause has ended
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time)]
     pub(crate) eviction_pressure_transition_period: Duration,
-    /// Size at which a container's log is rotated
-    #[arg(long, value_name = "SIZE", default_value = "10Mi", value_parser = size)]
-    pub(crate) container_log_max_size: u64,
-    /// Number of files of a container's log, at least 2
-    #[arg(long, value_name = "COUNT", default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..))]
-    pub(crate) container_log_max_files: u16,
+    /// Where containers' logs are kept; those in memory are lost when the machine restarts
+    #[arg(long, value_name = "PLACE", value_enum, default_value = "disk")]
+    pub(crate) container_log_storage: LogStorageArg,
+    /// Size at which a container's log is rotated [default: 10Mi on disk, 128Ki in memory]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub(crate) container_log_max_size: Option<u64>,
+    /// Number of files of a container's log, at least 2 [default: 5 on disk, 2 in memory]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..))]
+    pub(crate) container_log_max_files: Option<u16>,
+    /// How long the lines of a WebAssembly container that logs steadily are buffered before they go to the disk
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = time)]
+    pub(crate) container_log_flush_interval: Duration,
     /// How long all pods together may take to end when the node stops
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = time)]
     pub(crate) shutdown_grace_period: Duration,
     /// How much of that time is reserved for pods of the priority classes system-*-critical, which end last
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time)]
     pub(crate) shutdown_grace_period_critical_pods: Duration,
+}
+
+/// The values of `--container-log-storage`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LogStorageArg {
+    Disk,
+    Memory,
 }
 
 /// A duration as Kubernetes writes it: `5m0s`, `90s`.

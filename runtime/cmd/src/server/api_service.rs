@@ -12,13 +12,17 @@ use tokio::sync::watch;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The API service: its address is the first one of the service range, its endpoints are the servers. The endpoints are
-/// updated as long as there are receivers. `own` is this server's endpoint.
-pub(super) fn of(store: &Arc<RaftStore>, first: IpAddr, own: SocketAddr) -> ApiService {
+/// updated as long as there are receivers. `own` returns this server's present endpoint.
+pub(super) fn of(
+    store: &Arc<RaftStore>,
+    first: IpAddr,
+    own: impl Fn() -> SocketAddr + Send + Sync + 'static,
+) -> ApiService {
     let store = Arc::clone(store);
-    let (addresses, servers) = watch::channel(answering(&store, own));
+    let (addresses, servers) = watch::channel(answering(&store, own()));
     sampan_util::spawn(async move {
         while tokio::time::timeout(CHECK_INTERVAL, addresses.closed()).await.is_err() {
-            let now = answering(&store, own);
+            let now = answering(&store, own());
             addresses.send_if_modified(|held| std::mem::replace(held, now.clone()) != now);
         }
     });

@@ -102,7 +102,9 @@ impl ControlPlane {
             components.start("clock", STOP_TIMEOUT, |shutdown| super::clock::watch(clock, shutdown));
         }
         let service = setup.facts.service_cidr.at(1).next().unwrap_or(IpAddr::from([0; 4]));
-        let service = api_service::of(&setup.store, service, advertised);
+        let own = settings.clone();
+        let own = move || std::net::SocketAddr::new(super::names::advertised(&own), port);
+        let service = api_service::of(&setup.store, service, own);
         of_the_leader(components, settings, &api, setup, service, &leading);
         manifests(components, settings, &api);
         snapshots::start(components, settings, setup, leading)?;

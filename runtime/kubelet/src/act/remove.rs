@@ -68,7 +68,9 @@ pub async fn directories(context: &Context, uid: &str, logs: Option<std::path::P
     let (paths, owned) = (context.paths.clone(), uid.to_owned());
     let removed = tokio::task::spawn_blocking(move || {
         huge_pages::unmount_all(&paths.pod(&owned))?;
-        logs.map_or(Ok(()), |logs| paths::remove_tree(&logs)).and(paths.remove_pod(&owned))
+        let name = logs.as_deref().and_then(Path::file_name);
+        let mut logs = paths.all_logs().filter_map(|root| Some(root.join(name?)));
+        logs.try_for_each(|logs| paths::remove_tree(&logs)).and(paths.remove_pod(&owned))
     });
     if let Ok(Err(error)) = removed.await {
         tracing::warn!(uid, %error, "a pod's directories were not removed");

@@ -53,12 +53,18 @@ fn open(
             format!("container \"{container}\" not found in pod \"{pod}\"\n"),
         ));
     }
-    let subject = choose(slot, pod, container, options.previous).map_err(bad)?;
+    let subject = choose(manager, slot, pod, container, options.previous).map_err(bad)?;
     Ok((subject, options))
 }
 
 /// Selects the current or the previous container.
-fn choose(slot: Arc<Slot>, pod: &str, container: &str, previous: bool) -> Result<Subject, String> {
+fn choose(
+    manager: &Manager,
+    slot: Arc<Slot>,
+    pod: &str,
+    container: &str,
+    previous: bool,
+) -> Result<Subject, String> {
     let status = slot
         .status()
         .and_then(|status| {
@@ -76,7 +82,8 @@ fn choose(slot: Arc<Slot>, pod: &str, container: &str, previous: bool) -> Result
         .filter_map(|previous| slot.record(container, previous))
         .find(|record| container_id(record) == wanted)
         .ok_or_else(|| format!("unable to retrieve container logs for {wanted}"))?;
-    Ok(Subject { slot, container: container.to_owned(), id: record.id, path: record.log_path })
+    let runtime = manager.context().config.runtime.clone();
+    Ok(Subject { runtime, slot, container: container.to_owned(), id: record.id, path: record.log_path })
 }
 
 /// The ID of the container whose log is requested, or why there is none.

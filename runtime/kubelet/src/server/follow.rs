@@ -26,8 +26,10 @@ const CHUNK: usize = 32 << 10;
 const MAX_PENDING_CHUNKS: usize = 4;
 
 /// The container whose log is read.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Subject {
+    /// The container's runtime.
+    pub runtime: Arc<dyn sampan_cri::ContainerRuntime>,
     /// The pod.
     pub slot: Arc<Slot>,
     /// The container's name.
@@ -67,6 +69,7 @@ async fn run(subject: Subject, options: LogOptions, sender: Sender) -> std::io::
     loop {
         // Checked before reading, so that the last lines before the container's end are read too.
         let alive = follow && subject.is_alive();
+        subject.runtime.flush_log(&subject.id).await;
         loop {
             let (back, read) = tokio::task::spawn_blocking(move || {
                 let read = reader.read();

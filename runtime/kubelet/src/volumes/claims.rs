@@ -11,6 +11,7 @@ use sampan_volumes::claim::is_owned_by;
 use sampan_volumes::reach::is_reachable;
 use sampan_volumes::{Binding, claims_of_pod, names, volume};
 
+use super::claim_directories::{ClaimDirectories, History};
 use crate::pod::spec;
 
 /// The sources of persistent volumes that nodes mount.
@@ -19,11 +20,15 @@ const MOUNTED: &str = "hostPath and local";
 /// The folder of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
+    /// The name of its persistent volume.
+    pub volume: String,
+    /// That volume's UID.
+    pub uid: String,
     /// The path.
     pub path: String,
     /// What must be there, one of `hostPath`'s types.
     pub type_: String,
-    /// Whether the folder was provisioned for the claim: then it is created if it is missing, writable for all users.
+    /// Whether the folder was provisioned for the claim: then it is created at its first use, writable for all users.
     pub own: bool,
     /// The requested size in bytes, if only the node can check it.
     pub capacity: Option<u64>,
@@ -41,6 +46,7 @@ pub struct NodeLabels {
 /// Finds claims' folders.
 pub struct Claims {
     client: kube::Client,
+    directories: ClaimDirectories,
     /// The folders that were found, by pod UID and volume.
     held: Mutex<HashMap<String, HashMap<String, Place>>>,
 }
@@ -53,17 +59,26 @@ impl std::fmt::Debug for Claims {
 
 impl Claims {
     /// An empty cache.
-    pub fn new(client: kube::Client) -> Self {
-        Self { client, held: Mutex::default() }
+    pub fn new(client: kube::Client, directories: ClaimDirectories) -> Self {
+        Self { client, directories, held: Mutex::default() }
+    }
+
+    /// The directories on the node.
+    pub fn directories(&self) -> &ClaimDirectories {
+        &self.directories
     }
 
     /// The folder of a volume that is a claim. The error is for the user.
     pub async fn place(&self, pod: &Pod, volume: &Volume, node: &NodeLabels) -> Result<Place, String> {
         let uid = spec::uid(pod);
-        if let Some(place) = self.held.lock().get(uid).and_then(|held| held.get(&volume.name)) {
-            return Ok(place.clone());
+        let held = self.held.lock().get(uid).and_then(|held| held.get(&volume.name)).cloned();
+        let mut place = match held {
+            Some(place) => place,
+            None => self.find(pod, volume, node).await?,
+        };
+        if place.own {
+            place.path = self.directories.locate(&place.path);
         }
-        let place = self.find(pod, volume, node).await?;
         self.held.lock().entry(uid.to_owned()).or_default().insert(volume.name.clone(), place.clone());
         Ok(place)
     }
@@ -103,6 +118,16 @@ impl Claims {
         check_mode(pod, &wanted.name, &found)?;
         place(&found, node)
     }
+}
+
+/// Whether a container of the pod has run with this volume.
+pub fn history(pod: &Pod, volume: &str) -> History {
+    let lists =
+        pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    let have_run = lists.flatten().flatten().filter(|status| status.container_id.is_some());
+    let containers = have_run.filter_map(|status| spec::container(pod, &status.name));
+    let mut mounts = containers.flat_map(|(_, container)| container.volume_mounts.iter().flatten());
+    if mounts.any(|mount| mount.name == volume) { History::Used } else { History::Unknown }
 }
 
 fn is_block(volume: &PersistentVolume) -> bool {
@@ -148,8 +173,11 @@ fn place(found: &PersistentVolume, node: &NodeLabels) -> Result<Place, String> {
     let device = is_block(found).then(|| "BlockDevice".to_owned());
     let own = volume::annotation(found, names::PROVISIONED_BY) == Some(names::LOCAL_PATH);
     let capacity = u64::try_from(volume::capacity(found).value()).ok().filter(|bytes| own && *bytes > 0);
+    let (volume, uid) = (name.to_owned(), found.metadata.uid.clone().unwrap_or_default());
     if let Some(source) = spec.host_path {
         return Ok(Place {
+            volume,
+            uid,
             path: source.path,
             type_: device.or(source.type_).unwrap_or_default(),
             own,
@@ -158,6 +186,8 @@ fn place(found: &PersistentVolume, node: &NodeLabels) -> Result<Place, String> {
     }
     if let Some(source) = spec.local {
         return Ok(Place {
+            volume,
+            uid,
             path: source.path,
             type_: device.unwrap_or_else(|| "Directory".to_owned()),
             own: false,
@@ -224,5 +254,15 @@ mod tests {
             let volume = serde_json::from_value(json!({"spec": {"volumeMode": mode}})).unwrap();
             assert_eq!(["files", "raw"].map(|name| check_mode(&pod, name, &volume).is_ok()), expected);
         }
+    }
+
+    #[test]
+    fn a_volume_was_used_if_a_container_that_mounts_it_has_run() {
+        let container =
+            |name: &str| json!({"name": name, "volumeMounts": [{"name": name, "mountPath": "/v"}]});
+        let pod = json!({"spec": {"containers": [container("ran"), container("waits")]},
+            "status": {"containerStatuses": [{"name": "ran", "containerID": "wasm://1"}, {"name": "waits"}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        assert_eq!(["ran", "waits"].map(|name| history(&pod, name)), [History::Used, History::Unknown]);
     }
 }

@@ -5,6 +5,7 @@
 //! never twice at the same time for one pod.
 
 pub mod atomic;
+pub mod claim_directories;
 pub mod claims;
 pub mod empty_dir;
 mod group;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ProjectedVolumeSource, Volume};
 
-use super::claims::{Claims, NodeLabels, Place};
+use super::claim_directories::{ClaimDirectories, History};
+use super::claims::{self, Claims, NodeLabels, Place};
 use super::payload::{self, DEFAULT_MODE, Payload};
 use super::tokens::Tokens;
 use super::{
@@ -52,7 +53,7 @@ enum Work {
     HugePages { options: String },
     HostPath { path: String, type_: String },
     Image { files: PathBuf },
-    Claim { place: Place, read_only: bool },
+    Claim { place: Place, history: History, read_only: bool },
     Files { payload: Payload, plugin: &'static str, secret: bool, content: Content },
 }
 
@@ -61,7 +62,7 @@ impl Work {
     fn is_own(&self) -> bool {
         match self {
             Self::EmptyDir { .. } | Self::HugePages { .. } | Self::Files { .. } => true,
-            Self::Claim { place, read_only } => place.own && !read_only,
+            Self::Claim { place, read_only, .. } => place.own && !read_only,
             Self::HostPath { .. } | Self::Image { .. } => false,
         }
     }
@@ -119,7 +120,9 @@ impl Volumes {
             return Ok(Outcome::default());
         }
         let (paths, uid) = (self.paths.clone(), spec::uid(pod).to_owned());
-        let written = tokio::task::spawn_blocking(move || carry_out(&paths, &uid, work, group)).await;
+        let claims = self.claims.directories().clone();
+        let written =
+            tokio::task::spawn_blocking(move || carry_out(&paths, &claims, &uid, work, group)).await;
         let mut outcome = written.unwrap_or_else(|error| {
             Err(VolumeError { volume: String::new(), why: format!("writing was interrupted: {error}") })
         })?;
@@ -149,7 +152,8 @@ impl Volumes {
         if source::is_claim(volume) {
             let place = self.claims.place(pod, volume, node).await?;
             let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only);
-            return Ok((Work::Claim { place, read_only: read_only == Some(true) }, None));
+            let history = claims::history(pod, &volume.name);
+            return Ok((Work::Claim { place, history, read_only: read_only == Some(true) }, None));
         }
         if let Some(name) = source::unsupported(volume) {
             return Err(format!("volume source \"{name}\" is not supported by this node"));
@@ -275,6 +279,7 @@ pub fn used_volumes(pod: &Pod) -> BTreeSet<&str> {
 /// Carries out the work on the disk.
 fn carry_out(
     paths: &Paths,
+    claims: &ClaimDirectories,
     uid: &str,
     work: Vec<(String, Work)>,
     group: Option<u32>,
@@ -293,7 +298,7 @@ fn carry_out(
                 read_only: false,
                 content: Content::Written,
             }),
-            Work::Claim { place, read_only } => open_folder(&place).map(|()| Mounted {
+            Work::Claim { place, history, read_only } => claims.open(&place, history).map(|()| Mounted {
                 path: PathBuf::from(place.path),
                 read_only,
                 content: Content::Written,
@@ -329,23 +334,6 @@ fn carry_out(
     }
     outcome.outdated = subpath::outdated(&paths.subpaths(uid), &outcome.mounted);
     Ok(outcome)
-}
-
-/// Checks a claim's folder. A folder that was provisioned for the claim is created at its first use.
-fn open_folder(place: &Place) -> Result<(), String> {
-    let path = std::path::Path::new(&place.path);
-    if place.own && !path.exists() {
-        return empty_dir::create(path, false)
-            .map_err(|error| format!("cannot create {}: {error}", place.path));
-    }
-    if !path.exists() && place.type_.is_empty() {
-        // In Kubernetes the container runtime creates it.
-        return host_path::check(&place.path, "DirectoryOrCreate");
-    }
-    if !path.exists() && !place.type_.ends_with("OrCreate") {
-        return Err(format!("{} does not exist on this node", place.path));
-    }
-    host_path::check(&place.path, &place.type_)
 }
 
 fn mount_pages(path: PathBuf, options: &str) -> Result<Mounted, String> {

@@ -52,7 +52,7 @@ pub(crate) fn config(folder: &Path) -> Config {
     Config {
         directory: folder.join("linux"),
         keeps_running: true,
-        host_addresses: vec![],
+        host_addresses: tokio::sync::watch::channel(vec![]).1,
         rotation: Rotation { max_bytes: 10 << 20, max_files: 5 },
     }
 }

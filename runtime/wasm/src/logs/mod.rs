@@ -2,9 +2,11 @@
 //!
 //! [`Log`] is the bounded queue between a guest and its file; a guest waits when it is full.
 //! There is no task and no open file per container: the thread that puts the first chunk into an empty
-//! queue starts a writer, which writes in batches and ends when the queue stays empty.
+//! queue starts a writer, which writes in batches and ends when the queue stays empty. The lines of a
+//! guest that logs steadily are buffered for longer: see [`pace`].
 
 mod format;
+mod pace;
 mod rotate;
 mod stream;
 
@@ -13,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -23,6 +25,7 @@ use tokio::sync::Notify;
 
 use self::format::Formatter;
 pub(crate) use self::format::Source;
+use self::pace::{Pace, When};
 use self::rotate::LogFile;
 pub use self::rotate::Rotation;
 pub(crate) use self::stream::LogStream;
@@ -57,6 +60,11 @@ struct Queue {
 struct Writer {
     formatter: Formatter,
     file: LogFile,
+    /// Formatted lines that are not in the file yet.
+    buffer: Vec<u8>,
+    pace: Pace,
+    /// Whether a timer is set to write the buffer.
+    has_timer: bool,
 }
 
 struct Shared {
@@ -76,14 +84,17 @@ pub(crate) struct Log(Arc<Shared>);
 
 impl Log {
     /// A log at `path`, written on the blocking threads of `blocking`. The file is created with
-    /// the first line.
+    /// the first line. Lines are buffered for at most `flush_interval`.
     #[must_use]
-    pub(crate) fn new(path: PathBuf, rotation: Rotation, blocking: Handle) -> Self {
+    pub(crate) fn new(path: PathBuf, rotation: Rotation, flush_interval: Duration, blocking: Handle) -> Self {
         Self(Arc::new(Shared {
             queue: Mutex::default(),
             writer: Mutex::new(Writer {
                 formatter: Formatter::default(),
                 file: LogFile::new(path, rotation),
+                buffer: Vec::new(),
+                pace: Pace::new(flush_interval),
+                has_timer: false,
             }),
             urgent: Notify::new(),
             written: Notify::new(),
@@ -132,6 +143,14 @@ impl Log {
             }
             written.await;
         }
+    }
+
+    /// Writes the buffered lines to the file.
+    pub(crate) async fn flush(&self) {
+        let log = self.clone();
+        let written = self.0.blocking.spawn_blocking(move || log.write_buffer(&mut log.0.writer.lock()));
+        // This fails only when the runtime stops, which closes the log.
+        let _ = written.await;
     }
 
     /// How many bytes a guest may write without waiting.
@@ -199,36 +218,107 @@ impl Log {
             self.0.urgent.notified().now_or_never();
             (std::mem::take(&mut queue.chunks), std::mem::take(&mut queue.closed))
         };
-        let (mut writer, mut text) = (self.0.writer.lock(), Vec::new());
+        let mut guard = self.0.writer.lock();
+        let writer = &mut *guard;
         for chunk in chunks {
             for part in chunk.bytes.chunks(WRITE_BYTES / 4) {
-                writer.formatter.chunk(chunk.source, chunk.time, part, &mut text);
-                if text.len() >= WRITE_BYTES {
-                    self.append(&mut writer, &text);
-                    text.clear();
+                writer.formatter.chunk(chunk.source, chunk.time, part, &mut writer.buffer);
+                if writer.buffer.len() >= WRITE_BYTES {
+                    self.append(writer);
                 }
             }
         }
         if closed {
-            writer.formatter.finish(&mut text);
+            writer.formatter.finish(&mut writer.buffer);
         }
-        if !text.is_empty() {
-            self.append(&mut writer, &text);
+        match writer.pace.batch(Instant::now(), SystemTime::now(), writer.buffer.len()) {
+            When::After(delay) if !closed => self.write_later(writer, delay),
+            When::After(_) | When::Now => self.write_buffer(writer),
         }
-        writer.file.rest();
         closed
     }
 
-    /// Appends to the file. If the disk is full, lines are lost and the guest continues; that is logged once until a
+    /// Sets the timer that writes the buffer, unless it is set.
+    fn write_later(&self, writer: &mut Writer, delay: Duration) {
+        if std::mem::replace(&mut writer.has_timer, true) {
+            return;
+        }
+        let log = Arc::downgrade(&self.0);
+        self.0.blocking.spawn(async move {
+            tokio::time::sleep(delay).await;
+            let Some(log) = log.upgrade().map(Self) else { return };
+            tokio::task::spawn_blocking(move || {
+                let mut writer = log.0.writer.lock();
+                writer.has_timer = false;
+                log.write_buffer(&mut writer);
+            });
+        });
+    }
+
+    /// Writes the buffer and frees it. Blocking.
+    fn write_buffer(&self, writer: &mut Writer) {
+        if !writer.buffer.is_empty() {
+            self.append(writer);
+        }
+        writer.buffer = Vec::new();
+        writer.file.rest();
+    }
+
+    /// Moves the buffer to the file. If the disk is full, lines are lost and the guest continues; that is logged once until a
     /// write succeeds again.
-    fn append(&self, writer: &mut Writer, text: &[u8]) {
-        match writer.file.append(text) {
+    fn append(&self, writer: &mut Writer) {
+        match writer.file.append(&writer.buffer) {
             Ok(()) => self.0.lost.store(false, Ordering::Relaxed),
             Err(error) if !self.0.lost.swap(true, Ordering::Relaxed) => {
                 tracing::warn!(path = %writer.file.path().display(), %error, "container log lines are lost");
             }
             Err(_) => {}
         }
+        writer.buffer.clear();
         self.0.bytes_on_disk.store(writer.file.bytes_on_disk(), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Logs lines one batch at a time; returns how many are then in the file.
+    async fn log_lines(log: &Log, lines: usize) -> usize {
+        for _ in 0..lines {
+            log.line("text");
+            while log.0.queue.lock().writing {
+                tokio::time::sleep(BATCH_TIME).await;
+            }
+        }
+        lines_in_file(log)
+    }
+
+    fn lines_in_file(log: &Log) -> usize {
+        std::fs::read_to_string(log.0.writer.lock().file.path()).unwrap().lines().count()
+    }
+
+    #[tokio::test]
+    async fn buffered_lines_are_written_for_a_reader_and_at_the_end() {
+        let directory = tempfile::tempdir().unwrap();
+        let never = Duration::from_secs(1 << 40);
+        let log = Log::new(directory.path().join("0.log"), Rotation::default(), never, Handle::current());
+        assert!(log_lines(&log, 30).await < 30);
+        log.flush().await;
+        assert_eq!(log_lines(&log, 5).await, 30);
+        log.close().await;
+        assert_eq!(lines_in_file(&log), 35);
+    }
+
+    #[tokio::test]
+    async fn buffered_lines_are_written_after_the_interval() {
+        let directory = tempfile::tempdir().unwrap();
+        let interval = Duration::from_millis(500);
+        let log = Log::new(directory.path().join("0.log"), Rotation::default(), interval, Handle::current());
+        log_lines(&log, 30).await;
+        while log.0.writer.lock().has_timer {
+            tokio::time::sleep(BATCH_TIME).await;
+        }
+        assert_eq!(lines_in_file(&log), 30);
     }
 }

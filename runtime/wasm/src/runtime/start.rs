@@ -17,6 +17,7 @@ use crate::fs::{Kind, NameFiles, Plan, plan};
 use crate::handler::{Handler, listen};
 use crate::host::HostState;
 use crate::host_ports;
+use crate::later_addresses::LaterAddresses;
 use crate::launch::Launch;
 use crate::logs::Log;
 use crate::net::PodNet;
@@ -71,7 +72,12 @@ impl Inner {
 
         let id = ContainerId(random_id()?);
         let record = ContainerRecord::new(&id, &sandbox, &config, SystemTime::now());
-        let log = Log::new(record.log_path().to_owned(), self.config.rotation, self.threads.batch().clone());
+        let log = Log::new(
+            record.log_path().to_owned(),
+            self.config.rotation,
+            self.config.log_flush_interval,
+            self.threads.batch().clone(),
+        );
         let (records, saved) = (self.records.clone(), record.clone());
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
         let making = Making {
@@ -136,10 +142,15 @@ impl Inner {
         let Some(program) = container.program() else {
             return Err(RuntimeError::Start { why: "the container has ended".into() });
         };
+        let later = LaterAddresses::new(&container, &program.run, &self.config.host_addresses);
         match &program.run {
-            Run::Command(_) => self.start_command(id, container, program).await,
-            Run::Handler(_) => self.start_handler(id, container, program).await,
+            Run::Command(_) => self.start_command(id, container, program).await?,
+            Run::Handler(_) => self.start_handler(id, container, program).await?,
         }
+        if let Some(later) = later {
+            self.threads.http().spawn(later.serve());
+        }
+        Ok(())
     }
 
     async fn start_command(
@@ -153,8 +164,11 @@ impl Inner {
             Ok(launch) => launch,
             Err(why) => return self.cannot_run(id, &container, why).await,
         };
-        let forwarded =
-            host_ports::of_command(&container.config.ports, &container.net, &self.config.host_addresses);
+        let forwarded = host_ports::of_command(
+            &container.config.ports,
+            &container.net,
+            &self.config.host_addresses.borrow(),
+        );
         let descriptors = own_descriptors(&container, forwarded.len());
         let forwarded = {
             let _entered = self.threads.http().enter();
@@ -203,8 +217,11 @@ impl Inner {
         container: Arc<Container>,
         program: Arc<Program>,
     ) -> Result<(), RuntimeError> {
-        let addresses =
-            host_ports::of_handler(&container.config.ports, &container.net, &self.config.host_addresses);
+        let addresses = host_ports::of_handler(
+            &container.config.ports,
+            &container.net,
+            &self.config.host_addresses.borrow(),
+        );
         if addresses.is_empty() {
             return self.cannot_run(id, &container, "the pod has no address".to_owned()).await;
         }

@@ -256,7 +256,9 @@ async fn many_requests_at_once_are_all_answered() {
 
 #[tokio::test]
 async fn host_ports_lead_to_handlers_and_commands() {
-    let node = Node::with(|config| config.host_addresses = vec!["127.42.8.100".parse().unwrap()]);
+    let node = Node::with(|config| {
+        config.host_addresses = tokio::sync::watch::channel(vec!["127.42.8.100".parse().unwrap()]).1
+    });
     let pod = node.pod("127.42.8.10").await;
     let mut config = serving(&node.image(Flavor::HttpP2, &text::handler(COUNTS)), &[18_081]);
     config.ports[0].host_port = Some(18_091);
