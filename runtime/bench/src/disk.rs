@@ -62,9 +62,18 @@ impl PrivateDisk {
 
     /// Bytes written to the device so far.
     pub(crate) fn written(&self) -> Result<u64, BenchError> {
+        Ok(self.counter(6)? * 512)
+    }
+
+    /// How often the device was told to flush its cache so far.
+    pub(crate) fn flushes(&self) -> Result<u64, BenchError> {
+        self.counter(15)
+    }
+
+    fn counter(&self, field: usize) -> Result<u64, BenchError> {
         let stat = std::fs::read_to_string(Path::new("/sys/block").join(&self.device).join("stat"))?;
-        let sectors: Option<u64> = stat.split_whitespace().nth(6).and_then(|field| field.parse().ok());
-        sectors.map(|sectors| sectors * 512).ok_or_else(|| BenchError::Failed("no sector count".to_owned()))
+        let count = stat.split_whitespace().nth(field).and_then(|field| field.parse().ok());
+        count.ok_or_else(|| BenchError::Failed(format!("the device has no counter {field}")))
     }
 }
 

@@ -8,6 +8,7 @@ mod density;
 mod disk;
 mod exec;
 mod faults;
+mod flash;
 mod http_load;
 mod idle;
 mod inside;
@@ -60,6 +61,15 @@ struct Args {
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
+    /// Minutes during which a gateway's writes are counted
+    #[arg(long, default_value_t = 31)]
+    flash_minutes: u32,
+    /// Seconds after which that gateway's changed pages are written back; the kernel's own time must not be shorter
+    #[arg(long, default_value_t = 30)]
+    flash_writeback: u64,
+    /// An option for that gateway's server, such as --container-log-storage=memory; repeatable
+    #[arg(long, allow_hyphen_values = true)]
+    flash_option: Vec<String>,
     /// The wasmtime whose `serve` an HTTP pod is compared with
     #[arg(long)]
     wasmtime: Option<PathBuf>,
@@ -116,6 +126,8 @@ enum Section {
     Linux,
     /// A log of 100 MB/s and its neighbours
     Logs,
+    /// The bytes that a working gateway writes to its device in a day; needs root
+    Flash,
     /// Replicas behind a service
     Application,
     /// An application's service as three machines see it (network namespaces; needs root)
@@ -187,6 +199,10 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
             linux::run(&args.sampan, args.idle_seconds, (args.linux_pods, wasm_pods)).await
         }
         Section::Logs => log_flood::run(&args.sampan).await,
+        Section::Flash => {
+            let writeback = std::time::Duration::from_secs(args.flash_writeback);
+            flash::run(&args.sampan, args.flash_minutes, writeback, &args.flash_option).await
+        }
         Section::Application => application::run(&args.sampan, args.idle_seconds).await,
         Section::Machines => application::nodes::run(&args.sampan).await,
         Section::Network => network::run(&args.sampan, args.rounds, args.load_seconds).await,

@@ -61,10 +61,22 @@ impl NodeProcess {
     }
 
     pub(crate) fn spawn_with(sampan: &Path, data: &Path, arguments: &[&str]) -> Result<Self, BenchError> {
+        Self::spawn_as("dev", sampan, data, arguments)
+    }
+
+    /// Starts `sampan dev` or `sampan server`.
+    pub(crate) fn spawn_as(
+        command: &str,
+        sampan: &Path,
+        data: &Path,
+        arguments: &[&str],
+    ) -> Result<Self, BenchError> {
         // The kubeconfig of an earlier run would have an old port.
         drop(std::fs::remove_file(data.join("kubeconfig.yaml")));
         let child = Command::new(sampan)
-            .arg("dev")
+            .arg(command)
+            .arg("--write-kubeconfig")
+            .arg(data.join("kubeconfig.yaml"))
             .arg("--data-dir")
             .arg(data)
             .args(["--https-listen-port", "0", "--node-name", "bench", "--cluster-cidr", "10.240.0.0/16"])
