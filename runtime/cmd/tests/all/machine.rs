@@ -119,7 +119,10 @@ impl Machine {
     fn command(&self) -> std::process::Command {
         let mut command = self.program();
         command.envs(self.environment.iter().cloned());
-        command.args(&self.arguments).args(["--node-name", &self.name, "--data-dir"]).arg(self.data_dir());
+        command.args(&self.arguments).arg("--data-dir").arg(self.data_dir());
+        if !self.name.is_empty() {
+            command.args(["--node-name", &self.name]);
+        }
         if self.is_server() {
             let port = self.port.unwrap_or(0).to_string();
             command.args(["--https-listen-port", &port, "--write-kubeconfig"]).arg(self.kubeconfig());
