@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ipnet::IpNet;
 use sampan_network::Cidrs;
 use sampan_store::{Compare, Op, RangeRequest, Revision, Storage, Txn};
 
@@ -53,7 +54,10 @@ impl ClusterFacts {
     /// The settings of `sampan dev`: the range of services is kept, the range of pods may change.
     pub(crate) async fn alone(store: &dyn Storage, settings: &Settings) -> Result<Self, CommandError> {
         let ours = Self::of_settings(settings);
-        let held = ours.held(store).await?;
+        let held = match Self::stored(store).await? {
+            Some(held) => held,
+            None => ours.with_free_services(settings)?.held(store).await?,
+        };
         if !ours.cluster_cidr.families().eq(held.service_cidr.families()) {
             tracing::warn!(held = %held.cluster_cidr, "--cluster-cidr: a cluster keeps the address families with which it was created");
             return Ok(Self { node_prefix: ours.node_prefix, ..held });
@@ -61,9 +65,21 @@ impl ClusterFacts {
         Ok(Self { service_cidr: held.service_cidr, ..ours })
     }
 
+    /// Replaces the default loopback range of services by one that no other cluster on this machine uses.
+    fn with_free_services(&self, settings: &Settings) -> Result<Self, CommandError> {
+        let is_loopback = |range: IpNet| range.addr().is_loopback();
+        if settings.service_cidr_is_given || !self.service_cidr.iter().any(is_loopback) {
+            return Ok(self.clone());
+        }
+        let free = settings.node.loopback.reserve_services(None);
+        let free = free.doing(|| "failed to choose the services' addresses".to_owned())?;
+        let service_cidr =
+            self.service_cidr.map(|range| if is_loopback(range) { free.into() } else { range });
+        Ok(Self { service_cidr, ..self.clone() })
+    }
+
     /// The settings in the store; stores these if there are none.
     async fn held(&self, store: &dyn Storage) -> Result<Self, CommandError> {
-        let unusable = || "the cluster's settings cannot be read".to_owned();
         let value = serde_json::to_vec(&self.to_map()).doing(unusable)?;
         let key = Bytes::from_static(KEY);
         let first = Txn {
@@ -74,10 +90,16 @@ impl ClusterFacts {
         if retried(|| store.txn(first.clone())).await.doing(unusable)?.succeeded {
             return Ok(self.clone());
         }
-        let found = retried(|| store.range(RangeRequest::key(key.clone()))).await.doing(unusable)?;
-        let held = found.kvs.first().ok_or_else(|| CommandError::new(unusable()))?;
+        Self::stored(store).await?.ok_or_else(|| CommandError::new(unusable()))
+    }
+
+    /// The settings in the store; `None` in a new cluster.
+    async fn stored(store: &dyn Storage) -> Result<Option<Self>, CommandError> {
+        let found =
+            retried(|| store.range(RangeRequest::key(Bytes::from_static(KEY)))).await.doing(unusable)?;
+        let Some(held) = found.kvs.first() else { return Ok(None) };
         let held: BTreeMap<String, String> = serde_json::from_slice(&held.value).doing(unusable)?;
-        Self::from_map(&held).ok_or_else(|| CommandError::new(unusable()))
+        Self::from_map(&held).map(Some).ok_or_else(|| CommandError::new(unusable()))
     }
 
     /// The largest number of nodes.
@@ -112,6 +134,10 @@ impl ClusterFacts {
             node_prefix: map.get("node-cidr-mask-size").map(|text| text.parse()).transpose().ok()?,
         })
     }
+}
+
+fn unusable() -> String {
+    "the cluster's settings cannot be read".to_owned()
 }
 
 /// Retries a request until it succeeds: without a leader the store refuses all requests.

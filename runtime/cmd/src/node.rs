@@ -75,15 +75,22 @@ pub(crate) async fn start(
 ) -> Result<(), CommandError> {
     check_room(settings, place)?;
     let network = pod_network(settings, place)?;
-    let services = ServiceRange::set_up(place.service_cidr, network.how());
+    let services = ServiceRange::set_up(place.service_cidr, network.how()).reserved(&settings.loopback);
+    let services = services.doing(|| "failed to set up the services' addresses".to_owned())?;
     let mut informers = SharedInformers::new(api.client.clone());
-    let (names, dns) = resolver::new(place, &settings.resolv_conf, &mut informers)?;
-    resolver::serve(components, &services, &dns, names.clone());
+    let (names, dns) = resolver::new(place, network.net(), &settings.resolv_conf, &mut informers)?;
     resolver::follow(components, api.client.clone(), names.clone());
     let addresses = watch::channel(BTreeSet::from_iter(network.node_addresses()));
     let policies = Policies::new(&settings.name, place.cluster_cidr, network.net(), addresses.1.clone());
-    let cluster =
-        Arc::new(ClusterNetwork::new(&settings.name, place, &network, services, names, policies.clone()));
+    let cluster = Arc::new(ClusterNetwork::new(
+        &settings.name,
+        place,
+        &network,
+        services,
+        names.clone(),
+        policies.clone(),
+    ));
+    resolver::serve(components, &cluster, &dns, names);
     let (runtime, images) = containers(settings, &network, cluster.clone())?;
     let (counts, handlers) = (Counts::default(), Arc::new(services::Handlers(runtime.clone())));
     let around = services::Surroundings {
@@ -145,6 +152,9 @@ async fn start_kubelet(
     reached: &NodeRouter,
 ) -> Result<(), CommandError> {
     let kubelet = Kubelet::new(config).await.doing(|| "the node cannot start".to_owned())?;
+    if let Err(error) = settings.loopback.record() {
+        tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
+    }
     reached.connect(kubelet.server());
     reached.open_pods(kubelet.is_pod());
     components.start("node", time_to_stop(settings), |shutdown| async move {
@@ -163,6 +173,7 @@ async fn start_kubelet(
 fn pod_network(settings: &NodeSettings, place: &Place) -> Result<Arc<PodNetwork>, CommandError> {
     let range = RangeConfig {
         cluster: place.cluster_cidr,
+        loopback: Some(settings.loopback.clone()),
         max_pods: settings.max_pods,
         node_addresses: settings.ips.clone(),
         node_index: place.index,

@@ -3,20 +3,21 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use sampan_client::{Change, Informer, SharedInformers};
-use sampan_network::ServiceRange;
 use sampan_network::dns::server::Sockets;
 use sampan_network::dns::{self, Custom, Machine, NodeDns, Resolver, Watched, Zone};
+use sampan_network::{Cidrs, StandIn};
 
 use crate::components::Components;
 use crate::error::CommandError;
 use crate::node::Place;
+use crate::services::ClusterNetwork;
 
 /// How long the server may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,12 +25,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_secs(10);
 /// The ConfigMap with the users' additions to the cluster's DNS; k3s uses the same name.
 const CUSTOM: &str = "coredns-custom";
-/// The pods' address range if they have loopback addresses.
-const LOOPBACK_PODS: &str = "127.42.0.0/16";
 
 /// The resolver of a node at `place`, and its address for pods.
 pub(crate) fn new(
     place: &Place,
+    own_pods: Cidrs,
     resolv_conf: &Path,
     informers: &mut SharedInformers,
 ) -> Result<(Arc<Resolver>, NodeDns), CommandError> {
@@ -37,7 +37,7 @@ pub(crate) fn new(
     let server = dns::address(place.service_cidr);
     let machine = Arc::new(Machine::new(resolv_conf, Path::new("/etc/hosts")));
     let ranges = place.cluster_cidr.iter().chain(place.service_cidr.iter());
-    let ranges = ranges.chain(LOOPBACK_PODS.parse()).collect();
+    let ranges = ranges.chain([StandIn::new(place.cluster_cidr, own_pods).range().into()]).collect();
     let serial = u32::try_from(Timestamp::now().as_second()).unwrap_or_default();
     let domain = dns::CLUSTER_DOMAIN;
     let zone = Zone::new(domain, server, ranges, serial)
@@ -62,20 +62,38 @@ pub(crate) fn follow(components: &mut Components, client: kube::Client, resolver
     components.start("additions to DNS", STOP_TIMEOUT, |shutdown| entries.run(shutdown));
 }
 
+/// Where this machine serves the cluster's DNS. Without root, that is not the usual port.
+#[derive(Clone, Default)]
+pub(crate) struct DnsSocket(Arc<OnceLock<Served>>);
+
+struct Served {
+    wanted: SocketAddr,
+    bound: SocketAddr,
+}
+
+impl DnsSocket {
+    /// The bound address for the one that pods know. Any other address is returned unchanged.
+    pub(crate) fn here(&self, address: SocketAddr) -> SocketAddr {
+        self.0.get().filter(|served| served.wanted == address).map_or(address, |served| served.bound)
+    }
+}
+
 /// Serves DNS at the cluster's DNS address, or at the local address that replaces it.
 pub(crate) fn serve(
     components: &mut Components,
-    services: &ServiceRange,
+    network: &ClusterNetwork,
     dns: &NodeDns,
     resolver: Arc<Resolver>,
 ) {
     let Some(server) = dns.server else { return };
-    let address = services.here(SocketAddr::new(server, dns::PORT));
+    let address = network.services().here(SocketAddr::new(server, dns::PORT));
+    let socket = network.dns.clone();
     components.start("DNS", STOP_TIMEOUT, |shutdown| async move {
         let sockets = tokio::select! {
             sockets = sockets(address) => sockets,
             () = shutdown.cancelled() => return,
         };
+        socket.0.get_or_init(|| Served { wanted: address, bound: sockets.address().unwrap_or(address) });
         dns::server::run(resolver, sockets, shutdown).await;
     });
 }

@@ -20,7 +20,7 @@ use sampan_network::remote::RemotePods;
 use sampan_network::service::{PortName, Protocol};
 use sampan_network::{
     Announcer, Family, FarPods, IngressConfig, IngressProxy, LocalHandler, LocalPods, Overlay, PodNetwork,
-    Policies, Proxy, ProxyConfig, ServiceRange, own_addresses,
+    Policies, Proxy, ProxyConfig, ServiceRange, StandIn, own_addresses,
 };
 use sampan_wasm::{HostNetwork, MadeBy, ResolveError, Transport, WasmRuntime};
 use tokio::sync::watch;
@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::node::Place;
+use crate::resolver::DnsSocket;
 use crate::settings::NodeSettings;
 
 /// After a change of the policies, further changes within this time are handled together with it.
@@ -42,6 +43,7 @@ pub(crate) struct ClusterNetwork {
     names: Arc<Resolver>,
     policies: Policies,
     pub(crate) overlay: Overlay,
+    pub(crate) dns: DnsSocket,
     /// Set after the runtime was created, because the proxy needs it.
     proxy: OnceLock<Proxy>,
     /// Set in clusters of several machines.
@@ -57,14 +59,24 @@ impl ClusterNetwork {
         names: Arc<Resolver>,
         policies: Policies,
     ) -> Self {
-        let mut host = HostNetwork::default();
-        // The ranges of the cluster are configured, so only the loopback range of the default stays.
-        host.ranges.retain(|range| range.addr().is_loopback());
+        // Other loopback ranges may belong to other clusters on this machine.
+        let loopback =
+            [StandIn::new(place.cluster_cidr, pods.net()).range()].into_iter().chain(services.stand_in());
+        let mut host = HostNetwork { ranges: loopback.map(Into::into).collect() };
         for range in [place.cluster_cidr, place.service_cidr, pods.net()] {
             host.ranges.extend(range.iter());
         }
         let overlay = Overlay::new(node, place.cluster_cidr, pods.net());
-        Self { host, services, names, policies, overlay, proxy: OnceLock::new(), far: OnceLock::new() }
+        Self {
+            host,
+            services,
+            names,
+            policies,
+            overlay,
+            dns: DnsSocket::default(),
+            proxy: OnceLock::new(),
+            far: OnceLock::new(),
+        }
     }
 
     /// The range of service addresses on this machine.
@@ -100,7 +112,7 @@ impl sampan_wasm::PodConnectivity for ClusterNetwork {
 
     fn here(&self, remote: SocketAddr) -> SocketAddr {
         let far = self.far.get().and_then(|far| far.here(remote));
-        far.unwrap_or_else(|| self.proxy.get().map_or(remote, |proxy| proxy.here(remote)))
+        far.unwrap_or_else(|| self.dns.here(self.proxy.get().map_or(remote, |proxy| proxy.here(remote))))
     }
 
     fn is_cluster(&self, address: IpAddr) -> bool {

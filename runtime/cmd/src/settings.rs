@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Taint;
 use sampan_apiserver::OidcSettings;
 use sampan_controllers::Addresses;
 use sampan_network::ingress::Ports;
-use sampan_network::{Cidrs, Family, ProxyMode};
+use sampan_network::{Cidrs, Family, LoopbackRanges, ProxyMode};
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
 use sampan_transport::ProtocolRange;
@@ -44,6 +44,8 @@ pub(crate) struct NodeSettings {
     pub(crate) storage_dir: PathBuf,
     pub(crate) name: String,
     pub(crate) ips: Vec<IpAddr>,
+    /// The addresses of pods and services if the machine cannot have the cluster's.
+    pub(crate) loopback: LoopbackRanges,
     pub(crate) resolv_conf: PathBuf,
     /// The file with the settings of image registries; it may be missing if no option names it.
     pub(crate) registries: RegistriesFile,
@@ -83,6 +85,7 @@ impl NodeSettings {
         let level = if mode == Mode::Dev { "warn" } else { "info" };
         let data_dir = data_dir::choose(mode, args.data.data_dir)?;
         Ok(Self {
+            loopback: LoopbackRanges::new(data_dir.join("agent/loopback.json")),
             registries: RegistriesFile::new(args.private_registry, &data_dir),
             pods: PodSettings::new(args.pods, &data_dir)?,
             storage_dir: args.default_local_storage_path.unwrap_or_else(|| data_dir.join("storage")),
@@ -168,6 +171,8 @@ pub(crate) struct Settings {
     pub(crate) kubeconfig_mode: u32,
     pub(crate) cluster_cidr: Cidrs,
     pub(crate) service_cidr: Cidrs,
+    /// Whether `--service-cidr` was given.
+    pub(crate) service_cidr_is_given: bool,
     pub(crate) node_prefix: Option<u8>,
     /// The addresses for services of type LoadBalancer.
     pub(crate) load_balancers: Addresses,
@@ -245,6 +250,7 @@ impl Settings {
             kubeconfig_mode: args.write_kubeconfig_mode,
             cluster_cidr: args.cluster_cidr,
             service_cidr,
+            service_cidr_is_given: args.service_cidr.is_some(),
             node_prefix: None,
             load_balancers: args.load_balancer_range.unwrap_or_default(),
             agent: !args.disable_agent,

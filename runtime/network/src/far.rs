@@ -2,7 +2,7 @@
 //! pod addresses. No packets can be routed between such machines, so each connection is forwarded as a stream.
 //!
 //! A client that is about to connect to such a pod connects to a listening socket of this machine instead
-//! ([`FarPods::here`]). The socket has the pod's address or the loopback address that stands for it. Its connections
+//! ([`FarPods::here`]). The socket has the loopback address that stands for the pod's. Its connections
 //! are forwarded to the pod's node, together with the client's address. The socket is closed when it was not used for
 //! a while.
 
@@ -64,7 +64,7 @@ impl FarPods {
         Self(Arc::new(Inner {
             own,
             routed: cluster.overlaps(own),
-            stand_in: StandIn::new(cluster),
+            stand_in: StandIn::new(cluster, own),
             overlay,
             remote,
             threads: Handle::current(),
@@ -88,7 +88,7 @@ impl FarPods {
         if forwarded_ports.open.len() >= MOST {
             return None;
         }
-        let place = SocketAddr::new(self.0.stand_in.here(ip)?.into(), to.port());
+        let place = SocketAddr::new(self.0.stand_in.listen_address(ip)?.into(), to.port());
         // If another program uses the port, or this user may not listen on it, any free port will do.
         let opened = listen(place).or_else(|_| listen(SocketAddr::new(place.ip(), 0)));
         let (listener, at) = match opened.and_then(|listener| Ok((listener.local_addr()?, listener))) {

@@ -3,8 +3,8 @@
 //!
 //! The kubelet calls this crate when it starts ([`PodNetwork::set_up`]) and for each pod
 //! ([`PodNetwork::allocate`], [`PodNetwork::release`]). Decisions ([`range`], [`plan`],
-//! [`conflict`]) are pure; only [`route`] and [`node_address`] talk to the kernel. Nothing here
-//! is stored: a restarted node claims the addresses in its pods' statuses.
+//! [`conflict`]) are pure; only [`route`] and [`node_address`] talk to the kernel. Addresses
+//! are not stored: a restarted node claims the addresses in its pods' statuses.
 
 mod announce;
 mod cidrs;
@@ -14,6 +14,7 @@ pub mod dns;
 mod far;
 pub mod ingress;
 mod local;
+mod loopback;
 pub mod masquerade;
 mod neighbours;
 mod netfilter;
@@ -41,6 +42,7 @@ pub use cidrs::{Cidrs, Family, InvalidCidrs};
 pub use far::FarPods;
 pub use ingress::{IngressConfig, IngressProxy};
 pub use local::{LocalBody, LocalHandler, LocalPods};
+pub use loopback::LoopbackRanges;
 pub use overlay::Overlay;
 pub use plan::{Addressing, NetworkError, RangeConfig};
 pub use pod_network::{PodNetwork, SetUp};

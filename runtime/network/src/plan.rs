@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
-use crate::{Cidrs, cidrs};
+use crate::{Cidrs, LoopbackRanges, cidrs};
 
 /// Why a node has no pod network.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +23,9 @@ pub enum NetworkError {
     /// Every address of the range is in use.
     #[error("no free address in the pod range {0}")]
     Exhausted(Cidrs),
+    /// Other nodes on this machine have reserved every range of loopback addresses.
+    #[error("other nodes on this machine have reserved every range of loopback addresses; stop one of them")]
+    NoLoopbackRange,
 }
 
 /// How pods' addresses become local to the machine.
@@ -41,8 +44,8 @@ pub enum Addressing {
 pub struct RangeConfig {
     /// The range of the cluster's pods.
     pub cluster: Cidrs,
-    /// The range to use if routes cannot be created.
-    pub loopback: Ipv4Net,
+    /// Reserves the range to use if routes cannot be created; `None`: 127.42.0.0/16 is used without a reservation.
+    pub loopback: Option<LoopbackRanges>,
     /// The index of this node's part of the range; the first node has 0.
     pub node_index: u32,
     /// The prefix length of a node's IPv4 part; `None`: it follows from `max_pods`.
@@ -59,7 +62,7 @@ impl Default for RangeConfig {
     fn default() -> Self {
         Self {
             cluster: net(Ipv4Addr::new(10, 42, 0, 0), 16).into(),
-            loopback: net(Ipv4Addr::new(127, 42, 0, 0), 16),
+            loopback: None,
             node_index: 0,
             node_prefix: None,
             max_pods: 110,

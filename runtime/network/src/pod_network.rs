@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::plan::{self, Addressing, Choice, NetworkError, RangeConfig};
 use crate::range::PodRange;
-use crate::{Cidrs, node_address, route};
+use crate::{Cidrs, LoopbackRanges, loopback, node_address, route};
 
 /// How the pods' addresses became local.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,11 @@ impl PodNetwork {
         };
         let (net, set_up) = match plan::choose(addressing, attempt) {
             Choice::Routed => (routed, SetUp::Routed),
-            Choice::Loopback { why } => (config.part_of(config.loopback.into())?, SetUp::Loopback { why }),
+            Choice::Loopback { why } => {
+                let whole =
+                    config.loopback.as_ref().map_or(Ok(loopback::PODS), LoopbackRanges::reserve_pods)?;
+                (config.part_of(whole.into())?, SetUp::Loopback { why })
+            }
             Choice::Refused { why } => return Err(NetworkError::Route { net: routed, why }),
         };
         match &set_up {
@@ -164,12 +168,25 @@ mod tests {
 
     #[test]
     fn automatic_set_up_ends_with_addresses_that_can_be_bound() {
+        // Root would add a route to the machine. Capabilities belong to a thread, so other tests keep theirs.
+        let mut sets = rustix::thread::capabilities(None).unwrap();
+        sets.effective.remove(rustix::thread::CapabilitySet::NET_ADMIN);
+        rustix::thread::set_capabilities(None, sets).unwrap();
+        let network = PodNetwork::set_up(&RangeConfig::default()).unwrap();
+        assert!(matches!(network.how(), SetUp::Loopback { .. }));
+        assert!(std::net::TcpListener::bind((network.allocate().unwrap()[0], 0)).is_ok());
+    }
+
+    #[test]
+    #[ignore = "adds a route, for which it takes root; .ci/run runs it"]
+    fn routed_addresses_can_be_bound_until_the_route_is_removed() {
         // A part of the range that no other test or cluster of this machine uses.
         let config = RangeConfig { node_index: 213, ..Default::default() };
         let network = PodNetwork::set_up(&config).unwrap();
         let address = network.allocate().unwrap()[0];
-        let bound = std::net::TcpListener::bind((address, 0));
+        let bound = std::net::TcpListener::bind((address, 0)).map(drop);
         network.tear_down();
-        assert!(bound.is_ok(), "{address} is not local after {:?}", network.how());
+        assert!(bound.is_ok() && *network.how() == SetUp::Routed, "{address}: {:?}", network.how());
+        assert!(std::net::TcpListener::bind((address, 0)).is_err());
     }
 }

@@ -6,10 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::Ipv4Net;
 
 use crate::pod_network::SetUp;
-use crate::{Cidrs, route};
-
-/// The range of the loopback addresses on a machine that cannot have the services' own addresses.
-const STAND_IN: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 43, 0, 0), 16);
+use crate::{Cidrs, LoopbackRanges, NetworkError, loopback, route};
 
 /// The services' addresses on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,40 +21,61 @@ enum How {
     Loopback,
     /// By a route, which is removed when the node stops.
     Routed,
-    /// Loopback addresses replace them.
-    StoodFor,
+    /// The addresses of this loopback range replace them.
+    StoodFor(Ipv4Net),
 }
 
 impl ServiceRange {
-    /// Makes `range` local, by a route if the pods' addresses are local by a route too.
+    /// Makes `range` local, by a route if the pods' addresses are local by a route too. Loopback addresses are used
+    /// without a reservation; see [`ServiceRange::reserved`].
     pub fn set_up(range: Cidrs, pods: &SetUp) -> Self {
-        if range.iter().all(|range| range.addr().is_loopback()) {
-            return Self { range, how: How::Loopback };
-        }
-        let why = match pods {
-            SetUp::Routed => match route::add_local(range) {
-                Ok(()) => return Self { range, how: How::Routed },
-                Err(why) => why,
-            },
-            SetUp::Loopback { why } => why.clone(),
+        let how = if range.iter().all(|range| range.addr().is_loopback()) {
+            How::Loopback
+        } else {
+            let routed = match pods {
+                SetUp::Routed => route::add_local(range),
+                SetUp::Loopback { why } => Err(why.clone()),
+            };
+            let warn = |why: &String| tracing::warn!(services = %range, why, "this machine cannot have the services' addresses");
+            routed.inspect_err(warn).map_or(How::StoodFor(loopback::SERVICES), |()| How::Routed)
         };
+        Self { range, how }
+    }
+
+    /// Reserves the loopback addresses at which services are served. If another node on this machine has them, a free
+    /// range replaces them.
+    pub fn reserved(self, ranges: &LoopbackRanges) -> Result<Self, NetworkError> {
+        let own = self.range.ipv4().and_then(loopback::range_of);
+        // A loopback range larger than a /16 is the user's choice, and cannot be replaced.
+        if self.how == How::Routed || (self.how == How::Loopback && own.is_none()) {
+            return Ok(self);
+        }
+        let reserved = ranges.reserve_services(own)?;
+        if Some(reserved) == own {
+            return Ok(Self { how: How::Loopback, ..self });
+        }
         tracing::warn!(
-            services = %range,
-            answer_at = %STAND_IN,
-            why,
-            "this machine cannot have the services' addresses: its pods can use them, other processes must use loopback addresses"
+            services = %self.range,
+            served_at = %reserved,
+            "pods can use the services' addresses; other processes must use those of another loopback range"
         );
-        Self { range, how: How::StoodFor }
+        Ok(Self { how: How::StoodFor(reserved), ..self })
+    }
+
+    /// The loopback range that replaces the services' addresses, if one does.
+    pub fn stand_in(&self) -> Option<Ipv4Net> {
+        match self.how {
+            How::StoodFor(stand_in) => Some(stand_in),
+            How::Loopback | How::Routed => None,
+        }
     }
 
     /// The address at which this machine serves a service's address. Any other address is returned unchanged.
     pub fn here(&self, address: SocketAddr) -> SocketAddr {
-        match address.ip() {
-            IpAddr::V4(ip)
-                if self.how == How::StoodFor && !ip.is_loopback() && self.range.contains(ip.into()) =>
-            {
-                let host = u32::from(ip) & u32::from(STAND_IN.hostmask());
-                let ip = Ipv4Addr::from(u32::from(STAND_IN.network()) | host);
+        match (address.ip(), self.stand_in()) {
+            (IpAddr::V4(ip), Some(stand_in)) if self.range.contains(ip.into()) => {
+                let host = u32::from(ip) & u32::from(stand_in.hostmask());
+                let ip = Ipv4Addr::from(u32::from(stand_in.network()) | host);
                 SocketAddr::new(ip.into(), address.port())
             }
             _ => address,
@@ -67,7 +85,8 @@ impl ServiceRange {
     /// Whether a service is served at an address on this machine.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        self.range.contains(address) || (self.how == How::StoodFor && Cidrs::from(STAND_IN).contains(address))
+        self.range.contains(address)
+            || self.stand_in().is_some_and(|range| Cidrs::from(range).contains(address))
     }
 
     /// Whether this machine can serve a service's address: no loopback address can replace an IPv6 address.
@@ -88,6 +107,19 @@ impl ServiceRange {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_second_cluster_with_a_loopback_range_serves_it_at_another() {
+        let (directory, without) = (tempfile::tempdir().unwrap(), SetUp::Loopback { why: "not root".into() });
+        let nodes = [(); 2].map(|()| LoopbackRanges::new(directory.path().join("none")));
+        let [first, second] = nodes.each_ref().map(|ranges| {
+            ServiceRange::set_up("127.35.0.0/16".parse().unwrap(), &without).reserved(ranges).unwrap()
+        });
+        let address = "127.35.1.2:80".parse().unwrap();
+        assert_eq!(first.here(address), address);
+        let moved = second.here(address);
+        assert!(second.contains(moved.ip()) && !first.contains(moved.ip()), "{moved}");
+    }
 
     #[test]
     fn a_machine_without_the_services_addresses_serves_them_at_others() {

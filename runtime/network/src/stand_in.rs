@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use crate::{Cidrs, RangeConfig};
+use crate::{Cidrs, loopback};
 
 /// The cluster's range and the loopback range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,9 +16,21 @@ pub struct StandIn {
 }
 
 impl StandIn {
-    /// For a cluster whose pods have this range.
-    pub fn new(cluster: Cidrs) -> Self {
-        Self { cluster: cluster.ipv4(), loopback: RangeConfig::default().loopback }
+    /// For a node whose pods have the range `own`, which is a part of `cluster` or of a loopback range.
+    pub fn new(cluster: Cidrs, own: Cidrs) -> Self {
+        let loopback = own.ipv4().and_then(loopback::range_of).unwrap_or(loopback::PODS);
+        Self { cluster: cluster.ipv4(), loopback }
+    }
+
+    /// This node's loopback range.
+    pub fn range(&self) -> Ipv4Net {
+        self.loopback
+    }
+
+    /// The address at which this node may listen for a pod of another node. It is in this node's loopback range: the
+    /// pod's own loopback address may belong to another cluster on this machine.
+    pub(crate) fn listen_address(&self, pod: Ipv4Addr) -> Option<Ipv4Addr> {
+        moved(pod, loopback::range_of(pod.into()).or(self.cluster)?, self.loopback)
     }
 
     /// The loopback address that stands for a pod's address. A loopback address is returned unchanged.
@@ -43,6 +55,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_listens_only_in_its_own_loopback_range() {
+        let ranges = StandIn::new("10.42.0.0/16".parse().unwrap(), "127.44.1.0/24".parse().unwrap());
+        for pod in ["10.42.3.9", "127.42.3.9", "127.46.3.9"] {
+            assert_eq!(ranges.listen_address(pod.parse().unwrap()), Some([127, 44, 3, 9].into()), "{pod}");
+        }
+        assert_eq!(ranges.listen_address([192, 0, 2, 1].into()), None);
+    }
+
+    #[test]
     fn places_are_the_same_in_both_ranges() {
         for (cluster, address, here, counterpart) in [
             ("10.42.0.0/16", "10.42.3.9", Some("127.42.3.9"), Some("127.42.3.9")),
@@ -51,7 +72,7 @@ mod tests {
             ("10.79.16.0/20", "127.42.200.2", Some("127.42.200.2"), None),
             ("10.42.0.0/16", "192.0.2.1", None, None),
         ] {
-            let ranges = StandIn::new(cluster.parse().unwrap());
+            let ranges = StandIn::new(cluster.parse().unwrap(), cluster.parse().unwrap());
             let address = address.parse().unwrap();
             let text = |found: Option<Ipv4Addr>| found.map(|found| found.to_string());
             assert_eq!(text(ranges.here(address)).as_deref(), here, "{cluster} {address}");

@@ -119,7 +119,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "CIDR", default_value = "10.42.0.0/16")]
     pub(crate) cluster_cidr: Cidrs,
     /// Range of service addresses, in the families of --cluster-cidr
-    /// [default: 10.43.0.0/16, or 127.43.0.0/16 for dev without root; fd00:43::/112]
+    /// [default: 10.43.0.0/16, or the first free of 127.43.0.0/16, 127.45.0.0/16... for dev without root;
+    /// fd00:43::/112]
     #[arg(long, value_name = "CIDR")]
     pub(crate) service_cidr: Option<Cidrs>,
     /// Addresses for services of type LoadBalancer, such as 192.0.2.240-192.0.2.250: each service gets one, which one

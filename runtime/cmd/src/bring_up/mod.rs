@@ -6,7 +6,6 @@ mod state;
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::Write as _;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use crate::commands::print;
 use crate::error::{CommandError, Doing};
 use crate::manifests::{Applied, Applier, Manifest, Notes, Refusal, Target, report, superfluous, union};
 use crate::sources::{Content, Module, Sources};
+pub(crate) use reach::NodeAddresses;
 
 /// The field manager's name.
 const MANAGER: &str = "sampan-dev";
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     client: kube::Client,
     sources: &Sources,
     images: &Path,
-    node: IpAddr,
+    node: NodeAddresses,
 ) -> Result<(), CommandError> {
     let applier = Arc::new(Applier::new(client, MANAGER));
     let mut content = sources.first.clone();
@@ -194,7 +194,7 @@ struct Following {
     printed: HashSet<(Target, String)>,
     /// Whether some object has failed and will not recover by itself.
     failed: bool,
-    node: IpAddr,
+    node: NodeAddresses,
 }
 
 /// An object that is not ready, with the reason.

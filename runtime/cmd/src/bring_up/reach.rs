@@ -1,8 +1,9 @@
 //! How a service is reached from this machine.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -15,6 +16,15 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Without the permission for ports below 1024, the service is served at the port plus this number.
 const UNPRIVILEGED: u16 = 10_000;
 
+/// The addresses at which this machine serves services.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeAddresses {
+    /// The address of node ports.
+    pub(crate) own: IpAddr,
+    /// The loopback range that has or replaces the services' addresses; `None` if they are routed.
+    pub(crate) services: Option<Ipv4Net>,
+}
+
 /// A port of a service, and the addresses at which it may be served; the best first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Port {
@@ -24,18 +34,18 @@ pub(super) struct Port {
     places: Vec<SocketAddr>,
 }
 
-/// The ports of a service on a machine with the address `node`.
-fn ports(service: &Value, node: IpAddr) -> Vec<Port> {
+/// The ports of a service on a machine with these addresses.
+fn ports(service: &Value, node: NodeAddresses) -> Vec<Port> {
     let cluster: Option<IpAddr> = text(service, "/spec/clusterIP").parse().ok();
     let ports = service.pointer("/spec/ports").and_then(Value::as_array);
     let one = |port: &Value| {
         let number = |name: &str| port.get(name)?.as_u64().and_then(|number| u16::try_from(number).ok());
         let own = number("port")?;
         let higher = (own < 1024).then_some(own + UNPRIVILEGED);
-        let cluster = cluster.into_iter().flat_map(|ip| [Some(ip), stand_in(ip)]).flatten();
+        let cluster = cluster.into_iter().map(|ip| served_at(ip, node.services));
         let cluster =
             cluster.flat_map(|ip| [Some(own), higher].into_iter().flatten().map(move |port| (ip, port)));
-        let outside = number("nodePort").filter(|port| *port != 0).map(|port| (node, port));
+        let outside = number("nodePort").filter(|port| *port != 0).map(|port| (node.own, port));
         let protocol = match text(port, "/protocol") {
             "" => "TCP",
             protocol => protocol,
@@ -66,7 +76,7 @@ fn scheme(port: &Value, number: u16) -> Option<&'static str> {
 }
 
 /// Lines that say how a service is reached; waits until it can be connected.
-pub(super) async fn ways(service: &Value, node: IpAddr) -> Vec<String> {
+pub(super) async fn ways(service: &Value, node: NodeAddresses) -> Vec<String> {
     let name = text(service, "/metadata/name");
     let namespace = text(service, "/metadata/namespace");
     if text(service, "/spec/type") == "ExternalName" {
@@ -103,14 +113,11 @@ impl Port {
     }
 }
 
-/// The loopback address that replaces a service's address on a machine that cannot have it.
-fn stand_in(ip: IpAddr) -> Option<IpAddr> {
-    match ip {
-        IpAddr::V4(ip) if !ip.is_loopback() => {
-            let [_, _, third, fourth] = ip.octets();
-            Some(Ipv4Addr::new(127, 43, third, fourth).into())
-        }
-        _ => None,
+/// A service's address, or the one that replaces it in a loopback range.
+fn served_at(ip: IpAddr, loopback: Option<Ipv4Net>) -> IpAddr {
+    match (ip, loopback) {
+        (IpAddr::V4(ip), Some(range)) => (range.network() | (ip & range.hostmask())).into(),
+        _ => ip,
     }
 }
 
@@ -154,15 +161,16 @@ mod tests {
 
     #[test]
     fn ports_are_printed_in_a_form_that_can_be_pasted() {
-        let node = "192.0.2.1".parse().unwrap();
+        let node = NodeAddresses { own: [192, 0, 2, 1].into(), services: "127.43.0.0/16".parse().ok() };
         for (cluster, port, expected) in [
             ("127.43.0.7", json!({"port": 8080}), &["http://127.43.0.7:8080/"][..]),
             ("127.43.0.7", json!({"port": 80}), &["http://127.43.0.7/", "http://127.43.0.7:10080/"]),
             (
                 "10.43.0.7",
                 json!({"port": 8080, "nodePort": 30080}),
-                &["http://10.43.0.7:8080/", "http://127.43.0.7:8080/", "http://192.0.2.1:30080/"],
+                &["http://127.43.0.7:8080/", "http://192.0.2.1:30080/"],
             ),
+            ("127.45.0.7", json!({"port": 8080}), &["http://127.43.0.7:8080/"]),
             ("127.43.0.7", json!({"port": 8443}), &["https://127.43.0.7:8443/"]),
             ("127.43.0.7", json!({"port": 5432, "name": "sql"}), &["127.43.0.7:5432 (TCP)"]),
             ("127.43.0.7", json!({"port": 5353, "protocol": "UDP"}), &["127.43.0.7:5353 (UDP)"]),
@@ -183,7 +191,7 @@ mod tests {
     async fn a_service_that_cannot_be_connected_is_reached_through_the_api() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let node = "127.0.0.1".parse().unwrap();
+        let node = NodeAddresses { own: [127, 0, 0, 1].into(), services: None };
         let service = |port: u16| json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": {"clusterIP": "127.0.0.1", "ports": [{"port": port}]}});
         assert_eq!(ways(&service(port), node).await, [format!("http://127.0.0.1:{port}/")]);
         drop(listener);

@@ -146,7 +146,11 @@ async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
     if !settings.sources.is_empty() {
         let client = kube::Client::new(api.service(UserInfo::admin("sampan:dev")), "default");
         let images = settings.node.data_dir.join("images");
-        if let Err(error) = bring_up::run(client, &settings.sources, &images, settings.node.address()).await {
+        let node = bring_up::NodeAddresses {
+            own: settings.node.address(),
+            services: settings.node.loopback.services(),
+        };
+        if let Err(error) = bring_up::run(client, &settings.sources, &images, node).await {
             return error;
         }
     }

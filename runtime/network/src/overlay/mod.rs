@@ -75,7 +75,7 @@ impl Overlay {
             node: node.to_owned(),
             cluster,
             own,
-            stand_in: StandIn::new(cluster),
+            stand_in: StandIn::new(cluster, own),
             nodes: RwLock::default(),
             reach: parking_lot::Mutex::default(),
             routed: watch::Sender::default(),

@@ -70,7 +70,7 @@ impl Policies {
         addresses: watch::Receiver<BTreeSet<IpAddr>>,
     ) -> Self {
         Self(Arc::new(Inner {
-            stand_in: StandIn::new(cluster),
+            stand_in: StandIn::new(cluster, own_pods),
             starting: Mutex::default(),
             outdated: Arc::default(),
             node: node.to_owned(),

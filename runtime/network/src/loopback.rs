@@ -1,0 +1,166 @@
+//! Reserves ranges of loopback addresses for a node that cannot have the cluster's addresses, so that several nodes on
+//! one machine do not allocate the same ones.
+//!
+//! A range is a /16. Its reservation is a Unix socket with an abstract name: like loopback addresses, such names belong
+//! to the network namespace and are shared by all users. Binding one is atomic, and the kernel releases it when the
+//! process ends. A file records the ranges, so that a restarted node asks for the same ones first.
+
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ipnet::Ipv4Net;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::NetworkError;
+
+/// The range of pods on the first node of a machine. Further nodes get 127.44.0.0/16, 127.46.0.0/16 and so on.
+pub(crate) const PODS: Ipv4Net = range(42);
+/// The range of services on the first node of a machine. Further nodes get 127.45.0.0/16, 127.47.0.0/16 and so on.
+pub(crate) const SERVICES: Ipv4Net = range(43);
+
+const fn range(second_octet: u8) -> Ipv4Net {
+    Ipv4Net::new_assert(Ipv4Addr::new(127, second_octet, 0, 0), 16)
+}
+
+/// The loopback range that contains all of `part`, if there is one.
+pub(crate) fn range_of(part: Ipv4Net) -> Option<Ipv4Net> {
+    Some(range(part.addr().octets()[1])).filter(|range| range.contains(&part))
+}
+
+/// The loopback ranges of one node. Each is reserved when it is first needed, and released when the last clone is
+/// dropped.
+#[derive(Clone, Debug)]
+pub struct LoopbackRanges(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    file: PathBuf,
+    pods: Mutex<Option<Reservation>>,
+    services: Mutex<Option<Reservation>>,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    range: Ipv4Net,
+    /// `None` if this process may not bind Unix sockets.
+    _socket: Option<UnixDatagram>,
+}
+
+/// The content of the file.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Recorded {
+    pods: Option<String>,
+    services: Option<String>,
+}
+
+impl LoopbackRanges {
+    /// The ranges of the node that records them in `file`.
+    pub fn new(file: PathBuf) -> Self {
+        Self(Arc::new(Inner { file, pods: Mutex::default(), services: Mutex::default() }))
+    }
+
+    /// Reserves the range of pods: the recorded one if it is free, or else the first free one.
+    pub(crate) fn reserve_pods(&self) -> Result<Ipv4Net, NetworkError> {
+        reserve(&mut self.0.pods.lock(), parse(self.recorded().pods), PODS)
+    }
+
+    /// Reserves the range of services: the recorded one if it is free, or else `wanted`, or else the first free one.
+    pub fn reserve_services(&self, wanted: Option<Ipv4Net>) -> Result<Ipv4Net, NetworkError> {
+        let preferred = parse(self.recorded().services).into_iter().chain(wanted);
+        reserve(&mut self.0.services.lock(), preferred, SERVICES)
+    }
+
+    /// The range of services, if it is reserved.
+    pub fn services(&self) -> Option<Ipv4Net> {
+        self.0.services.lock().as_ref().map(|reservation| reservation.range)
+    }
+
+    /// Records the reserved ranges for the next start. Writes only if they have changed.
+    pub fn record(&self) -> std::io::Result<()> {
+        let text =
+            |slot: &Mutex<Option<Reservation>>| slot.lock().as_ref().map(|held| held.range.to_string());
+        let ranges = Recorded { pods: text(&self.0.pods), services: text(&self.0.services) };
+        if ranges == Recorded::default() || ranges == self.recorded() {
+            return Ok(());
+        }
+        self.0.file.parent().map_or(Ok(()), sampan_util::file::make_private_dir)?;
+        sampan_util::file::replace_private(&self.0.file, &serde_json::to_vec(&ranges)?)
+    }
+
+    /// A missing or damaged file records nothing.
+    fn recorded(&self) -> Recorded {
+        serde_json::from_slice(&std::fs::read(&self.0.file).unwrap_or_default()).unwrap_or_default()
+    }
+}
+
+fn parse(recorded: Option<String>) -> Option<Ipv4Net> {
+    range_of(recorded?.parse().ok()?)
+}
+
+/// Fills an empty slot with the first free range: a preferred one, or every second one from `first` on.
+fn reserve(
+    slot: &mut Option<Reservation>,
+    preferred: impl IntoIterator<Item = Ipv4Net>,
+    first: Ipv4Net,
+) -> Result<Ipv4Net, NetworkError> {
+    if slot.is_none() {
+        let others = (first.addr().octets()[1]..u8::MAX).step_by(2).map(range);
+        *slot = preferred.into_iter().chain(others).find_map(try_reserve);
+    }
+    slot.as_ref().map(|reservation| reservation.range).ok_or(NetworkError::NoLoopbackRange)
+}
+
+/// Returns `None` if another node has reserved the range.
+fn try_reserve(range: Ipv4Net) -> Option<Reservation> {
+    let name = SocketAddr::from_abstract_name(format!("sampan/loopback/{range}"));
+    match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
+        Ok(socket) => Some(Reservation { range, _socket: Some(socket) }),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => None,
+        Err(error) => {
+            tracing::warn!(%range, %error, "failed to reserve the range: another node on this machine may use it too");
+            Some(Reservation { range, _socket: None })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn nodes_that_start_together_get_different_ranges() {
+        let directory = tempfile::tempdir().unwrap();
+        let nodes = [(); 8].map(|()| LoopbackRanges::new(directory.path().join("none")));
+        let ranges: HashSet<Ipv4Net> = std::thread::scope(|scope| {
+            let both = |node: &LoopbackRanges| [node.reserve_pods(), node.reserve_services(None)];
+            let threads = nodes.each_ref().map(|node| scope.spawn(move || both(node)));
+            threads.into_iter().flat_map(|thread| thread.join().unwrap()).map(Result::unwrap).collect()
+        });
+        assert_eq!(ranges.len(), 16, "{ranges:?}");
+        assert!(ranges.contains(&nodes[0].reserve_pods().unwrap()), "a node reserves only once");
+    }
+
+    #[test]
+    fn a_node_gets_its_recorded_range_again_unless_another_one_has_it() {
+        // No other test and no search for a free range uses these.
+        let (wanted, other) = (range(31), range(33));
+        let directory = tempfile::tempdir().unwrap();
+        let start = || LoopbackRanges::new(directory.path().join("agent/loopback.json"));
+        let first = start();
+        assert_eq!(first.reserve_services(Some(wanted)).unwrap(), wanted);
+        first.record().unwrap();
+        assert_eq!(start().reserve_services(Some(other)).unwrap(), other);
+        drop(first);
+        assert_eq!(start().reserve_services(Some(other)).unwrap(), wanted);
+        std::fs::write(directory.path().join("agent/loopback.json"), r#"{"services": "10.0.0.0/16"}"#)
+            .unwrap();
+        assert_eq!(start().reserve_services(Some(other)).unwrap(), other);
+    }
+}
