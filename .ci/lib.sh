@@ -18,6 +18,29 @@ install_linux() {
   install /bin/busybox busybox-static; install /usr/sbin/nginx nginx-light; install /usr/bin/redis-server redis-server
   install /usr/bin/python3 python3; install openssl openssl
 }
+# as_user COMMAND...: see .ci/as-user.
+as_user() {
+  install ip iproute2
+  if unshare --mount --net true 2>/dev/null; then
+    .ci/as-user "$@"
+  else
+    echo "NOT CHECKED: that an ordinary user can run this, and that it leaves no trace (this machine allows no namespaces)"
+    "$@"
+  fi
+}
+# isolated COMMAND...: in a network namespace that has only the loopback interface.
+isolated() {
+  install ip iproute2
+  unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"
+}
+# as_root COMMAND...: tests whose clusters keep root's privileges, and add routes.
+as_root() {
+  if unshare --net true 2>/dev/null; then
+    SAMPAN_TEST_AS_ROOT=1 CARGO_NET_OFFLINE=true isolated "$@"
+  else
+    echo "NOT CHECKED: clusters with root's privileges (this machine allows no network namespaces)"
+  fi
+}
 # faults BINARY COUNT: servers in network namespaces of their own, under faults. Also needs loop devices.
 faults() {
   install ip iproute2; install nft nftables; install mkfs.ext4 e2fsprogs

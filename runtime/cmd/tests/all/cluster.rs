@@ -8,21 +8,41 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use tempfile::TempDir;
+
+use crate::node_directory::NodeDirectory;
+use crate::privileges::Privileges;
 
 /// Far longer than any test takes, even on a busy machine.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn sampan() -> Command {
-    program(Path::new(env!("CARGO_BIN_EXE_sampan")))
+    program(binary())
+}
+
+/// The binary under test.
+pub(crate) fn binary() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_sampan"))
 }
 
 /// A command without environment variables that would change its behaviour, and without a container runtime.
 pub(crate) fn program(path: &Path) -> Command {
+    program_as(Privileges::usual(), path)
+}
+
+/// The same with the given privileges.
+pub(crate) fn program_as(privileges: Privileges, path: &Path) -> Command {
     let mut command = Command::new(path);
+    privileges.limit(&mut command);
     command.env("SAMPAN_CONTAINER_RUNTIME_ENDPOINT", "none");
     command.env_remove("RUST_LOG").env_remove("SAMPAN_DATA_DIR").env_remove("SAMPAN_CONFIG_FILE");
     command
+}
+
+/// Keeps a node's own requests on this machine: it has no name server, and its proxy for image registries refuses all
+/// connections. Registries at loopback addresses need no proxy. Later arguments override these.
+pub(crate) fn keep_offline(node: &mut Command) {
+    node.args(["--resolv-conf", "/dev/null"]);
+    node.env("HTTPS_PROXY", "http://127.0.0.1:0").env_remove("NO_PROXY").env_remove("no_proxy");
 }
 
 /// A port that is free at present.
@@ -47,8 +67,8 @@ pub(crate) fn services(range: &str) -> String {
 
 /// A running `sampan dev`.
 pub(crate) struct Cluster {
-    pub(crate) directory: TempDir,
-    range: String,
+    pub(crate) directory: NodeDirectory,
+    privileges: Privileges,
     extra: Vec<String>,
     process: Option<Child>,
 }
@@ -60,14 +80,25 @@ impl Cluster {
     }
 
     pub(crate) async fn start_with(extra: &[&str]) -> Self {
-        let mut cluster = Self {
-            directory: tempfile::tempdir().unwrap(),
-            range: range(),
-            extra: extra.iter().map(ToString::to_string).collect(),
-            process: None,
-        };
+        Self::start_as(Privileges::usual(), extra).await
+    }
+
+    pub(crate) async fn start_as(privileges: Privileges, extra: &[&str]) -> Self {
+        let mut cluster = Self::new(privileges, extra);
+        cluster.directory.assign_loopback_ranges();
         cluster.resume().await;
         cluster
+    }
+
+    /// A cluster that has not started yet.
+    pub(crate) fn new(privileges: Privileges, extra: &[&str]) -> Self {
+        let mut flags = Vec::new();
+        if privileges == Privileges::Root {
+            let range = range();
+            flags = vec![format!("--cluster-cidr={range}"), format!("--service-cidr={}", services(&range))];
+        }
+        flags.extend(extra.iter().map(ToString::to_string));
+        Self { directory: NodeDirectory::new(), privileges, extra: flags, process: None }
     }
 
     /// Starts the process on the cluster's directory and waits until the API is ready.
@@ -76,12 +107,12 @@ impl Cluster {
         drop(std::fs::remove_file(self.kubeconfig()));
         let append = |path| std::fs::File::options().create(true).append(true).open(path).unwrap();
         let (log, output) = (append(self.log()), append(self.output()));
-        let child = sampan()
-            .arg("dev")
+        let mut command = program_as(self.privileges, binary());
+        keep_offline(command.arg("dev"));
+        let child = command
             .arg("--data-dir")
             .arg(self.data_dir())
-            .args(["--https-listen-port", "0", "--node-name", "test", "--cluster-cidr", &self.range])
-            .args(["--service-cidr", &services(&self.range)])
+            .args(["--https-listen-port", "0", "--node-name", "test"])
             .args(&self.extra)
             .stdout(output)
             .stderr(log)
@@ -108,7 +139,7 @@ impl Cluster {
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.directory.path().join("data")
+        self.directory.data_dir()
     }
 
     fn log(&self) -> PathBuf {

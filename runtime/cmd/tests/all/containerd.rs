@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::cluster::{Cluster, TEST_TIMEOUT, free_port, is_ready, restarts_of};
 use crate::exec::by_websocket;
+use crate::privileges::Privileges;
 
 fn container_id(pod: &Pod) -> String {
     pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0].container_id.clone().unwrap()
@@ -67,8 +68,11 @@ async fn linux_pods_and_webassembly_pods_are_one_cluster() {
     let socket = containerd.socket();
     let plugins = socket.with_file_name("plugins");
     let [socket, plugins] = [&socket, &plugins].map(|path| path.to_str().unwrap());
-    let mut cluster =
-        Cluster::start_with(&["--container-runtime-endpoint", socket, "--device-plugin-dir", plugins]).await;
+    let mut cluster = Cluster::start_as(
+        Privileges::Root,
+        &["--container-runtime-endpoint", socket, "--device-plugin-dir", plugins],
+    )
+    .await;
     // A web server of either kind, and a Service for the one in WebAssembly.
     cluster
         .create_pod(pod("wasm", "sampan/hello-http", json!({ "ports": [{ "containerPort": 8080 }] })))

@@ -1,21 +1,18 @@
 //! The dashboard, and its proxy to the API. `ui/test.mjs` uses it in a real browser.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::cluster::{Cluster, sampan};
+use crate::request::Request;
 
 /// Sends a request, and returns the response's status and body.
-fn ask(url: &str, headers: &[&str]) -> (String, String) {
-    let mut command = Command::new("curl");
-    command.args(["-sSk", "--max-time", "60", "-w", "\n%{http_code}", url]);
-    for header in headers {
-        command.args(["-H", header]);
+async fn ask(url: &str, token: Option<&str>) -> (u16, String) {
+    let mut request = Request::get(url);
+    if let Some(token) = token {
+        request = request.header("authorization", &format!("Bearer {token}"));
     }
-    let output = command.output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    let (text, code) = text.rsplit_once('\n').unwrap();
-    (code.to_owned(), text.to_owned())
+    request.send().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,24 +28,24 @@ async fn the_dashboard_has_the_rights_of_the_kubeconfig_for_those_who_have_its_a
     let line = lines.map_while(Result::ok).find(|line| line.contains("http://")).unwrap();
     let (page, token) = line.trim().split_once("#token=").unwrap();
     let api = page.replace("/ui/", "/api/v1/namespaces/default");
-    let (code, text) = ask(page, &[]);
-    assert!(code == "200" && text.contains("app.js"), "{code}: {text}");
-    assert_eq!(ask(&api, &[]).0, "401");
-    let wrong = format!("Authorization: Bearer {}", "0".repeat(token.len()));
-    assert_eq!(ask(&api, &[&wrong]).0, "401");
-    let (code, text) = ask(&api, &[&format!("Authorization: Bearer {token}")]);
-    assert!(code == "200" && text.contains("\"Namespace\""), "{code}: {text}");
+    let (code, text) = ask(page, None).await;
+    assert!(code == 200 && text.contains("app.js"), "{code}: {text}");
+    assert_eq!(ask(&api, None).await.0, 401);
+    let wrong = "0".repeat(token.len());
+    assert_eq!(ask(&api, Some(&wrong)).await.0, 401);
+    let (code, text) = ask(&api, Some(token)).await;
+    assert!(code == 200 && text.contains("\"Namespace\""), "{code}: {text}");
     dashboard.kill().unwrap();
     dashboard.wait().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_has_the_page_where_it_is_asked_for() {
-    for (flags, wanted) in [(&[][..], "401"), (&["--ui"][..], "200")] {
+    for (flags, wanted) in [(&[][..], 401), (&["--ui"][..], 200)] {
         let cluster = Cluster::start_with(flags).await;
         let url = std::fs::read_to_string(cluster.data_dir().join("server")).unwrap();
-        let (code, text) = ask(&format!("{}/ui/", url.trim()), &[]);
+        let (code, text) = ask(&format!("{}/ui/", url.trim()), None).await;
         assert_eq!(code, wanted, "{text}");
-        assert_eq!(ask(&format!("{}/api/v1/pods", url.trim()), &[]).0, "401");
+        assert_eq!(ask(&format!("{}/api/v1/pods", url.trim()), None).await.0, 401);
     }
 }

@@ -9,18 +9,22 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, is_ready};
 use crate::containerd::{exec, pod};
+use crate::privileges::Privileges;
 
 #[ignore = "needs root and containerd"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn linux_pods_have_both_families_and_policies_hold_in_both() {
     let containerd = Containerd::start();
     let socket = containerd.socket();
-    let mut cluster = Cluster::start_with(&[
-        "--cluster-cidr=10.42.0.0/16,fd42::/56",
-        "--service-cidr=10.43.0.0/16,fd43::/112",
-        "--container-runtime-endpoint",
-        socket.to_str().unwrap(),
-    ])
+    let mut cluster = Cluster::start_as(
+        Privileges::Root,
+        &[
+            "--cluster-cidr=10.42.0.0/16,fd42::/56",
+            "--service-cidr=10.43.0.0/16,fd43::/112",
+            "--container-runtime-endpoint",
+            socket.to_str().unwrap(),
+        ],
+    )
     .await;
     let serve = "mkdir /tmp/www; echo hello >/tmp/www/index.html; exec httpd -f -v -p 8000 -h /tmp/www";
     cluster.create_pod(pod("server", BUSYBOX, json!({ "command": ["sh", "-c", serve] }))).await;

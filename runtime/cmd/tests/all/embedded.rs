@@ -10,10 +10,22 @@ use sampan_util::error::chain;
 use serde_json::json;
 
 use crate::cluster::{TEST_TIMEOUT, config_of, phase_of, range, services};
+use crate::node_directory::NodeDirectory;
+use crate::privileges::Privileges;
 
-#[tokio::test]
-async fn a_program_runs_a_server_and_an_agent_and_starts_the_server_again() {
-    let (directory, range) = (tempfile::tempdir().unwrap(), range());
+#[test]
+fn a_program_runs_a_server_and_an_agent_and_starts_the_server_again() {
+    // On a thread of its own, which cannot regain its privileges.
+    let program = std::thread::spawn(|| {
+        Privileges::usual().limit_this_thread().unwrap();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run_cluster());
+    });
+    program.join().unwrap();
+}
+
+async fn run_cluster() {
+    let (directory, range) = (NodeDirectory::new(), range());
+    directory.assign_loopback_ranges();
     let builder = Cluster::builder(directory.path().join("server"))
         .server()
         .flag("cluster-init")
@@ -25,7 +37,7 @@ async fn a_program_runs_a_server_and_an_agent_and_starts_the_server_again() {
     let server = builder.clone().start().await.unwrap();
     let url = config_of(server.kubeconfig()).await.unwrap().cluster_url.to_string();
     let token = server.agent_token(Duration::from_secs(600)).await.unwrap();
-    let agent = Cluster::builder(directory.path().join("agent")).agent(&url, &token);
+    let agent = Cluster::builder(directory.data_dir()).agent(&url, &token);
     let agent = agent.option("node-name", "inside").option("local-listen-port", "0").start().await.unwrap();
 
     let pods: Api<Pod> = Api::default_namespaced(server.client().await.unwrap());

@@ -1,6 +1,5 @@
 //! Applies every example and checks what its README says.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::AsyncReadExt as _;
@@ -17,6 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::cluster::{Cluster, TEST_TIMEOUT, free_port, is_ready};
+use crate::privileges::Privileges;
+use crate::request::Request;
 
 fn documents(file: &str) -> Vec<serde_json::Value> {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples").join(file);
@@ -68,26 +69,25 @@ async fn hello_with_one_command() {
 
 /// Starts `sampan dev examples/NAME`.
 async fn example(name: &str, flags: &[&str]) -> Cluster {
+    example_as(Privileges::usual(), name, flags).await
+}
+
+async fn example_as(privileges: Privileges, name: &str, flags: &[&str]) -> Cluster {
     let files = format!("{}/../../examples/{name}", env!("CARGO_MANIFEST_DIR"));
-    let cluster = Cluster::start_with(&[&[files.as_str()], flags].concat()).await;
+    let cluster = Cluster::start_as(privileges, &[&[files.as_str()], flags].concat()).await;
     cluster.said("Everything runs.").await;
     cluster
 }
 
-/// Repeats a request until the response contains this text.
-pub(crate) async fn answers(cluster: &Cluster, arguments: &[&str], part: &str) {
+/// Repeats a request until its outcome contains this text: the response's body and status code, or the error.
+pub(crate) async fn answers(cluster: &Cluster, request: Request, part: &str) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let output = Command::new("curl").args(["-sS", "--max-time", "10"]).args(arguments).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = request.send().await.map_or_else(|error| error, |(code, body)| format!("{body} {code}"));
         if text.contains(part) {
             return;
         }
-        assert!(
-            Instant::now() < deadline,
-            "{arguments:?}, wanted {part:?}: {output:?}\n{}",
-            cluster.errors()
-        );
+        assert!(Instant::now() < deadline, "{request:?}, wanted {part:?}: {text}\n{}", cluster.errors());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -97,14 +97,15 @@ async fn shop() {
     let port = free_port().to_string();
     let mut cluster = example("shop", &["--ingress-http-port", &port, "--ingress-https-port", "0"]).await;
     let url = |path: &str| format!("http://127.0.0.1:{port}{path}");
-    answers(&cluster, &[&url("/")], "Harbour shop").await;
-    answers(&cluster, &[&url("/api/goods/")], "lantern").await;
-    answers(&cluster, &["-d", "a \"red\" lantern", &url("/api/orders")], r#"["a \"red\" lantern"#).await;
-    answers(&cluster, &["-d", "a\nb", &url("/api/orders")], "one line").await;
+    answers(&cluster, Request::get(&url("/")), "Harbour shop").await;
+    answers(&cluster, Request::get(&url("/api/goods/")), "lantern").await;
+    answers(&cluster, Request::post(&url("/api/orders"), "a \"red\" lantern"), r#"["a \"red\" lantern"#)
+        .await;
+    answers(&cluster, Request::post(&url("/api/orders"), "a\nb"), "one line").await;
     // The order is still stored after a restart.
     cluster.stop();
     cluster.resume().await;
-    answers(&cluster, &[&url("/api/orders")], "lantern").await;
+    answers(&cluster, Request::get(&url("/api/orders")), "lantern").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,11 +148,11 @@ async fn blue_green() {
     let services: Api<Service> = Api::default_namespaced(cluster.client().await);
     let address = services.get("page").await.unwrap().spec.unwrap().cluster_ip.unwrap();
     let url = format!("http://{address}:8080/");
-    answers(&cluster, &[&url], "Blue from").await;
+    answers(&cluster, Request::get(&url), "Blue from").await;
     for (version, greeting) in [("green", "Green from"), ("blue", "Blue from")] {
         let patch = json!({"spec": {"selector": {"version": version}}});
         services.patch("page", &PatchParams::default(), &Patch::Strategic(patch)).await.unwrap();
-        answers(&cluster, &[&url], greeting).await;
+        answers(&cluster, Request::get(&url), greeting).await;
     }
 }
 
@@ -239,7 +240,7 @@ async fn operator() {
         status["url"].as_str().filter(|_| status["readyReplicas"] == replicas).map(str::to_owned)
     };
     let url = eventually(&cluster, "a status", async || url_with(1).await).await;
-    answers(&cluster, &[&url], "Ahoy from").await;
+    answers(&cluster, Request::get(&url), "Ahoy from").await;
 
     let holder = async || leases.get("greeter-operator").await.ok()?.spec?.holder_identity;
     let first = holder().await.unwrap();
@@ -254,7 +255,7 @@ async fn operator() {
     let change = Patch::Merge(json!({"spec": {"greeting": "Moin", "replicas": 3}}));
     greeters.patch("harbour", &PatchParams::default(), &change).await.unwrap();
     eventually(&cluster, "three replicas", async || url_with(3).await).await;
-    answers(&cluster, &[&url], "Moin from").await;
+    answers(&cluster, Request::get(&url), "Moin from").await;
 
     deployments.delete("harbour", &delete).await.unwrap();
     eventually(&cluster, "a new deployment", async || deployments.get("harbour").await.ok()).await;
@@ -270,15 +271,15 @@ async fn shop_database() {
     let (port, socket) = (free_port().to_string(), containerd.socket().display().to_string());
     let flags =
         ["--ingress-http-port", &port, "--ingress-https-port", "0", "--container-runtime-endpoint", &socket];
-    let mut cluster = example("shop-database", &flags).await;
+    let mut cluster = example_as(Privileges::Root, "shop-database", &flags).await;
     let url = format!("http://127.0.0.1:{port}/api/orders");
-    answers(&cluster, &[&url], "[]").await;
-    answers(&cluster, &["-d", "thé", &url], r#"["thé"]"#).await;
+    answers(&cluster, Request::get(&url), "[]").await;
+    answers(&cluster, Request::post(&url, "thé"), r#"["thé"]"#).await;
     let (pods, first) = (cluster.pods().await, cluster.wait_for("database-0", is_ready).await.metadata.uid);
     pods.delete("database-0", &DeleteParams::default()).await.unwrap();
     let replaced = async || pods.get("database-0").await.ok().filter(|pod| pod.metadata.uid != first);
     eventually(&cluster, "another database pod", replaced).await;
-    answers(&cluster, &["-d", "rope", &url], r#"["thé","rope""#).await;
+    answers(&cluster, Request::post(&url, "rope"), r#"["thé","rope""#).await;
     cluster.stop();
 }
 

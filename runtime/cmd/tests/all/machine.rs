@@ -7,9 +7,12 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ObjectMeta, PostParams};
-use tempfile::TempDir;
 
-use crate::cluster::{TEST_TIMEOUT, client_of, config_of, program, range, sampan, services};
+use crate::cluster::{
+    TEST_TIMEOUT, binary, client_of, config_of, keep_offline, program, program_as, range, services,
+};
+use crate::node_directory::NodeDirectory;
+use crate::privileges::Privileges;
 
 /// The binary of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +28,7 @@ pub(crate) enum Build {
 /// A machine that runs `sampan server` or `sampan agent`.
 pub(crate) struct Machine {
     pub(crate) name: String,
-    directory: TempDir,
+    directory: NodeDirectory,
     arguments: Vec<String>,
     environment: Vec<(&'static str, OsString)>,
     /// Its network namespace, if that is not the test's.
@@ -61,7 +64,7 @@ impl Machine {
     fn new(name: &str, arguments: &[&str]) -> Self {
         Self {
             name: name.to_owned(),
-            directory: tempfile::tempdir().unwrap(),
+            directory: NodeDirectory::new(),
             arguments: arguments.iter().map(ToString::to_string).collect(),
             environment: Vec::new(),
             namespace: None,
@@ -72,7 +75,7 @@ impl Machine {
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.directory.path().join("data")
+        self.directory.data_dir()
     }
 
     pub(crate) fn kubeconfig(&self) -> PathBuf {
@@ -118,8 +121,12 @@ impl Machine {
 
     fn command(&self) -> std::process::Command {
         let mut command = self.program();
+        keep_offline(command.arg(&self.arguments[0]));
         command.envs(self.environment.iter().cloned());
-        command.args(&self.arguments).args(["--node-name", &self.name, "--data-dir"]).arg(self.data_dir());
+        command
+            .args(&self.arguments[1..])
+            .args(["--node-name", &self.name, "--data-dir"])
+            .arg(self.data_dir());
         if self.is_server() {
             let port = self.port.unwrap_or(0).to_string();
             command.args(["--https-listen-port", &port, "--write-kubeconfig"]).arg(self.kubeconfig());
@@ -132,18 +139,21 @@ impl Machine {
 
     /// A command for its binary, without environment variables that would change its behaviour.
     fn program(&self) -> std::process::Command {
-        let command = match &self.build {
-            Build::Other(path) => program(path),
-            Build::Present | Build::Emulating(_) => sampan(),
+        let path = match &self.build {
+            Build::Other(path) => path,
+            Build::Present | Build::Emulating(_) => binary(),
         };
-        let Some(namespace) = &self.namespace else { return command };
-        let mut inside = program(Path::new("ip"));
-        inside.args(["netns", "exec", namespace]).arg(command.get_program());
+        let Some(namespace) = &self.namespace else { return program(path) };
+        let mut inside = program_as(Privileges::Root, Path::new("ip"));
+        inside.args(["netns", "exec", namespace]).arg(path);
         inside
     }
 
     /// Starts the process without waiting for anything.
     pub(crate) fn spawn(&mut self) {
+        if !self.arguments.iter().any(|argument| argument == "--disable-agent") {
+            self.directory.assign_loopback_ranges();
+        }
         let log = self.directory.path().join("stderr");
         let log = std::fs::File::options().create(true).append(true).open(log).unwrap();
         self.process = Some(self.command().stdout(Stdio::null()).stderr(log).spawn().unwrap());

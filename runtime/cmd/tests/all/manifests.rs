@@ -152,7 +152,9 @@ async fn dev_follows_its_files_and_rolls_out_what_is_built_anew() {
     fs::create_dir(&project).unwrap();
     let write = |name: &str, text: &str| fs::write(project.join(name), text).unwrap();
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/hello-http.wasm");
-    let build = format!("cat {module} more > app.wasm");
+    fs::copy(module, project.join("app.wasm")).unwrap();
+    // Only commands that are built into the shell; `more` has a format for printf.
+    let build = r#"read -r more < more; printf "$more" >> app.wasm"#;
     write(
         "sampan.yaml",
         &format!("manifests: [app.yaml]\nimages: [{{name: app, build: '{build}', module: app.wasm}}]\n"),
@@ -171,7 +173,7 @@ async fn dev_follows_its_files_and_rolls_out_what_is_built_anew() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     // One object is removed, and the module gets an additional custom section without effect.
-    write("more", "\0\u{3}\u{2}hi");
+    write("more", r"\000\003\002hi");
     write("app.yaml", &format!("{SHOP}---\n{}---\n{APP}", map("one", "2")));
     wait_for(&cluster, "one", Some("2")).await;
     wait_for(&cluster, "two", None).await;

@@ -1,6 +1,5 @@
 //! Requests from outside the cluster: through an ingress, through a load balancer, and with a network policy.
 
-use std::process::Command;
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Service;
@@ -9,26 +8,11 @@ use kube::api::{Api, DeleteParams, LogParams, PostParams};
 use serde_json::json;
 
 use crate::cluster::{Cluster, TEST_TIMEOUT, free_port};
-
-/// The status and the text of a response, or the error.
-fn fetch(url: &str, host: &str) -> String {
-    let host = format!("Host: {host}");
-    let arguments = ["-sS", "--max-time", "5", "-H", &host, "-w", " %{http_code}", url];
-    let output = Command::new("curl").args(arguments).output().unwrap();
-    String::from_utf8_lossy(if output.status.success() { &output.stdout } else { &output.stderr })
-        .into_owned()
-}
+use crate::examples;
+use crate::request::Request;
 
 async fn answers(cluster: &Cluster, url: &str, host: &str, part: &str) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    loop {
-        let answer = fetch(url, host);
-        if answer.contains(part) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{url} {host}, wanted {part:?}: {answer}\n{}", cluster.errors());
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    examples::answers(cluster, Request::get(url).header("host", host), part).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -97,5 +81,5 @@ async fn an_application_is_reached_by_its_host_and_its_load_balancer_unless_a_po
     answers(&cluster, &by_host, "shop.example", "Ahoy").await;
 
     ingresses.delete("shop", &DeleteParams::default()).await.unwrap();
-    answers(&cluster, &by_host, "shop.example", "onnect").await;
+    answers(&cluster, &by_host, "shop.example", "refused").await;
 }

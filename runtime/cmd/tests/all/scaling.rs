@@ -29,7 +29,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut
 }
 
 async fn get(address: &str) -> std::io::Result<String> {
-    let mut stream = tokio::net::TcpStream::connect((address, 80)).await?;
+    let mut stream = tokio::net::TcpStream::connect((address, 8080)).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n").await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
@@ -43,7 +43,7 @@ async fn the_first_request_brings_the_first_pod_and_silence_takes_it() {
     let create = PostParams::default();
     let services = Api::<Service>::default_namespaced(client.clone());
     let service = json!({"metadata": {"name": "web"}, "spec": {
-        "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}],
+        "selector": {"app": "web"}, "ports": [{"port": 8080, "targetPort": 8080}],
     }});
     let made = services.create(&create, &object(service)).await.unwrap();
     let address = made.spec.unwrap().cluster_ip.unwrap();

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, is_ready, restarts_of, sampan};
 use crate::examples::{answers, eventually};
+use crate::request::Request;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -132,7 +133,7 @@ async fn each_new_project_builds_and_greets() {
             let service =
                 Api::<Service>::default_namespaced(cluster.client().await).get("my-app").await.unwrap();
             let url = format!("http://{}:8080/", service.spec.unwrap().cluster_ip.unwrap());
-            answers(&cluster, &[&url], "Hello from").await;
+            answers(&cluster, Request::get(&url), "Hello from").await;
         }
     }
 }

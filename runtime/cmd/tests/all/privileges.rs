@@ -1,0 +1,78 @@
+//! The privileges of the clusters that tests start. Even if root runs the tests, a cluster gets those of an ordinary
+//! user, so that it changes neither routes nor kernel settings.
+
+use std::ffi::CStr;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::ptr::null;
+
+use rustix::thread::{CapabilitySet, capabilities, remove_capability_from_bounding_set, set_capabilities};
+
+/// See the module's description.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Privileges {
+    /// Pods and services have loopback addresses.
+    Ordinary,
+    /// The privileges of the test, which needs root. Pods and services have routed addresses.
+    Root,
+}
+
+impl Privileges {
+    /// `Ordinary`, unless `SAMPAN_TEST_AS_ROOT` is set: `.ci/run` repeats the tests of the network with it.
+    pub(crate) fn usual() -> Self {
+        if std::env::var_os("SAMPAN_TEST_AS_ROOT").is_some() { Self::Root } else { Self::Ordinary }
+    }
+
+    /// Gives these privileges to a command's process.
+    #[allow(unsafe_code, reason = "privileges must be dropped between fork and exec")]
+    pub(crate) fn limit(self, command: &mut Command) {
+        if self == Self::Root {
+            sampan_network::can_route().unwrap();
+        } else if rustix::process::geteuid().is_root() {
+            // SAFETY: for `Ordinary` the function only makes system calls; it neither allocates nor takes locks.
+            unsafe { command.pre_exec(move || self.limit_this_thread()) };
+        }
+    }
+
+    /// Gives these privileges to the calling thread, and to the threads and processes that it starts.
+    pub(crate) fn limit_this_thread(self) -> io::Result<()> {
+        if self == Self::Root {
+            return Ok(());
+        }
+        let mut sets = capabilities(None)?;
+        if sets.effective.contains(CapabilitySet::SYS_ADMIN) {
+            // Root needs no capability to write there. Containers without SYS_ADMIN have it read-only already.
+            mount_read_only(c"/proc/sys")?;
+        }
+        for capability in [CapabilitySet::NET_ADMIN, CapabilitySet::NET_RAW, CapabilitySet::NET_BIND_SERVICE]
+        {
+            if sets.effective.contains(CapabilitySet::SETPCAP) {
+                remove_capability_from_bounding_set(capability)?;
+            }
+            sets.effective.remove(capability);
+            sets.inheritable.remove(capability);
+        }
+        Ok(set_capabilities(None, sets)?)
+    }
+}
+
+/// Moves the calling thread into a mount namespace in which a directory is read-only.
+#[allow(unsafe_code, reason = "the standard library has no namespaces and mounts")]
+fn mount_read_only(directory: &CStr) -> io::Result<()> {
+    let check = |result| if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
+    let (root, directory) = (c"/".as_ptr(), directory.as_ptr());
+    // SAFETY: all pointers are null or point to C strings, and the thread keeps its file descriptors.
+    unsafe {
+        check(libc::unshare(libc::CLONE_NEWNS))?;
+        check(libc::mount(null(), root, null(), libc::MS_REC | libc::MS_SLAVE, null()))?;
+        check(libc::mount(directory, directory, null(), libc::MS_BIND | libc::MS_REC, null()))?;
+        check(libc::mount(
+            null(),
+            directory,
+            null(),
+            libc::MS_BIND | libc::MS_REMOUNT | libc::MS_RDONLY,
+            null(),
+        ))
+    }
+}
