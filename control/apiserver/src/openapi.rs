@@ -56,6 +56,11 @@ impl Documents {
         Ok(text)
     }
 
+    /// Drops the documents of groups and versions that are no longer served.
+    pub(crate) fn retain(&self, scheme: &Scheme) {
+        self.v3.lock().retain(|gv, _| scheme.group_versions().contains(gv));
+    }
+
     /// The v2 document of everything that is served.
     pub(crate) fn v2(&self, scheme: &Scheme) -> Result<V2, Status> {
         let hash = v2_hash(scheme);
@@ -100,4 +105,21 @@ fn unpack(packed: &[u8]) -> Result<Vec<u8>, Status> {
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: std::io::Error) -> Status {
     Status::internal(format!("the OpenAPI document cannot be kept: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documents_go_with_their_groups() {
+        let (documents, scheme) = (Documents::default(), Scheme::built_in());
+        let without_jobs = scheme.replaced(|resource| resource.group == "batch", &[]);
+        for gv in scheme.group_versions().iter().filter(|gv| ["batch", "policy"].contains(&&*gv.group)) {
+            documents.v3(scheme, gv, "").unwrap();
+        }
+        documents.retain(&without_jobs);
+        let kept = documents.v3.lock();
+        assert!(!kept.is_empty() && kept.keys().all(|gv| gv.group == "policy"));
+    }
 }

@@ -19,6 +19,7 @@ use crate::cacher::Caches;
 use crate::catalog::Catalog;
 use crate::encryption::EncryptedStorage;
 use crate::flow::Flows;
+use crate::metrics::RequestMetrics;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
 use crate::oidc::Oidc;
@@ -55,6 +56,7 @@ pub(crate) struct ServerState {
     pub(crate) audit: Option<AuditLog>,
     pub(crate) nodes: Option<Arc<dyn NodeConnector>>,
     pub(crate) documents: Documents,
+    pub(crate) requests: RequestMetrics,
     /// More for `/metrics`.
     pub(crate) figures: Option<Figures>,
     /// Knows the machines whose keys are revoked; without it, none is.
@@ -105,6 +107,8 @@ impl ServerState {
         let mut next = (*self.catalog()).clone();
         let gone = next.define(definitions, &self.storage, &self.caches, &self.webhooks).await?;
         self.objects.serve(next.scheme.clone());
+        self.requests.retain(&next.scheme);
+        self.documents.retain(&next.scheme);
         *self.catalog.write() = Arc::new(next);
         for place in gone {
             self.caches.remove(&place);

@@ -20,6 +20,8 @@ use correlate::{Correlator, Decision, Occurrence};
 const QUEUE: usize = 4096;
 /// How often a write is tried.
 const TRIES: u32 = 4;
+/// How often the correlator forgets old occurrences, while it remembers any.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(300);
 
 /// The type of an event: ordinary, or trouble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -87,7 +89,17 @@ struct Writer {
 impl Writer {
     async fn run(self, mut occurrences: mpsc::Receiver<Occurrence>) {
         let mut correlator = Correlator::default();
-        while let Some(occurrence) = occurrences.recv().await {
+        let mut expiry = tokio::time::interval(EXPIRY_PERIOD);
+        expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let occurrence = tokio::select! {
+                occurrence = occurrences.recv() => occurrence,
+                _ = expiry.tick(), if !correlator.is_empty() => {
+                    correlator.expire(Timestamp::now());
+                    continue;
+                }
+            };
+            let Some(occurrence) = occurrence else { return };
             let decision = correlator.observe(&occurrence);
             self.carry_out(occurrence, decision, &mut correlator).await;
         }

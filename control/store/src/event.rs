@@ -27,13 +27,9 @@ impl Event {
         &self.change.record.key
     }
 
+    #[cfg(test)]
     pub(crate) fn revision(&self) -> u64 {
         self.change.record.pos.rev
-    }
-
-    /// About how much memory the event holds on to.
-    pub(crate) fn weight(&self) -> usize {
-        self.change.record.weight() + self.change.previous.as_ref().map_or(0, |previous| previous.weight())
     }
 
     /// The event as a watcher gets it.

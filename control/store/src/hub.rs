@@ -2,7 +2,7 @@
 //! watchers of their keys.
 //!
 //! Keys fall into groups (the first segments of their path, in practice one resource each), so
-//! that a change wakes only watchers of its group. Each group keeps a ring of its recent events,
+//! that a change wakes only watchers of its group. One ring keeps the recent changes of all groups,
 //! for watchers that come a little late; older events are read from the store by
 //! [`crate::watch`]. Queues are bounded: a watcher that falls behind is cut off with an error.
 //! The writer that applies transactions publishes; the hub does no I/O and never waits for a watcher.
@@ -22,7 +22,7 @@ use crate::span::Span;
 
 /// A group is named by the key up to and with its fourth slash: `/registry/<group>/<resource>/`.
 const GROUP_SLASHES: usize = 4;
-/// What a group's ring holds at most.
+/// What the ring holds at most.
 const RING_EVENTS: usize = 512;
 const RING_BYTES: usize = 512 << 10;
 /// How many revisions may wait for one watcher.
@@ -75,18 +75,20 @@ struct Watcher {
 }
 
 #[derive(Debug, Default)]
-struct Group {
-    ring: VecDeque<Arc<Event>>,
-    ring_bytes: usize,
-    /// The ring holds every event of the group from this revision on.
+struct Ring {
+    /// Not events: those keep their decoded values, which are several times as large.
+    changes: VecDeque<Change>,
+    bytes: usize,
+    /// The ring holds every change from this revision on.
     complete_from: u64,
-    watchers: Vec<Watcher>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     published: u64,
-    groups: HashMap<Bytes, Group>,
+    ring: Ring,
+    /// The watchers of each group that has any.
+    groups: HashMap<Bytes, Vec<Watcher>>,
     /// Watchers of more than one group.
     wide: Vec<Watcher>,
     closed: Option<String>,
@@ -102,7 +104,7 @@ pub(crate) struct Hub {
 
 impl Hub {
     pub(crate) fn new(published: u64) -> Self {
-        let inner = Inner { published, ..Inner::default() };
+        let inner = Inner { published, ring: Ring::starting_after(published), ..Inner::default() };
         Self { inner: Arc::new(Mutex::new(inner)), advanced: Arc::default(), progress: Mutex::default() }
     }
 
@@ -110,16 +112,14 @@ impl Hub {
     /// only once readers can see them.
     pub(crate) fn publish(&self, revision: u64, changes: Vec<Change>) {
         let mut inner = self.inner.lock();
-        let before = inner.published;
         inner.published = revision;
+        inner.ring.remember(&changes);
         let Inner { groups, wide, .. } = &mut *inner;
         let events: Vec<Arc<Event>> =
             changes.into_iter().map(|change| Arc::new(Event::new(change))).collect();
         for (name, events) in by_group(&events) {
-            let group = groups.entry(name).or_insert_with(|| Group::starting_after(before));
-            group.remember(&events);
-            if !group.watchers.is_empty() {
-                deliver(&mut group.watchers, revision, &events.into());
+            if let Some(watchers) = groups.get_mut(&name) {
+                deliver(watchers, revision, &events.into());
             }
         }
         if !wide.is_empty() {
@@ -149,30 +149,24 @@ impl Hub {
         let published = inner.published;
         let watcher =
             Watcher { span: span.clone(), from, queue: sender, end: Arc::clone(&end), sent: published };
-        let recent = match group_of_span(span) {
-            Some(name) => {
-                let group = inner.groups.entry(name).or_insert_with(|| Group::starting_after(published));
-                group.watchers.retain(|watcher| !watcher.queue.is_closed());
-                group.watchers.push(watcher);
-                group.recent(span, from)
-            }
-            None => {
-                inner.wide.retain(|watcher| !watcher.queue.is_closed());
-                inner.wide.push(watcher);
-                (from > published).then(Vec::new)
-            }
+        let watchers = match group_of_span(span) {
+            Some(name) => inner.groups.entry(name).or_default(),
+            None => &mut inner.wide,
         };
+        watchers.retain(|watcher| !watcher.queue.is_closed());
+        watchers.push(watcher);
+        let recent = inner.ring.recent(span, from);
         Ok(Subscription { queue, end, published, recent })
     }
 
-    /// The state was replaced: every watcher ends, every ring is empty, revisions go on after `revision`.
+    /// The state was replaced: every watcher ends, the ring is empty, revisions go on after `revision`.
     pub(crate) fn replace(&self, revision: u64) {
         let mut inner = self.inner.lock();
         inner.published = revision;
         for watcher in inner.take_watchers() {
             *watcher.end.lock() = End::Replaced { revision };
         }
-        inner.groups.clear();
+        inner.ring = Ring::starting_after(revision);
     }
 
     /// The same for those spans alone for which `touches` is true; revisions go on after `revision`.
@@ -190,12 +184,8 @@ impl Hub {
             });
         };
         end(wide);
-        for (name, group) in groups.iter_mut() {
-            if touches(&Span::new(name, Some(&crate::types::prefix_end(name)))) {
-                end(&mut group.watchers);
-                group.forget(revision);
-            }
-        }
+        groups.values_mut().for_each(end);
+        inner.ring = Ring::starting_after(inner.published);
         drop(inner);
         self.advanced.notify_one();
     }
@@ -212,7 +202,7 @@ impl Hub {
     /// The number of registered watchers.
     pub(crate) fn watchers(&self) -> usize {
         let inner = self.inner.lock();
-        let grouped = inner.groups.values().flat_map(|group| &group.watchers);
+        let grouped = inner.groups.values().flatten();
         grouped.chain(&inner.wide).filter(|watcher| !watcher.queue.is_closed()).count()
     }
 
@@ -247,16 +237,13 @@ impl Drop for Hub {
 impl Inner {
     fn take_watchers(&mut self) -> Vec<Watcher> {
         let mut watchers = std::mem::take(&mut self.wide);
-        for group in self.groups.values_mut() {
-            watchers.append(&mut group.watchers);
-        }
+        watchers.extend(std::mem::take(&mut self.groups).into_values().flatten());
         watchers
     }
 
     fn send_progress(&mut self) {
         let revision = self.published;
-        let grouped = self.groups.values_mut().map(|group| &mut group.watchers);
-        for watchers in grouped.chain(std::iter::once(&mut self.wide)) {
+        for watchers in self.groups.values_mut().chain(std::iter::once(&mut self.wide)) {
             watchers.retain_mut(|watcher| {
                 if watcher.sent >= revision || watcher.from > revision {
                     return !watcher.queue.is_closed();
@@ -270,39 +257,39 @@ impl Inner {
                 true
             });
         }
+        self.groups.retain(|_, watchers| !watchers.is_empty());
     }
 }
 
-impl Group {
+impl Ring {
     fn starting_after(revision: u64) -> Self {
         Self { complete_from: revision + 1, ..Self::default() }
     }
 
-    /// Its events up to `revision` are not known any more.
-    fn forget(&mut self, revision: u64) {
-        self.ring.clear();
-        self.ring_bytes = 0;
-        self.complete_from = revision + 1;
-    }
-
-    fn remember(&mut self, events: &[Arc<Event>]) {
-        for event in events {
-            self.ring_bytes += event.weight();
-            self.ring.push_back(Arc::clone(event));
-        }
-        while self.ring.len() > RING_EVENTS || self.ring_bytes > RING_BYTES {
-            let Some(oldest) = self.ring.pop_front() else { break };
-            self.ring_bytes = self.ring_bytes.saturating_sub(oldest.weight());
-            self.complete_from = oldest.revision() + 1;
+    fn remember(&mut self, changes: &[Change]) {
+        for change in changes {
+            self.bytes += weight(change);
+            self.changes.push_back(change.clone());
+            while self.changes.len() > RING_EVENTS || self.bytes > RING_BYTES {
+                let Some(oldest) = self.changes.pop_front() else { break };
+                self.bytes -= weight(&oldest);
+                self.complete_from = oldest.record.pos.rev + 1;
+            }
         }
     }
 
     fn recent(&self, span: &Span, from: u64) -> Option<Vec<Arc<Event>>> {
         (from >= self.complete_from).then(|| {
-            let wanted = |event: &&Arc<Event>| event.revision() >= from && span.contains(event.key());
-            self.ring.iter().filter(wanted).cloned().collect()
+            let wanted =
+                |change: &&Change| change.record.pos.rev >= from && span.contains(&change.record.key);
+            self.changes.iter().filter(wanted).map(|change| Arc::new(Event::new(change.clone()))).collect()
         })
     }
+}
+
+/// About how much memory a change holds on to.
+fn weight(change: &Change) -> usize {
+    change.record.weight() + change.previous.as_ref().map_or(0, |previous| previous.weight())
 }
 
 /// Sends each watcher its events, and removes those that left or fell behind.
@@ -429,7 +416,21 @@ mod tests {
         assert_eq!(kept.iter().map(|e| e.revision()).collect::<Vec<_>>(), (900..=1_000).collect::<Vec<_>>());
         assert_eq!(recent(1_001).unwrap().len(), 0);
         let quiet = hub.subscribe(&prefix("/r/c/nodes/"), 11).unwrap();
-        assert!(quiet.recent.is_none(), "the hub cannot know events from before the group");
+        assert!(quiet.recent.is_none(), "the ring is shared, so it cannot tell that this group had no event");
+        assert_eq!(hub.subscribe(&prefix("/r/c/nodes/"), 900).unwrap().recent.unwrap().len(), 0);
+    }
+
+    #[tokio::test]
+    async fn groups_that_came_and_went_leave_nothing_beyond_the_ring() {
+        let hub = Hub::new(0);
+        for rev in 1..=2_000 {
+            let group = Bytes::from(format!("/r/c/kind{rev}/"));
+            drop(hub.subscribe(&Span::new(&group, Some(&prefix_end(&group))), rev).unwrap());
+            hub.publish(rev, vec![change(rev, &format!("/r/c/kind{rev}/a"))]);
+        }
+        let mut inner = hub.inner.lock();
+        inner.send_progress();
+        assert_eq!((inner.groups.len(), inner.ring.changes.len()), (0, RING_EVENTS));
     }
 
     #[tokio::test]

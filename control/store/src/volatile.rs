@@ -21,6 +21,11 @@ use crate::span::Span;
 use crate::storage::StorageError;
 use crate::types::{Revision, Txn};
 
+/// The history is cut before the next compaction if the volatile keyspaces have grown by this many bytes.
+const GROWTH_BYTES: usize = 512 << 10;
+/// The revisions that such a cut keeps, for watchers that lag.
+const KEPT_REVISIONS: u64 = 2048;
+
 /// What is known here of the volatile keyspaces.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
@@ -35,6 +40,8 @@ pub(crate) struct Known {
     pub(crate) lost: u64,
     /// and its revision.
     pub(crate) lost_at: u64,
+    /// The size of the keyspaces when their history was last cut.
+    pub(crate) bytes_after_cut: usize,
 }
 
 impl Known {
@@ -66,6 +73,14 @@ impl State {
         if self.known.lacks.is_none() && revision > self.known.oldest {
             let from = std::mem::replace(&mut self.known.oldest, revision);
             self.volatile.compact(from, revision, Tombstones::Drop);
+            self.known.bytes_after_cut = self.volatile.bytes();
+        }
+    }
+
+    /// Bounds the history by its size: it is in memory, and compactions are minutes apart.
+    fn bound_volatile(&mut self) {
+        if self.volatile.bytes() > self.known.bytes_after_cut + GROWTH_BYTES {
+            self.forget_volatile(self.position.revision.saturating_sub(KEPT_REVISIONS));
         }
     }
 
@@ -147,6 +162,7 @@ impl Core {
         } else {
             self.install(revision, &changes);
             self.hub.publish(revision, changes);
+            self.state.write().bound_volatile();
         }
         Ok(revision)
     }

@@ -1,4 +1,5 @@
-//! Gives free heap memory and pages of program code back to the kernel once the process is idle.
+//! Gives free heap memory and pages of program code back to the kernel once the process is idle; heap memory also
+//! once a minute if it never is.
 //!
 //! At each page fault in the program's file the kernel maps the 64 KiB around it. Most of the code that
 //! starting a cluster touches never runs again, yet it stays resident: on an idle machine it is more than
@@ -8,8 +9,10 @@
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use rustix::mm::{Advice, madvise};
 use rustix::time::{ClockId, clock_gettime};
 use tokio_util::sync::CancellationToken;
@@ -23,22 +26,40 @@ const IDLE_CPU: Duration = Duration::from_millis(25);
 /// After this much CPU time, the process may have mapped enough new code pages for another release; after less, the
 /// page faults that follow a release cost more than it saves.
 const WORK: Duration = Duration::from_millis(50);
+/// Free heap memory is given back after so many intervals at the latest: a node whose pods work is never idle.
+const BUSY_INTERVALS: u32 = 12;
+/// How long a worker thread may be blocked while it waits for the others.
+const RENDEZVOUS: Duration = Duration::from_millis(5);
 
 /// Decides when pages are given back: when the process is idle and has used [`WORK`] of CPU time since the last
 /// release.
 #[derive(Debug, Default)]
 struct Release {
     worked: Duration,
+    busy_intervals: u32,
+}
+
+/// What is to be given back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    Nothing,
+    Heap,
+    HeapAndCode,
 }
 
 impl Release {
-    fn is_due(&mut self, used: Duration) -> bool {
+    fn due(&mut self, used: Duration) -> Due {
         self.worked += used;
-        let is_due = used < IDLE_CPU && self.worked >= WORK;
-        if is_due {
-            self.worked = Duration::ZERO;
+        if used < IDLE_CPU && self.worked >= WORK {
+            *self = Self::default();
+            return Due::HeapAndCode;
         }
-        is_due
+        self.busy_intervals += u32::from(used >= IDLE_CPU);
+        if self.busy_intervals < BUSY_INTERVALS {
+            return Due::Nothing;
+        }
+        self.busy_intervals = 0;
+        Due::Heap
     }
 }
 
@@ -55,14 +76,41 @@ async fn release_when_idle(shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        if release.is_due(cpu_time().saturating_sub(last)) {
-            // The allocator would keep what a burst of work has freed until the next one.
-            mimalloc::collect(true);
+        let due = release.due(cpu_time().saturating_sub(last));
+        if due != Due::Nothing {
+            // The allocator would keep what a burst of work has freed until the next one. Each thread owns its pages.
+            on_each_worker(|| mimalloc::collect(true), RENDEZVOUS).await;
+        }
+        if due == Due::HeapAndCode {
             release_code();
         }
         // The release itself is no work that calls for another one.
         last = cpu_time();
     }
+}
+
+/// Runs a function on each worker thread of the current runtime. Each task waits for the others, so that no worker
+/// takes two of them; a worker that is busy for longer than `patience` is left out.
+async fn on_each_worker(work: impl Fn() + Clone + Send + 'static, patience: Duration) {
+    let workers = tokio::runtime::Handle::current().metrics().num_workers();
+    let missing = Arc::new((Mutex::new(workers), Condvar::new()));
+    let task = || {
+        let (work, missing) = (work.clone(), Arc::clone(&missing));
+        async move {
+            let (missing, arrived) = &*missing;
+            let mut count = missing.lock();
+            *count -= 1;
+            arrived.notify_all();
+            arrived.wait_while_for(&mut count, |count| *count > 0, patience);
+            drop(count);
+            work();
+        }
+    };
+    // From another thread: the last task that a worker spawns itself cannot be stolen.
+    let tasks: Vec<_> = (0..workers).map(|_| task()).collect();
+    let spawned =
+        tokio::task::spawn_blocking(|| tasks.into_iter().map(sampan_util::spawn).collect::<Vec<_>>());
+    futures::future::join_all(spawned.await.unwrap_or_default()).await;
 }
 
 fn cpu_time() -> Duration {
@@ -152,8 +200,25 @@ Anonymous:             0 kB
     fn pages_are_released_once_after_work() {
         let mut release = Release::default();
         let used = [400, 10, 10, 300, 30, 10, 10, 24, 24].map(Duration::from_millis);
-        let due = used.map(|used| release.is_due(used));
+        let due = used.map(|used| release.due(used) == Due::HeapAndCode);
         assert_eq!(due, [false, true, false, false, false, true, false, false, true]);
+    }
+
+    #[test]
+    fn a_process_that_is_never_idle_releases_its_heap_once_a_minute() {
+        let mut release = Release::default();
+        let due = (1..=30).map(|interval| (interval, release.due(Duration::from_millis(400))));
+        let due: Vec<_> = due.filter(|(_, due)| *due != Due::Nothing).collect();
+        assert_eq!(due, [(12, Due::Heap), (24, Due::Heap)]);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    async fn every_worker_thread_takes_part() {
+        let threads = Arc::new(Mutex::new(std::collections::HashSet::new()));
+        let seen = Arc::clone(&threads);
+        let record = move || _ = seen.lock().insert(std::thread::current().id());
+        tokio::spawn(on_each_worker(record, Duration::from_secs(120))).await.unwrap();
+        assert_eq!(threads.lock().len(), 4);
     }
 
     #[test]

@@ -21,6 +21,8 @@ const RETRY: Duration = Duration::from_millis(500);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// After so many events the watchers get a turn, so that a burst does not overflow their queues.
 const BURST: usize = 128;
+/// The caches keep past events for one to two of these periods.
+const HISTORY_PERIOD: Duration = Duration::from_secs(60);
 
 /// Loaded caches, and the events that follow.
 pub(super) struct Feed {
@@ -57,11 +59,19 @@ impl Feed {
     /// Applies events until `shutdown`; when the watch breaks, everything is loaded anew.
     pub(super) async fn run(mut self, shutdown: CancellationToken) {
         let mut burst = 0;
+        let mut periods = tokio::time::interval(HISTORY_PERIOD);
+        periods.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut a_period_ago = 0;
         loop {
             let next = tokio::select! {
                 next = self.events.next() => next,
                 Some(joining) = self.newcomers.recv() => {
                     join(&self.caches, joining).await;
+                    continue;
+                }
+                _ = periods.tick() => {
+                    let old = std::mem::replace(&mut a_period_ago, self.caches.progress());
+                    self.caches.places().values().for_each(|cacher| cacher.forget_history(old));
                     continue;
                 }
                 () = shutdown.cancelled() => return,

@@ -16,8 +16,10 @@ use crate::strategy::Strategy;
 
 /// At most so many past events are kept,
 const HISTORY_EVENTS: usize = 1024;
-/// and at most so many bytes of them.
-const HISTORY_BYTES: usize = 4 << 20;
+/// and at most so many bytes of them, unpacked. Watches from older revisions are served from the store's history.
+const HISTORY_BYTES: usize = 1 << 20;
+/// So many past events are kept however old: after a long outage, a watch of a quiet resource then needs no new list.
+const HISTORY_FLOOR: usize = 16;
 
 /// One change of one object.
 #[derive(Debug)]
@@ -103,6 +105,13 @@ impl Cacher {
     /// The revision at which an object last changed, as far as this cache knows.
     pub(crate) fn changed(&self) -> u64 {
         self.state.lock().newest
+    }
+
+    /// Returns when an object has changed after a revision, or the feed has stopped.
+    pub(crate) async fn changed_after(&self, revision: u64) {
+        // Not `wait_for`: it would hold the channel's lock while `changed` takes the state's.
+        let mut progress = self.progress.clone();
+        while self.changed() <= revision && progress.changed().await.is_ok() {}
     }
 
     /// One object as the cache has it.
@@ -203,6 +212,17 @@ impl Cacher {
         state.watchers.clear();
     }
 
+    /// Drops the past events up to a revision, and frees their memory.
+    pub(super) fn forget_history(&self, revision: u64) {
+        let mut state = self.state.lock();
+        while state.history.len() > HISTORY_FLOOR
+            && state.history.front().is_some_and(|event| event.revision <= revision)
+        {
+            state.forget_oldest();
+        }
+        state.history.shrink_to_fit();
+    }
+
     /// Applies changes in order, and hands them to the watchers that want them.
     pub(super) fn apply(&self, changes: Vec<Change>) {
         let mut state = self.state.lock();
@@ -255,7 +275,12 @@ impl State {
         self.history_bytes += event.size();
         self.history.push_back(event);
         while self.history.len() > HISTORY_EVENTS || self.history_bytes > HISTORY_BYTES {
-            let Some(gone) = self.history.pop_front() else { break };
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some(gone) = self.history.pop_front() {
             self.history_bytes -= gone.size();
             self.oldest = gone.revision;
         }
@@ -265,4 +290,27 @@ impl State {
 /// 410: what happened since is no longer known.
 fn too_old(requested: u64, oldest: u64) -> Status {
     Status::expired(format!("too old resource version: {requested} ({oldest})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::{self, Settings};
+
+    #[test]
+    fn old_history_is_dropped_except_for_the_newest_events() {
+        let mut kinds = kinds::all(&Settings::default()).into_iter();
+        let (_, strategy) = kinds.find(|(resource, _)| resource.plural == "configmaps").unwrap();
+        let cacher = Arc::new(Cacher::new(strategy, watch::channel(100).1));
+        let object =
+            || Object::new(cacher.strategy(), "default/a", &serde_json::json!({"metadata": {"name": "a"}}));
+        cacher.apply((1..=100).map(|revision| Change::Put(object().at(revision))).collect());
+        let resumes = |revision| cacher.subscribe(Selection::default(), Start::After(revision)).is_ok();
+        for (forgotten, oldest) in [(50, 50), (100, 84)] {
+            assert!(resumes(oldest - 1));
+            cacher.forget_history(forgotten);
+            assert!(resumes(oldest) && !resumes(oldest - 1), "{forgotten}");
+        }
+        assert!(cacher.state.lock().history.capacity() < 2 * HISTORY_FLOOR);
+    }
 }

@@ -47,8 +47,7 @@ async fn measured(state: Arc<ServerState>, caller: Caller, request: Request<Body
     let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
     let id = request_id(&request);
     let head = request.method() == http::Method::HEAD;
-    let catalog = state.catalog();
-    let running = metrics::Running::begin(&catalog.scheme, &info, &query, request.headers());
+    let running = metrics::Running::begin(&state, &info, &query, request.headers());
     let work = Box::pin(chain(state, caller, request, info, query, id.clone()));
     let mut response = match AssertUnwindSafe(work).catch_unwind().await {
         Ok(response) => response,

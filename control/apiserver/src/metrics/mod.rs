@@ -1,22 +1,27 @@
-//! Metrics: one recorder for the process, rendered as Prometheus text.
+//! Metrics, rendered as Prometheus text: one recorder for the process, and each server's own series of resources.
 
-use std::sync::OnceLock;
+mod requests;
+
+use std::fmt::{self, Write as _};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
-use metrics::{Gauge, Label, counter, gauge, histogram};
+use metrics::{Gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use sampan_api::scheme::{Scheme, Verb};
+use parking_lot::Mutex;
+use sampan_api::scheme::Verb;
 use sampan_store::Storage;
 
 use crate::body::Body;
+use crate::catalog::Catalog;
 use crate::request::{Query, RequestInfo};
 use crate::state::ServerState;
+pub(crate) use requests::RequestMetrics;
+use requests::{Labels, Series};
 
-const REQUESTS: &str = "apiserver_request_total";
-const LATENCY: &str = "apiserver_request_duration_seconds";
 const BUCKETS: &[f64] = &[0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
 /// How often samples are folded into their buckets between scrapes.
 const UPKEEP: Duration = Duration::from_secs(30);
@@ -50,77 +55,94 @@ pub(crate) fn render(state: &ServerState) -> String {
     let float = |value: u64| value as f64;
     gauge!("sampan_store_revision").set(float(state.storage.revision().0));
     gauge!("sampan_watch_cache_revision").set(float(state.caches.progress()));
-    for registry in state.catalog().registries() {
-        let (objects, watchers) = registry.cacher().counts();
-        let resource = registry.resource();
-        let labels = [("group", resource.group.clone()), ("resource", resource.plural.clone())];
-        gauge!("apiserver_resource_objects", &labels).set(float(objects as u64));
-        gauge!("apiserver_storage_objects", "resource" => resource.qualified()).set(float(objects as u64));
-        gauge!("apiserver_registered_watchers", &labels).set(float(watchers as u64));
-    }
     let mut text = handle().map(PrometheusHandle::render).unwrap_or_default();
+    let catalog = state.catalog();
+    // A request that began with an older catalog may have added a series since its resource was removed.
+    state.requests.retain(&catalog.scheme);
+    // Writing to a string cannot fail.
+    let _ = state.requests.render(&mut text).and_then(|()| render_resources(&catalog, &mut text));
     if let Some(figures) = &state.figures {
         text.push_str(&figures());
     }
     text
 }
 
-/// A request that is being served, with the labels that Kubernetes gives it. Only names that we serve become labels,
-/// so that no client can make up new ones.
-pub(crate) struct Running {
-    labels: Vec<Label>,
-    begun: Instant,
-    long_running: bool,
-    counted: Counted,
+/// Appends the numbers of objects and watchers of each resource.
+fn render_resources(catalog: &Catalog, out: &mut String) -> fmt::Result {
+    let [mut cached, mut stored, mut watching] = [const { String::new() }; 3];
+    for registry in catalog.registries() {
+        let (objects, watchers) = registry.cacher().counts();
+        let resource = registry.resource();
+        let labels = format!(r#"group="{}",resource="{}""#, resource.group, resource.plural);
+        writeln!(cached, "apiserver_resource_objects{{{labels}}} {objects}")?;
+        writeln!(stored, r#"apiserver_storage_objects{{resource="{}"}} {objects}"#, resource.qualified())?;
+        writeln!(watching, "apiserver_registered_watchers{{{labels}}} {watchers}")?;
+    }
+    writeln!(out, "# TYPE apiserver_resource_objects gauge\n{cached}")?;
+    writeln!(out, "# TYPE apiserver_storage_objects gauge\n{stored}")?;
+    writeln!(out, "# TYPE apiserver_registered_watchers gauge\n{watching}")
 }
 
-/// Counts as one in a gauge until it is dropped.
-struct Counted(Gauge);
+/// A request that is being served, with the labels that Kubernetes gives it. Only names that we serve become labels,
+/// so that no client can make up new ones. It counts as running until it is dropped.
+pub(crate) struct Running {
+    series: Arc<Mutex<Series>>,
+    begun: Instant,
+    /// The gauge that counts it; `None` for a long-running request, which its series counts.
+    in_flight: Option<Gauge>,
+}
 
-impl Drop for Counted {
+impl Drop for Running {
     fn drop(&mut self) {
-        self.0.decrement(1);
+        match &self.in_flight {
+            Some(gauge) => gauge.decrement(1),
+            None => self.series.lock().running -= 1,
+        }
     }
 }
 
 impl Running {
     /// Counts a request as running.
-    pub(crate) fn begin(scheme: &Scheme, info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Self {
+    pub(crate) fn begin(state: &ServerState, info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Self {
         let long_running = info.is_long_running(query);
         let verb = if long_running && info.verb != "watch" { "CONNECT" } else { verb(info, headers) };
-        let resource = scheme.by_gvr(&info.group, &info.version, &info.resource);
-        let subresource = resource.and_then(|r| r.subresource(&info.subresource)).map(|s| s.name.clone());
-        let mut labels = vec![
-            Label::new("component", resource.map_or("", |_| "apiserver")),
-            Label::new("group", resource.map(|r| r.group.clone()).unwrap_or_default()),
-            Label::new("resource", resource.map(|r| r.plural.clone()).unwrap_or_default()),
-            Label::new("scope", resource.map_or("", |_| scope(info))),
-            Label::new("subresource", subresource.unwrap_or_default()),
-            Label::new("verb", verb),
-            Label::new("version", resource.map(|r| r.version.clone()).unwrap_or_default()),
-        ];
-        let gauge = match verb {
-            _ if long_running => gauge!("apiserver_longrunning_requests", labels.clone()),
-            "GET" | "LIST" => gauge!("apiserver_current_inflight_requests", "request_kind" => "readOnly"),
-            _ => gauge!("apiserver_current_inflight_requests", "request_kind" => "mutating"),
+        let dry_run = (!long_running).then(|| query.get("dryRun").map_or("", |_| "All"));
+        let labels = match state.catalog().scheme.by_gvr(&info.group, &info.version, &info.resource) {
+            Some(resource) => Labels {
+                group: resource.group.clone(),
+                resource: resource.plural.clone(),
+                version: resource.version.clone(),
+                subresource: resource
+                    .subresource(&info.subresource)
+                    .map(|s| s.name.clone())
+                    .unwrap_or_default(),
+                scope: scope(info),
+                verb,
+                dry_run,
+            },
+            None => Labels { verb, dry_run, ..Labels::default() },
         };
-        gauge.increment(1);
-        labels.insert(1, Label::new("dry_run", query.get("dryRun").map_or("", |_| "All")));
-        Self { labels, begun: Instant::now(), long_running, counted: Counted(gauge) }
+        let series = state.requests.series(labels);
+        let kind = if matches!(verb, "GET" | "LIST") { "readOnly" } else { "mutating" };
+        let in_flight =
+            (!long_running).then(|| gauge!("apiserver_current_inflight_requests", "request_kind" => kind));
+        match &in_flight {
+            Some(gauge) => gauge.increment(1),
+            None => series.lock().running += 1,
+        }
+        Self { series, begun: Instant::now(), in_flight }
     }
 
     /// Counts the answer. A long-running request goes on until its body is dropped.
     pub(crate) fn answered(self, response: Response<Body>) -> Response<Body> {
-        let Self { labels, begun, long_running, counted } = self;
-        let code = Label::new("code", response.status().as_u16().to_string());
-        counter!(REQUESTS, [std::slice::from_ref(&code), &labels].concat()).increment(1);
-        if !long_running {
-            histogram!(LATENCY, labels).record(begun.elapsed());
+        self.series.lock().count_response(response.status().as_u16());
+        if self.in_flight.is_some() {
+            self.series.lock().record_duration(self.begun.elapsed());
             return response;
         }
         response.map(|body| {
             Body::new(body.map_err(move |error| {
-                let _owned_by_the_body = &counted;
+                let _owned_by_the_body = &self;
                 error
             }))
         })

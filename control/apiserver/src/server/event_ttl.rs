@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
-use sampan_store::{Compare, KeyValue, Op, RangeRequest, Storage, StorageError, Txn};
+use sampan_store::{Compare, Op, RangeRequest, Revision, Storage, StorageError, Txn};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
-const PREFIX: &[u8] = b"/registry/core/events/";
+pub(super) const PREFIX: &[u8] = b"/registry/core/events/";
 const TTL: SignedDuration = SignedDuration::from_hours(1);
 const PERIOD: Duration = Duration::from_secs(60);
 /// Events read at a time.
@@ -64,7 +64,7 @@ async fn sweep(storage: &dyn Storage, now: Timestamp) -> Result<usize, StorageEr
         // The key after the last one.
         start = [&last.key[..], b"\0"].concat().into();
         for kv in page.kvs.iter().filter(|kv| has_expired(&kv.value, now)) {
-            removed += usize::from(storage.txn(removal(kv)).await?.succeeded);
+            removed += usize::from(storage.txn(removal(kv.key.clone(), kv.mod_revision)).await?.succeeded);
         }
         if !page.more {
             return Ok(removed);
@@ -72,11 +72,12 @@ async fn sweep(storage: &dyn Storage, now: Timestamp) -> Result<usize, StorageEr
     }
 }
 
-fn removal(kv: &KeyValue) -> Txn {
+/// Deletes an event unless it has changed since a revision.
+pub(super) fn removal(key: Bytes, revision: Revision) -> Txn {
     Txn {
         // One that is seen again meanwhile stays.
-        compares: vec![Compare::ModRevision { key: kv.key.clone(), revision: kv.mod_revision }],
-        success: vec![Op::Delete { key: kv.key.clone(), end: None }],
+        compares: vec![Compare::ModRevision { key: key.clone(), revision }],
+        success: vec![Op::Delete { key, end: None }],
         failure: Vec::new(),
     }
 }

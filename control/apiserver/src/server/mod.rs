@@ -3,6 +3,7 @@
 
 mod batched;
 mod bootstrap;
+mod event_limit;
 mod event_ttl;
 mod listener;
 mod local;
@@ -238,6 +239,7 @@ impl ApiServer {
                 audit,
                 nodes,
                 documents: Documents::default(),
+                requests: metrics::RequestMetrics::default(),
                 figures: config.figures,
                 revocations,
                 extension,
@@ -247,6 +249,13 @@ impl ApiServer {
             });
             metrics::start(shutdown.clone());
             if mode == Mode::Primary {
+                let caches = Arc::clone(&state.caches);
+                sampan_util::spawn(event_limit::run(
+                    Arc::clone(&storage),
+                    caches,
+                    leading.clone(),
+                    shutdown.clone(),
+                ));
                 sampan_util::spawn(event_ttl::run(storage, leading.clone(), shutdown));
                 definitions::start(&state, leading.clone()).await;
                 bootstrap::run(&state, &config.service_ranges)

@@ -112,6 +112,8 @@ async fn a_resource_is_served_from_its_definition_to_the_definitions_end() {
     assert_eq!(list["resources"][0]["shortNames"], json!(["wd"]));
     let aggregated = c.get_as("/apis", AGGREGATED).await.expect(200).to_string();
     assert!(aggregated.contains("\"widgets\""), "{aggregated}");
+    let has_metrics = async || String::from_utf8_lossy(&c.get("/metrics").await.text).contains("widgets");
+    assert!(has_metrics().await);
 
     let before = c.get(DEFINITIONS).await.expect(200)["metadata"]["resourceVersion"].clone();
     let since = format!("{DEFINITIONS}?watch=true&resourceVersion={}", before.as_str().unwrap());
@@ -123,6 +125,7 @@ async fn a_resource_is_served_from_its_definition_to_the_definitions_end() {
     c.get(WIDGETS).await.refusal(404, "NotFound");
     c.get("/apis/example.com").await.refusal(404, "NotFound");
     assert_eq!(c.get("/openapi/v3").await.expect(200), index);
+    assert!(!has_metrics().await);
 }
 
 #[tokio::test]

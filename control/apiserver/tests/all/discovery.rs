@@ -89,6 +89,8 @@ async fn health_is_reported_as_one_word_or_check_by_check() {
 async fn requests_are_counted() {
     let c = cluster().await;
     c.get("/api/v1/nodes").await.expect(200);
+    let _watch = c.watch("/api/v1/nodes?watch=true").await;
+    drop(c.watch("/api/v1/nodes?watch=true").await);
     let text = String::from_utf8(c.get("/metrics").await.text.to_vec()).unwrap();
     assert!(text.contains("apiserver_request_total{"), "{text}");
     assert!(text.contains("apiserver_request_duration_seconds_bucket"), "{text}");
@@ -97,6 +99,7 @@ async fn requests_are_counted() {
     );
     for part in [
         "sampan_store_revision",
+        r#"longrunning_requests{component="apiserver",group="",resource="nodes",scope="cluster",subresource="",verb="WATCH",version="v1"} 1"#,
         r#"resource="nodes",scope="cluster",subresource="",verb="LIST",version="v1""#,
         r#"apiserver_current_inflight_requests{request_kind="readOnly"}"#,
         r#"apiserver_storage_objects{resource="deployments.apps"}"#,

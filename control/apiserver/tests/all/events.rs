@@ -74,3 +74,19 @@ async fn events_are_selected_by_what_they_are_about() {
         assert_eq!(names(&c.get(&path).await.expect(200)), expected, "{path}");
     }
 }
+
+#[tokio::test]
+async fn beyond_the_limit_the_events_that_were_seen_longest_ago_are_deleted() {
+    let c = cluster().await;
+    c.service_account().await;
+    c.pod("p").await;
+    for number in 0..1005 {
+        c.post(CORE, &core_event(&format!("e{number}"), "p")).await.expect(201);
+    }
+    let seen_again = c.patch(&format!("{CORE}/e0"), "merge-patch", &json!({"count": 4})).await.expect(200);
+    let since = seen_again["metadata"]["resourceVersion"].as_str().unwrap();
+    let mut watch = c.watch(&format!("{CORE}?watch=true&resourceVersion={since}")).await;
+    c.post(CORE, &core_event("last", "p")).await.expect(201);
+    assert_eq!([watch.brief().await, watch.brief().await], ["ADDED last", "DELETED e1"]);
+    assert_eq!(names(&c.get(CORE).await.expect(200)).len(), 1005);
+}

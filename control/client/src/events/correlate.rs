@@ -1,7 +1,9 @@
 //! Which occurrences become new events, which raise the count of an old one, and which are
-//! dropped. Pure: time comes in with the occurrence. The rules and figures are client-go's.
+//! dropped. Pure: time comes in with the occurrence. The rules and figures are client-go's, except that
+//! entries expire. Objects and messages are remembered by their hashes: most never occur again.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -10,6 +12,8 @@ use super::EventType;
 
 /// Keys remembered at most; the oldest go first.
 const REMEMBERED: usize = 4096;
+/// A key is forgotten when it has not occurred for this long: longer than the longest back-off and [`SIMILAR_INTERVAL`].
+const EXPIRY: SignedDuration = SignedDuration::from_mins(15);
 /// So many different messages of one reason within the interval are folded into one event.
 const SIMILAR_LIMIT: usize = 10;
 const SIMILAR_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
@@ -38,20 +42,8 @@ pub(super) enum Decision {
     Repeat { name: String, message: String, count: i32 },
 }
 
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct ObjectKey {
-    uid: String,
-    namespace: String,
-    name: String,
-    field_path: String,
-    kind: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct SimilarKey(ObjectKey, EventType, String);
-
 struct Similar {
-    messages: HashSet<String>,
+    messages: Vec<u64>,
     last: Timestamp,
 }
 
@@ -69,9 +61,10 @@ struct Bucket {
 /// Remembers what was recorded before.
 #[derive(Default)]
 pub(super) struct Correlator {
-    similar: HashMap<SimilarKey, Similar>,
-    written: HashMap<(SimilarKey, String), Written>,
-    buckets: HashMap<ObjectKey, Bucket>,
+    hasher: RandomState,
+    similar: HashMap<u64, Similar>,
+    written: HashMap<u64, Written>,
+    buckets: HashMap<u64, Bucket>,
 }
 
 impl Correlator {
@@ -81,7 +74,7 @@ impl Correlator {
         if !self.take_token(occurrence) {
             return Decision::Drop;
         }
-        let key = (similar_key(occurrence), self.identity(occurrence, &message));
+        let key = self.event_key(occurrence);
         match self.written.get_mut(&key) {
             Some(written) => {
                 written.count = written.count.saturating_add(1);
@@ -94,31 +87,45 @@ impl Correlator {
 
     /// Remembers the event that an occurrence became.
     pub(super) fn created(&mut self, occurrence: &Occurrence, name: String) {
-        let message = self.folded_message(occurrence);
-        let key = (similar_key(occurrence), self.identity(occurrence, &message));
+        let key = self.event_key(occurrence);
         forget_oldest(&mut self.written, |w| w.last);
         self.written.insert(key, Written { name, count: 1, last: occurrence.at });
+    }
+
+    /// Whether nothing is remembered.
+    pub(super) fn is_empty(&self) -> bool {
+        self.similar.is_empty() && self.written.is_empty() && self.buckets.is_empty()
+    }
+
+    /// Forgets the keys that have expired, and frees their memory.
+    pub(super) fn expire(&mut self, now: Timestamp) {
+        fn expire<V>(map: &mut HashMap<u64, V>, now: Timestamp, last: impl Fn(&V) -> Timestamp) {
+            map.retain(|_, value| now.duration_since(last(value)).abs() < EXPIRY);
+            map.shrink_to_fit();
+        }
+        expire(&mut self.similar, now, |similar| similar.last);
+        expire(&mut self.buckets, now, |bucket| bucket.last);
+        expire(&mut self.written, now, |written| written.last);
     }
 
     /// Counts the different messages of one reason; returns the message to write.
     fn fold(&mut self, occurrence: &Occurrence) -> String {
         forget_oldest(&mut self.similar, |s| s.last);
-        let entry = self
-            .similar
-            .entry(similar_key(occurrence))
-            .or_insert_with(|| Similar { messages: HashSet::new(), last: occurrence.at });
+        let (key, message) = (self.similar_key(occurrence), self.hasher.hash_one(&occurrence.message));
+        let entry =
+            self.similar.entry(key).or_insert_with(|| Similar { messages: Vec::new(), last: occurrence.at });
         if occurrence.at.duration_since(entry.last) > SIMILAR_INTERVAL {
             entry.messages.clear();
         }
         entry.last = occurrence.at;
-        if entry.messages.len() < SIMILAR_LIMIT {
-            entry.messages.insert(occurrence.message.clone());
+        if entry.messages.len() < SIMILAR_LIMIT && !entry.messages.contains(&message) {
+            entry.messages.push(message);
         }
         self.folded_message(occurrence)
     }
 
     fn is_folded(&self, occurrence: &Occurrence) -> bool {
-        self.similar.get(&similar_key(occurrence)).is_some_and(|s| s.messages.len() >= SIMILAR_LIMIT)
+        self.similar.get(&self.similar_key(occurrence)).is_some_and(|s| s.messages.len() >= SIMILAR_LIMIT)
     }
 
     fn folded_message(&self, occurrence: &Occurrence) -> String {
@@ -130,16 +137,24 @@ impl Correlator {
     }
 
     /// What makes two occurrences the same event: the message, unless they are folded.
-    fn identity(&self, occurrence: &Occurrence, message: &str) -> String {
-        if self.is_folded(occurrence) { String::new() } else { message.to_owned() }
+    fn event_key(&self, occurrence: &Occurrence) -> u64 {
+        let message = (!self.is_folded(occurrence)).then_some(&occurrence.message);
+        self.hasher.hash_one((self.similar_key(occurrence), message))
+    }
+
+    fn similar_key(&self, occurrence: &Occurrence) -> u64 {
+        self.hasher.hash_one((self.object_key(&occurrence.object), occurrence.kind, &occurrence.reason))
+    }
+
+    fn object_key(&self, object: &ObjectReference) -> u64 {
+        let parts = [&object.uid, &object.namespace, &object.name, &object.field_path, &object.kind];
+        self.hasher.hash_one(parts.map(|part| part.as_deref().unwrap_or_default()))
     }
 
     fn take_token(&mut self, occurrence: &Occurrence) -> bool {
         forget_oldest(&mut self.buckets, |b| b.last);
-        let bucket = self
-            .buckets
-            .entry(object_key(&occurrence.object))
-            .or_insert(Bucket { tokens: BURST, last: occurrence.at });
+        let key = self.object_key(&occurrence.object);
+        let bucket = self.buckets.entry(key).or_insert(Bucket { tokens: BURST, last: occurrence.at });
         let passed = occurrence.at.duration_since(bucket.last).as_secs_f64().max(0.0);
         bucket.tokens = (bucket.tokens + passed / REFILL_SECONDS).min(BURST);
         bucket.last = occurrence.at;
@@ -149,21 +164,6 @@ impl Correlator {
         bucket.tokens -= 1.0;
         true
     }
-}
-
-fn object_key(object: &ObjectReference) -> ObjectKey {
-    let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    ObjectKey {
-        uid: text(&object.uid),
-        namespace: text(&object.namespace),
-        name: text(&object.name),
-        field_path: text(&object.field_path),
-        kind: text(&object.kind),
-    }
-}
-
-fn similar_key(occurrence: &Occurrence) -> SimilarKey {
-    SimilarKey(object_key(&occurrence.object), occurrence.kind, occurrence.reason.clone())
 }
 
 /// Keeps a map within bounds: when full, the older half goes.
@@ -213,6 +213,17 @@ mod tests {
             assert_eq!(record(&mut correlator, "m", second), expected);
         }
         assert_eq!(record(&mut correlator, "other", 4), Decision::Create { message: "other".into() });
+    }
+
+    #[test]
+    fn what_has_not_occurred_for_a_while_is_forgotten() {
+        let mut correlator = Correlator::default();
+        record(&mut correlator, "m", 0);
+        correlator.expire(Timestamp::from_second(600).unwrap());
+        assert!(matches!(record(&mut correlator, "m", 600), Decision::Repeat { count: 2, .. }));
+        correlator.expire(Timestamp::from_second(1500).unwrap());
+        assert!(correlator.is_empty());
+        assert_eq!(correlator.written.capacity(), 0);
     }
 
     #[test]

@@ -242,3 +242,14 @@ async fn a_leader_of_an_older_group_treats_its_own_keys_as_complete() {
     assert_eq!(keys(all(&to).await), ["/v/b"]);
     assert!(!refuses(&to).await);
 }
+
+#[tokio::test]
+async fn history_in_memory_is_bounded_between_compactions() {
+    let (machine, _, _dirs) = two().await;
+    for at in 1..=10_000 {
+        machine.apply(id(at), &put(&machine, "/v/a", &noise(at, 400))).unwrap();
+    }
+    let records = machine.shared.core.state.read().volatile.len();
+    assert!(records < 4000, "{records}");
+    assert!(watch(&machine, "/v/", machine.revision().0 - 2000).is_ok(), "a watcher may lag");
+}
