@@ -28,6 +28,8 @@ const IDLE_CPU: Duration = Duration::from_millis(25);
 const WORK: Duration = Duration::from_millis(50);
 /// Free heap memory is given back after so many intervals at the latest: a node whose pods work is never idle.
 const BUSY_INTERVALS: u32 = 12;
+/// With at most so many bytes of memory, saving it matters more than the allocator's speed.
+const SMALL_MACHINE: u64 = 1 << 30;
 /// How long a worker thread may be blocked while it waits for the others.
 const RENDEZVOUS: Duration = Duration::from_millis(5);
 
@@ -60,6 +62,14 @@ impl Release {
         }
         self.busy_intervals = 0;
         Due::Heap
+    }
+}
+
+/// On a small machine, makes the allocator return each page as soon as it is free, at the cost of page faults. With its
+/// usual delay it reuses resident pages for a few small blocks, and then cannot return the rest of them.
+pub(crate) fn configure_allocator() {
+    if (1..=SMALL_MACHINE).contains(&sampan_resources::memory().total) {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     }
 }
 

@@ -49,6 +49,7 @@ pub fn main() -> ExitCode {
     if let Some(code) = run_child_process() {
         return code;
     }
+    idle_memory::configure_allocator();
     match args::parse(std::env::args_os().collect()).and_then(commands::run) {
         Ok(code) => code,
         Err(error) => {

@@ -106,6 +106,11 @@ impl Paths {
         Ok(())
     }
 
+    /// Removes the node's directory in the tmpfs, which would outlive a deleted data directory.
+    pub fn remove_memory(&self) -> std::io::Result<()> {
+        self.memory.as_deref().map_or(Ok(()), remove_tree)
+    }
+
     /// Removes a pod's volumes and the copies of its `subPath` mounts. The content of hostPath volumes
     /// is elsewhere and is kept.
     pub fn remove_volumes(&self, uid: &str) -> std::io::Result<()> {

@@ -24,6 +24,15 @@ struct TestNode {
     stop: CancellationToken,
 }
 
+/// A node's temporary data directory. Its volumes in the machine's tmpfs are removed with it.
+struct DataDir(tempfile::TempDir);
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        drop(sampan_kubelet::paths::Paths::new(&self.0.path().join("kubelet")).remove_memory());
+    }
+}
+
 impl TestNode {
     async fn start(authority: &Authority, dir: &Path, seeds: Vec<String>, runtime: Arc<FakeRuntime>) -> Self {
         let agent = agent(authority, &dir.join("agent"), seeds).await;
@@ -73,8 +82,8 @@ async fn losing_every_server_leaves_pods_running_and_nothing_restarts() {
     let [mut one] = servers(&authority, ["one"]).await;
     set_servers(&[&one], Some(&one));
     furnish(&one.admin()).await;
-    let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::start(&authority, dir.path(), vec![one.address()], FakeRuntime::new()).await;
+    let dir = DataDir(tempfile::tempdir().unwrap());
+    let node = TestNode::start(&authority, dir.0.path(), vec![one.address()], FakeRuntime::new()).await;
     let made = pod(&one.admin(), "p", &["run"]).await;
     let pods: Api<Pod> = Api::namespaced(one.admin(), "default");
     node.until(&pods, "p", "the pod runs", |pod| phase(pod) == "Running").await;
@@ -117,8 +126,8 @@ async fn a_node_that_boots_without_servers_starts_its_pods_and_reports_later() {
     let [mut one] = servers(&authority, ["one"]).await;
     set_servers(&[&one], Some(&one));
     furnish(&one.admin()).await;
-    let dir = tempfile::tempdir().unwrap();
-    let first = TestNode::start(&authority, dir.path(), vec![one.address()], FakeRuntime::new()).await;
+    let dir = DataDir(tempfile::tempdir().unwrap());
+    let first = TestNode::start(&authority, dir.0.path(), vec![one.address()], FakeRuntime::new()).await;
     let pods: Api<Pod> = Api::namespaced(one.admin(), "default");
     let mut uids = Vec::new();
     for name in ["stays", "changes", "goes"] {
@@ -133,7 +142,7 @@ async fn a_node_that_boots_without_servers_starts_its_pods_and_reports_later() {
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     pods.patch("changes", &PatchParams::default(), &Patch::Merge(&label)).await.unwrap();
 
-    let second = TestNode::start(&authority, dir.path(), vec![one.address()], runtime).await;
+    let second = TestNode::start(&authority, dir.0.path(), vec![one.address()], runtime).await;
     let own: Api<Pod> = Api::namespaced(second.agent.client(), "default");
     for (name, uid) in ["stays", "changes", "goes"].iter().zip(&uids) {
         let found = second
@@ -150,7 +159,7 @@ async fn a_node_that_boots_without_servers_starts_its_pods_and_reports_later() {
     let key = keys.iter().find(|mount| mount.container_path == "/k").unwrap().host_path.join("k");
     assert_eq!(std::fs::read_to_string(key).unwrap(), "a well kept secret");
     assert_eq!(restarts(&pods.get("stays").await.unwrap()), 0, "the server does not know yet");
-    for entry in std::fs::read_dir(dir.path().join("agent")).unwrap() {
+    for entry in std::fs::read_dir(dir.0.path().join("agent")).unwrap() {
         let path = entry.unwrap().path();
         let bytes = std::fs::read(&path).unwrap_or_default();
         for text in ["a well kept secret", "YSB3ZWxsIGtlcHQgc2VjcmV0", "plain text"] {
@@ -160,7 +169,7 @@ async fn a_node_that_boots_without_servers_starts_its_pods_and_reports_later() {
 
     // A third start without a server: the changes of the second run are not lost.
     let runtime = second.crash().await;
-    let second = TestNode::start(&authority, dir.path(), vec![one.address()], runtime).await;
+    let second = TestNode::start(&authority, dir.0.path(), vec![one.address()], runtime).await;
     let own: Api<Pod> = Api::namespaced(second.agent.client(), "default");
     for name in ["stays", "changes", "goes"] {
         second
@@ -194,8 +203,8 @@ async fn a_node_whose_object_was_deleted_meanwhile_registers_again() {
     let authority = Authority::new();
     let [mut one] = servers(&authority, ["one"]).await;
     set_servers(&[&one], Some(&one));
-    let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::start(&authority, dir.path(), vec![one.address()], FakeRuntime::new()).await;
+    let dir = DataDir(tempfile::tempdir().unwrap());
+    let node = TestNode::start(&authority, dir.0.path(), vec![one.address()], FakeRuntime::new()).await;
     let nodes: Api<Node> = Api::all(one.admin());
     let first = eventually("it registers", || async { nodes.get("n1").await.ok() }).await;
     one.vanish().await;

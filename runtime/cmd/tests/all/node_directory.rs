@@ -47,9 +47,7 @@ impl NodeDirectory {
 impl Drop for NodeDirectory {
     /// Removes the node's volumes from the machine's tmpfs.
     fn drop(&mut self) {
-        if let Some(pods) = Paths::new(&self.data_dir().join("kubelet")).memory_pods() {
-            drop(std::fs::remove_dir_all(pods.parent().unwrap()));
-        }
+        drop(Paths::new(&self.data_dir().join("kubelet")).remove_memory());
     }
 }
 

@@ -22,7 +22,7 @@ pub struct TestNode {
     pub runtime: Arc<FakeRuntime>,
     pub images: Arc<FakeImages>,
     pub kubelet: Arc<Kubelet>,
-    pub dir: Arc<tempfile::TempDir>,
+    pub dir: Arc<DataDir>,
     stop: CancellationToken,
     task: tokio::task::JoinHandle<()>,
 }
@@ -33,14 +33,14 @@ impl TestNode {
     }
 
     pub async fn start_with(adjust: impl FnOnce(&mut Config)) -> Self {
-        let dir = Arc::new(tempfile::tempdir().unwrap());
+        let dir = Arc::new(DataDir::new());
         Self::launch(FakeApi::new(), FakeRuntime::new(), dir, adjust).await
     }
 
     async fn launch(
         api: Arc<FakeApi>,
         runtime: Arc<FakeRuntime>,
-        dir: Arc<tempfile::TempDir>,
+        dir: Arc<DataDir>,
         adjust: impl FnOnce(&mut Config),
     ) -> Self {
         let range = RangeConfig { addressing: Addressing::Loopback, max_pods: 400, ..Default::default() };
@@ -62,20 +62,20 @@ impl TestNode {
     }
 
     /// Stops the agent gracefully.
-    pub async fn stop(self) -> (Arc<FakeApi>, Arc<FakeRuntime>, Arc<tempfile::TempDir>) {
+    pub async fn stop(self) -> (Arc<FakeApi>, Arc<FakeRuntime>, Arc<DataDir>) {
         self.stop.cancel();
         tokio::time::timeout(TEST_TIMEOUT, self.task).await.expect("it stops").unwrap();
         (self.api, self.runtime, self.dir)
     }
 
     /// Starts a new agent where an earlier one stopped.
-    pub async fn start_again(held: (Arc<FakeApi>, Arc<FakeRuntime>, Arc<tempfile::TempDir>)) -> Self {
+    pub async fn start_again(held: (Arc<FakeApi>, Arc<FakeRuntime>, Arc<DataDir>)) -> Self {
         Self::launch_again(held, |_| {}).await
     }
 
     /// The same with another configuration.
     pub async fn launch_again(
-        (api, runtime, dir): (Arc<FakeApi>, Arc<FakeRuntime>, Arc<tempfile::TempDir>),
+        (api, runtime, dir): (Arc<FakeApi>, Arc<FakeRuntime>, Arc<DataDir>),
         adjust: impl FnOnce(&mut Config),
     ) -> Self {
         Self::launch(api, runtime.after_crash(), dir, adjust).await
@@ -194,5 +194,24 @@ pub async fn eventually<T>(what: &str, look: impl Fn() -> Option<T>, otherwise: 
         }
         assert!(begun.elapsed() < TEST_TIMEOUT, "timed out waiting for {what}: {}", otherwise());
         tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// A node's temporary data directory. Its volumes in the machine's tmpfs are removed with it.
+pub struct DataDir(tempfile::TempDir);
+
+impl DataDir {
+    pub fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    pub fn path(&self) -> &std::path::Path {
+        self.0.path()
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        drop(sampan_kubelet::paths::Paths::new(self.path()).remove_memory());
     }
 }

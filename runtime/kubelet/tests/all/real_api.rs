@@ -20,7 +20,7 @@ struct Cluster {
     client: kube::Client,
     runtime: Arc<FakeRuntime>,
     pods: Api<Pod>,
-    _dir: tempfile::TempDir,
+    _dir: crate::harness::DataDir,
     _stop: tokio_util::sync::DropGuard,
 }
 
@@ -40,7 +40,7 @@ impl Cluster {
         maps.create(&PostParams::default(), &serde_json::from_value(authority).unwrap()).await.unwrap();
         let range = RangeConfig { addressing: Addressing::Loopback, ..Default::default() };
         let network = Arc::new(PodNetwork::set_up(&range).unwrap());
-        let (runtime, dir) = (FakeRuntime::new(), tempfile::tempdir().unwrap());
+        let (runtime, dir) = (FakeRuntime::new(), crate::harness::DataDir::new());
         let images = Arc::new(FakeImages::default());
         let mut config = Config::new("n1", dir.path(), client, runtime.clone(), images, network);
         config.eviction = sampan_kubelet::eviction::Eviction::never();

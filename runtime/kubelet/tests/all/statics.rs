@@ -81,7 +81,7 @@ async fn a_static_pod_keeps_its_uid_after_a_restart_of_the_node() {
 
 #[tokio::test]
 async fn static_pods_run_without_an_api() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::harness::DataDir::new();
     let range = RangeConfig { addressing: Addressing::Loopback, max_pods: 400, ..Default::default() };
     let network = Arc::new(PodNetwork::set_up(&range).unwrap());
     let unreachable = tower::service_fn(|_: http::Request<kube::client::Body>| async {
