@@ -65,9 +65,19 @@ pub(crate) fn services(range: &str) -> String {
     format!("100.{}.{third}.0/20", 64 + second % 64)
 }
 
+/// A command for the binary; a shell first runs `limits`, if there are any.
+pub(crate) fn limited_program(privileges: Privileges, limits: Option<&str>) -> Command {
+    let Some(limits) = limits else { return program_as(privileges, binary()) };
+    let mut shell = program_as(privileges, Path::new("sh"));
+    shell.args(["-c", &format!(r#"{limits} && exec "$@""#), "sh"]).arg(binary());
+    shell
+}
+
 /// A running `sampan dev`.
 pub(crate) struct Cluster {
     pub(crate) directory: NodeDirectory,
+    /// Shell commands that limit the process before it starts.
+    pub(crate) limits: Option<String>,
     privileges: Privileges,
     extra: Vec<String>,
     process: Option<Child>,
@@ -98,7 +108,7 @@ impl Cluster {
             flags = vec![format!("--cluster-cidr={range}"), format!("--service-cidr={}", services(&range))];
         }
         flags.extend(extra.iter().map(ToString::to_string));
-        Self { directory: NodeDirectory::new(), privileges, extra: flags, process: None }
+        Self { directory: NodeDirectory::new(), limits: None, privileges, extra: flags, process: None }
     }
 
     /// Starts the process on the cluster's directory and waits until the API is ready.
@@ -107,7 +117,7 @@ impl Cluster {
         drop(std::fs::remove_file(self.kubeconfig()));
         let append = |path| std::fs::File::options().create(true).append(true).open(path).unwrap();
         let (log, output) = (append(self.log()), append(self.output()));
-        let mut command = program_as(self.privileges, binary());
+        let mut command = limited_program(self.privileges, self.limits.as_deref());
         keep_offline(command.arg("dev"));
         let child = command
             .arg("--data-dir")

@@ -47,6 +47,7 @@ mod restart;
 mod scaling;
 mod sdk;
 mod servers;
+mod small_machine;
 mod snapshots;
 mod unattended;
 mod upgrade;
