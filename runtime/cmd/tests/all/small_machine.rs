@@ -46,7 +46,9 @@ impl Cgroup {
 
     /// Runs sampan in it; returns the exit code and all output.
     fn run(&self, arguments: &[&str]) -> (Option<i32>, String) {
-        let output = limited_program(Privileges::Root, Some(&self.enter())).args(arguments).output().unwrap();
+        // `sampan check` would start kubectl, which needs more memory than sampan.
+        let limits = format!("{} && export PATH=/nonexistent", self.enter());
+        let output = limited_program(Privileges::Root, Some(&limits)).args(arguments).output().unwrap();
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 }
@@ -220,7 +222,7 @@ fn check_and_import_fail_where_the_compiler_does_not_fit() {
     let check = ["check", "--https-listen-port", "0", "--data-dir", data];
     let (code, report) = Cgroup::new("enough", "64M").run(&check);
     assert!(code == Some(0) && report.contains("compiled and ran a module"), "{report}");
-    let (code, report) = Cgroup::new("tiny", "22M").run(&check);
+    let (code, report) = Cgroup::new("tiny", "25M").run(&check);
     assert!(code == Some(1) && report.contains("FAIL  WebAssembly"), "{report}");
 
     let (file, functions) =
