@@ -63,16 +63,16 @@ fn a_first_start_on_a_full_disk_ends_and_says_so() {
 }
 
 #[test]
-fn a_foreign_directory_is_refused_and_left_alone() {
+fn a_directory_with_the_pods_of_another_kubelet_is_refused_and_left_alone() {
     let directory = tempfile::tempdir().unwrap();
-    std::fs::write(directory.path().join("letter.txt"), "Dear").unwrap();
+    std::fs::create_dir_all(directory.path().join("kubelet/pods/1234")).unwrap();
     let output = sampan()
         .args(["dev", "--https-listen-port", "0", "--data-dir"])
         .arg(directory.path())
         .output()
         .unwrap();
     let text = refused(&output);
-    assert!(text.contains("letter.txt"), "{text}");
+    assert!(text.contains("kubelet/pods belongs to another program"), "{text}");
     assert_eq!(entries(directory.path()), 1);
 }
 
