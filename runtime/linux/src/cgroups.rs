@@ -272,6 +272,7 @@ mod tests {
             cpu_limit_millis: Some(1500),
             cpu_request_millis: Some(1000),
             memory_limit_bytes: Some(8192),
+            memory_request_bytes: None,
         };
         config.linux.cgroup = Some(PodCgroup { class, resources, huge_pages: [(2 << 20, 0)].into() });
         (config.pod.uid, config.attempt) = ("a-b".into(), 0);

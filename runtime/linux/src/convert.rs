@@ -352,6 +352,7 @@ pub(crate) mod tests {
                 cpu_limit_millis: limit,
                 cpu_request_millis: request,
                 memory_limit_bytes: memory,
+                memory_request_bytes: None,
             });
             assert_eq!((found.cpu_quota, found.cpu_shares, found.memory_limit_in_bytes), expected);
         }
