@@ -371,7 +371,8 @@ mod tests {
     #[tokio::test]
     async fn names_that_do_not_resolve_are_named() {
         assert_eq!(resolve("127.0.0.1:7").await.unwrap().1, ["127.0.0.1:7".parse().unwrap()]);
-        let failed = resolve("nowhere.invalid:1").await;
+        // A label of more than 63 characters fails in the resolver, without a query.
+        let failed = resolve(&format!("{}.nowhere.invalid:1", "x".repeat(64))).await;
         assert!(matches!(failed, Err(TransportError::Unreachable(text)) if text.contains("nowhere.invalid")));
     }
 }

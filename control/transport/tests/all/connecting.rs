@@ -40,7 +40,8 @@ async fn the_first_address_that_answers_rightly_wins() {
     let stranger = Endpoint::bind(config(stranger)).unwrap();
     let addresses = vec![
         deaf.local_addr().unwrap().to_string(),
-        "nowhere.invalid:6443".to_owned(),
+        // A label of more than 63 characters fails in the resolver, without a query.
+        format!("{}.nowhere.invalid:6443", "x".repeat(64)),
         stranger.local_address().to_string(),
         format!("localhost:{}", cluster.server.local_address().port()),
     ];
