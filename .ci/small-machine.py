@@ -50,7 +50,12 @@ class Machine:
         self.serial, self.responses = ours, ours.makefile("rb")
         command = ["qemu-system-x86_64", "-accel", "tcg", "-cpu", "Nehalem", "-m", "256", "-nodefaults", "-no-reboot"]
         command += ["-kernel", f"{self.image}/vmlinuz", "-initrd", f"{self.image}/initrd.img", "-display", "none"]
-        command += ["-append", "root=/dev/vda ro console=ttyS0 quiet panic=-1", "-serial", f"file:{self.work}/console"]
+        command += [
+            "-append",
+            "root=/dev/vda ro console=ttyS0 quiet panic=-1 no_timer_check",
+            "-serial",
+            f"file:{self.work}/console",
+        ]
         command += ["-chardev", f"socket,id=shell,fd={theirs.fileno()}", "-serial", "chardev:shell"]
         command += ["-drive", f"file={self.work}/disk.img,format=raw,if=virtio"]
         command += ["-drive", f"file={self.work}/files.tar,format=raw,if=virtio,readonly=on", *network]
