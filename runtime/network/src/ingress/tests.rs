@@ -172,6 +172,7 @@ pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harn
         ports: Ports { http: http.1.port(), https: https.1.port() },
         certificates,
         tls: TlsAcceptor::from(Arc::new(tls)),
+        clients: Connections::new(proxy.new_share()),
         dialler: Dialler::new(proxy.clone()),
         names: knowing("127.43.9.9 outside.example\n 127.0.0.1 near.example"),
         counts: Counts::default(),
@@ -185,7 +186,8 @@ pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harn
         let inner = Arc::clone(&inner);
         tokio::spawn(async move {
             while let Ok((stream, client)) = listener.accept().await {
-                tokio::spawn(Arc::clone(&inner).serve(stream, client, kind));
+                let admitted = inner.clients.admit(std::time::Instant::now()).unwrap();
+                tokio::spawn(Arc::clone(&inner).serve(stream, client, kind, admitted));
             }
         });
     }
@@ -397,6 +399,7 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
         ports: Ports { http: taken.1.port(), https: 0 },
         certificates: Arc::clone(&by.inner.certificates),
         tls: by.inner.tls.clone(),
+        clients: Connections::new(by.proxy.new_share()),
         dialler: Dialler::new(by.proxy.clone()),
         names: knowing(""),
         counts: Counts::default(),
