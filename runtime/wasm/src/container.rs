@@ -27,6 +27,9 @@ use crate::program::{Program, Run};
 use crate::record::{ContainerRecord, Records};
 use crate::stdin::Stdin;
 
+/// After the end of a container that has used so many bytes, free pages are returned to the kernel at once.
+const LARGE_PEAK: u64 = 8 << 20;
+
 /// A container of this run of the node.
 pub(crate) struct Container {
     /// Its record on disk.
@@ -233,6 +236,10 @@ impl Container {
 
     /// Records its end: in the log, its files, its state and on disk. The caller sends the event.
     pub(crate) async fn finish(&self, ended: Ended, records: &Records) {
+        if self.account.peak() >= LARGE_PEAK {
+            // The allocator would keep the pages for a while, and the container's next run would add to them.
+            mimalloc::collect(true);
+        }
         if let Some(text) = ended.log_line() {
             self.log.line(text);
             let line = crate::output::as_shown(format!("{text}\n").into(), self.config.tty);

@@ -12,7 +12,7 @@ use sampan_cri::{ImageInfo, ImageService as _, Progress};
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
 use sampan_wasm::artifact::{ArtifactError, Compiler};
-use sampan_wasm::engine::Engines;
+use sampan_wasm::engine::{Engines, Tier};
 use sampan_wasm::images::{ImageStore, Library, LibraryError, VolumeLibrary};
 
 use crate::args::{ImageArgs, ImageCommand};
@@ -122,7 +122,7 @@ async fn compile(store: &ImageStore, name: &str, id: &str) -> Result<(), Command
     let mut compiled = follow(store, name, id, store.optimise(id)).await;
     if let Err(error @ ArtifactError::OutOfMemory { .. }) = compiled {
         compiled = follow(store, name, id, store.load(id)).await;
-        if compiled.is_ok() {
+        if compiled.as_ref().is_ok_and(|image| image.kind.tier() == Tier::Baseline) {
             warn(&format!("{name} is not optimised, and runs slower: {error}"));
         }
     }

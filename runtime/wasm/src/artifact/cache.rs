@@ -18,9 +18,10 @@ use parking_lot::Mutex;
 use sampan_cri::Progress;
 use tokio::sync::Semaphore;
 
+use super::child::Mode;
 use super::entries::{Entries, engine_name};
 use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor};
-use crate::engine::{EngineClass, Engines, Tier};
+use crate::engine::{EngineClass, Engines};
 use crate::together::{Joined, Stage, Together};
 
 /// From this size on a module is compiled alone: the compiler takes some thirty times as much memory.
@@ -85,6 +86,8 @@ enum Job {
     Optimised,
     /// A pod waits for baseline code.
     Baseline,
+    /// A pod or a user waits for a module for which neither compiler fits into memory.
+    Paged,
     /// Optimised code will replace baseline code.
     Replacement,
 }
@@ -95,8 +98,12 @@ impl Job {
         if self == Self::Baseline { Digest::of(format!("baseline {module}").as_bytes()) } else { *module }
     }
 
-    fn tier(self) -> Tier {
-        if self == Self::Baseline { Tier::Baseline } else { Tier::Optimised }
+    fn mode(self) -> Mode {
+        match self {
+            Self::Optimised | Self::Replacement => Mode::Optimised,
+            Self::Baseline => Mode::Baseline,
+            Self::Paged => Mode::Paged,
+        }
     }
 }
 
@@ -164,15 +171,15 @@ impl ArtifactCache {
             Err(error @ ArtifactError::OutOfMemory { .. }) => error,
             outcome => return outcome,
         };
-        match self.join(module, Job::Baseline).await {
-            Ok(kind) => {
-                self.inner.failed.lock().insert(module.digest, error);
-                Ok(kind)
-            }
-            Err(smaller @ ArtifactError::OutOfMemory { .. }) => Err(smaller),
-            // The baseline compiler does not support the module or the processor.
-            Err(_) => Err(error),
+        // The baseline compiler may not support the module or the processor.
+        if let Ok(kind) = self.join(module, Job::Baseline).await {
+            self.inner.failed.lock().insert(module.digest, error);
+            return Ok(kind);
         }
+        self.join(module, Job::Paged).await.map_err(|paged| {
+            tracing::info!(module = %module.digest, error = %paged, "the compiler failed with a page file, too");
+            error
+        })
     }
 
     /// The code that is ready first: baseline code if the module has no optimised code yet, and is large or has
@@ -242,7 +249,7 @@ impl Inner {
         }
         let started = std::time::Instant::now();
         self.compile(module, job, stage).await?;
-        tracing::info!(module = %module.digest, tier = ?job.tier(), took = ?started.elapsed(), "compiled");
+        tracing::info!(module = %module.digest, mode = ?job.mode(), took = ?started.elapsed(), "compiled");
         let compiled = self.from_disk(module, job).await?;
         compiled.ok_or_else(|| ArtifactError::Compiler("its code does not load".to_owned()))
     }
@@ -292,7 +299,7 @@ match loaded {
         stage.set(Progress::Compiling { done: 0, total: 0 });
         let inner = self.clone();
         let draft = blocking("making room for compiled code", move || inner.entries.draft()).await?;
-        self.compiler.compile(module, job.tier(), &draft.code(), stage).await?;
+        self.compiler.compile(module, job.mode(), &draft.code(), stage).await?;
         let (inner, digest) = (self.clone(), job.key(&module.digest));
         let replaced = Some(Job::Baseline.key(&module.digest)).filter(|baseline| *baseline != digest);
         blocking("keeping compiled code", move || {

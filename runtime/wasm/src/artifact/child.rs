@@ -1,7 +1,7 @@
 //! The compiler's process: reads one module, writes its compiled code, and exits. If a module
 //! crashes the compiler or exhausts its memory, the node is not affected.
 //!
-//! Arguments: the module's digest, the memory limit in bytes, the output file, and optionally [`BASELINE`]. The module
+//! Arguments: the module's digest, the memory limit in bytes, the output file, and optionally a [`Mode`]. The module
 //! is read from standard input. Progress goes to standard output (see `count`). Exit code
 //! [`REFUSED`] means that the module is invalid; the reason is then on standard error. For a lack of memory see
 //! `footprint`.
@@ -17,8 +17,6 @@ use super::digest::Digest;
 use super::{count, footprint};
 use crate::engine::Tier;
 
-/// The argument that selects the baseline compiler.
-pub(super) const BASELINE: &str = "baseline";
 /// Exit code: the module cannot be compiled.
 pub(super) const REFUSED: u8 = 65;
 /// Exit code: the arguments are wrong, or the system failed.
@@ -26,6 +24,30 @@ const FAILED: u8 = 70;
 /// The compiler's nice value, the same as that of guests: a pod that waits for its code is as important as one that
 /// runs. At a lower priority, a busy machine would leave it waiting for minutes.
 const NICE: i32 = 10;
+
+/// How a module is compiled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Optimised,
+    Baseline,
+    /// Optimised, with the compiler's heap in a file.
+    Paged,
+}
+
+impl Mode {
+    /// The last argument of the compiler's process.
+    pub(super) fn argument(self) -> Option<&'static str> {
+        match self {
+            Self::Optimised => None,
+            Self::Baseline => Some("baseline"),
+            Self::Paged => Some("paged"),
+        }
+    }
+
+    pub(super) fn tier(self) -> Tier {
+        if self == Self::Baseline { Tier::Baseline } else { Tier::Optimised }
+    }
+}
 
 enum Failure {
     Refused(String),
@@ -56,9 +78,11 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
         let doing = doing.to_owned();
         move |error: io::Error| Failure::Failed(format!("{doing}: {error}"))
     };
-    let (tier, arguments) = match arguments {
-        [others @ .., last] if last == BASELINE => (Tier::Baseline, others),
-        all => (Tier::Optimised, all),
+    let last = arguments.last().and_then(|last| last.to_str());
+    let named = [Mode::Baseline, Mode::Paged].into_iter().find(|mode| mode.argument() == last);
+    let (mode, arguments) = match (named, arguments) {
+        (Some(mode), [others @ .., _]) => (mode, others),
+        (_, all) => (Mode::Optimised, all),
     };
     let [digest, memory, output] = arguments else {
         return Err(Failure::Failed("arguments must be: digest, bytes of memory, output file".to_owned()));
@@ -73,12 +97,19 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
         return Err(Failure::Failed(format!("the module is not {digest}")));
     }
     // The estimate is rough, so a module that might fit is tried.
-    let needed = footprint::estimate(&module, tier);
-    if needed / 3 * 2 > memory {
+    let needed = footprint::estimate(&module);
+    let fits = match mode {
+        Mode::Optimised | Mode::Baseline => needed / 3 * 2 <= memory,
+        Mode::Paged => needed <= footprint::MAX_PAGED && memory >= footprint::MIN_RESIDENT,
+    };
+    if !fits {
         footprint::give_up(needed);
     }
+    if let (Mode::Paged, Some(directory)) = (mode, Path::new(output).parent()) {
+        footprint::page_to_file(directory).map_err(failed("creating the compiler's page file"))?;
+    }
     count::begin(&module);
-    let code = compile(&module, tier).map_err(Failure::Refused)?;
+    let code = compile(&module, mode.tier()).map_err(Failure::Refused)?;
     std::fs::write(Path::new(output), code).map_err(failed("writing the code"))
 }
 

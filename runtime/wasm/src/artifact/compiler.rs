@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
+use super::child::Mode;
 use super::{ArtifactError, Digest, ModuleBytes, ModuleSource};
 use super::{child, count, footprint};
 use crate::engine::Tier;
@@ -99,14 +100,16 @@ impl Compiler {
     pub(super) async fn compile(
         &self,
         module: &ModuleSource,
-        tier: Tier,
+        mode: Mode,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
         match self {
-            Self::InProcess => in_process(module.digest, module.bytes.clone(), tier, output.to_owned()).await,
+            Self::InProcess => {
+                in_process(module.digest, module.bytes.clone(), mode.tier(), output.to_owned()).await
+            }
             Self::Process(process) => {
-                let run = process.run(module, tier, output, stage);
+                let run = process.run(module, mode, output, stage);
                 match tokio::time::timeout(COMPILE_TIMEOUT, run).await {
                     Ok(done) => done,
                     Err(_) => Err(ArtifactError::Compiler(format!(
@@ -142,14 +145,14 @@ impl CompilerProcess {
     async fn run(
         &self,
         module: &ModuleSource,
-        tier: Tier,
+        mode: Mode,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
         let threads = threads(self.memory.min(footprint::spare()));
-        match self.run_once(module, (tier, threads), output, stage).await {
+        match self.run_once(module, (mode, threads), output, stage).await {
             Err(ArtifactError::OutOfMemory { .. }) if threads > 1 => {
-                self.run_once(module, (tier, 1), output, stage).await
+                self.run_once(module, (mode, 1), output, stage).await
             }
             done => done,
         }
@@ -158,7 +161,7 @@ impl CompilerProcess {
     async fn run_once(
         &self,
         ModuleSource { digest, bytes: module, .. }: &ModuleSource,
-        (tier, threads): (Tier, usize),
+        (mode, threads): (Mode, usize),
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
@@ -177,7 +180,7 @@ impl CompilerProcess {
         };
         let memory = self.memory.min(footprint::spare());
         let mut child =
-            self.command(digest, tier, output, memory, threads).stdin(input).spawn().map_err(|error| {
+            self.command(digest, mode, output, memory, threads).stdin(input).spawn().map_err(|error| {
                 ArtifactError::Compiler(format!("starting {}: {error}", self.program.display()))
             })?;
         let _running = Running::new(&child);
@@ -187,17 +190,18 @@ impl CompilerProcess {
         interpret(status, &message, memory)
     }
 
-    fn command(&self, digest: &Digest, tier: Tier, output: &Path, memory: u64, threads: usize) -> Command {
+    fn command(&self, digest: &Digest, mode: Mode, output: &Path, memory: u64, threads: usize) -> Command {
         let mut command = Command::new(&self.program);
         command
             .args(&self.arguments)
             .arg(digest.to_string())
             .arg(memory.to_string())
             .arg(output)
-            .args((tier == Tier::Baseline).then_some(child::BASELINE))
+            .args(mode.argument())
             .env_clear()
             .env("RAYON_NUM_THREADS", threads.to_string())
             .env("MALLOC_ARENA_MAX", "2")
+            .envs((mode == Mode::Paged).then_some(("MIMALLOC_ARENA_RESERVE", "0")))
             // Returning freed pages at once is slower, and worth it only if memory is scarce.
             .envs((threads == 1).then_some(("MIMALLOC_PURGE_DELAY", "0")))
             .envs(self.environment.iter().map(|(name, value)| (name, value)))

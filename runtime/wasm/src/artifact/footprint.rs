@@ -4,15 +4,23 @@
 //! A resource limit would not do: it counts what the allocator has mapped, which is many times what it uses.
 
 use std::io::{self, Write as _};
+use std::path::Path;
+use std::ptr::{NonNull, null_mut};
 use std::time::Duration;
 
+use mimalloc::{Arena, ExternalMemory};
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap};
 use sampan_resources::{Memory, anonymous_memory};
 use wasmparser::{Parser, Payload};
 
-use crate::engine::Tier;
-
 /// Exit code: the compiler needs more memory; standard error has the estimate in bytes.
 pub(super) const EXHAUSTED: u8 = 66;
+/// The largest estimate with which a module is compiled in a page file: that wears flash, and is slow.
+pub(super) const MAX_PAGED: u64 = 96 << 20;
+/// The memory that the compiler needs even with a page file, in bytes.
+pub(super) const MIN_RESIDENT: u64 = 16 << 20;
+/// The size of that file. It is sparse.
+const PAGE_FILE: usize = 256 << 20;
 /// The least and the most time between two measurements, in nanoseconds. In between, it is the time in which the
 /// compiler could use up its room at a byte a nanosecond.
 const INTERVAL: (u64, u64) = (5_000_000, 200_000_000);
@@ -28,13 +36,39 @@ pub(super) fn spare() -> u64 {
 
 /// About how many bytes compiling a module takes on one thread. The factors were measured with programs in Rust, and
 /// with the interpreters of Python and JavaScript.
-pub(super) fn estimate(module: &[u8], tier: Tier) -> u64 {
-    let payloads = Parser::new(0).parse_all(module).map_while(Result::ok);
-    let code: u64 = payloads
-        .map(|payload| if let Payload::CodeSectionStart { size, .. } = payload { size.into() } else { 0 })
-        .sum();
-    let per_byte_of_code = if tier == Tier::Baseline { 16 } else { 24 };
-    (8 << 20) + 2 * module.len() as u64 + per_byte_of_code * code
+pub(super) fn estimate(module: &[u8]) -> u64 {
+    let section = |payload| match payload {
+        Payload::CodeSectionStart { count, size, .. } => u64::from(count) * (8 << 10) + u64::from(size) * 24,
+        _ => 0,
+    };
+    let code: u64 = Parser::new(0).parse_all(module).map_while(Result::ok).map(section).sum();
+    (8 << 20) + 2 * module.len() as u64 + code
+}
+
+/// Moves the heap's future allocations into a temporary file in `directory`, so that the kernel can page them out on a
+/// machine without swap. Most of them are finished functions, which the compiler reads only once more.
+///
+/// It has no effect unless mimalloc is the global allocator, and has no arena of its own (`MIMALLOC_ARENA_RESERVE=0`).
+///
+/// # Errors
+/// When the file cannot be created or mapped.
+#[allow(unsafe_code, reason = "an allocator is given raw memory")]
+pub(super) fn page_to_file(directory: &Path) -> io::Result<()> {
+    let file = tempfile::tempfile_in(directory)?;
+    file.set_len(PAGE_FILE as u64)?;
+    let access = ProtFlags::READ | ProtFlags::WRITE;
+    // SAFETY: the kernel chooses the address, and no other process can open the file. The mapping is zeroed, writable,
+    // and never unmapped; as it is pinned, mimalloc makes no system calls on it.
+    let arena = unsafe {
+        let start = mmap(null_mut(), PAGE_FILE, access, MapFlags::SHARED, &file, 0)?;
+        madvise(start, PAGE_FILE, Advice::Random)?;
+        let kind =
+            ExternalMemory { committed: true, zeroed: true, pinned: true, ..ExternalMemory::default() };
+        NonNull::new(start.cast::<u8>()).and_then(|start| {
+            Arena::from_external_memory(NonNull::slice_from_raw_parts(start, PAGE_FILE), kind)
+        })
+    };
+    arena.map(drop).ok_or_else(|| io::Error::other("the allocator refused the file's mapping"))
 }
 
 /// Ends this process, saying that it needs about `needed` bytes.
