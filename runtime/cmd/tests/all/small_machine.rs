@@ -216,14 +216,20 @@ async fn an_application_runs_beside_pods_with_mistakes() {
 
 #[test]
 #[ignore = "needs root, for a cgroup"]
-fn check_and_import_fail_where_the_compiler_does_not_fit() {
-    let directory = tempfile::tempdir().unwrap();
+fn check_and_import_succeed_with_little_memory_and_fail_with_too_little() {
+    // A page file needs a disk, and the usual temporary directory may be in memory.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let data = directory.path().to_str().unwrap();
     let check = ["check", "--https-listen-port", "0", "--data-dir", data];
     let (code, report) = Cgroup::new("enough", "64M").run(&check);
     assert!(code == Some(0) && report.contains("compiled and ran a module"), "{report}");
     let (code, report) = Cgroup::new("tiny", "25M").run(&check);
     assert!(code == Some(1) && report.contains("FAIL  WebAssembly"), "{report}");
+
+    let toolbox = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/toolbox.wasm");
+    let (code, message) =
+        Cgroup::new("paged", "48M").run(&["image", "import", "paged", toolbox, "--data-dir", data]);
+    assert!(code == Some(0) && !message.contains("sampan: "), "{message}");
 
     let (file, functions) =
         (directory.path().join("large.wasm"), "(func (drop (i64.const -1)))".repeat(500_000));

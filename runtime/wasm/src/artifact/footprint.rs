@@ -54,19 +54,20 @@ pub(super) fn estimate(module: &[u8]) -> u64 {
 /// When the file cannot be created or mapped.
 #[allow(unsafe_code, reason = "an allocator is given raw memory")]
 pub(super) fn page_to_file(directory: &Path) -> io::Result<()> {
+    // mimalloc skips the part before the first aligned address.
+    let size = PAGE_FILE + Arena::min_alignment();
     let file = tempfile::tempfile_in(directory)?;
-    file.set_len(PAGE_FILE as u64)?;
+    file.set_len(size as u64)?;
     let access = ProtFlags::READ | ProtFlags::WRITE;
     // SAFETY: the kernel chooses the address, and no other process can open the file. The mapping is zeroed, writable,
     // and never unmapped; as it is pinned, mimalloc makes no system calls on it.
     let arena = unsafe {
-        let start = mmap(null_mut(), PAGE_FILE, access, MapFlags::SHARED, &file, 0)?;
-        madvise(start, PAGE_FILE, Advice::Random)?;
+        let start = mmap(null_mut(), size, access, MapFlags::SHARED, &file, 0)?;
+        madvise(start, size, Advice::Random)?;
         let kind =
             ExternalMemory { committed: true, zeroed: true, pinned: true, ..ExternalMemory::default() };
-        NonNull::new(start.cast::<u8>()).and_then(|start| {
-            Arena::from_external_memory(NonNull::slice_from_raw_parts(start, PAGE_FILE), kind)
-        })
+        NonNull::new(start.cast::<u8>())
+            .and_then(|start| Arena::from_external_memory(NonNull::slice_from_raw_parts(start, size), kind))
     };
     arena.map(drop).ok_or_else(|| io::Error::other("the allocator refused the file's mapping"))
 }
