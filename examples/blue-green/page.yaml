@@ -28,7 +28,7 @@ spec:
           ports: [{name: http, containerPort: 8080}]
           readinessProbe:
             httpGet: {path: /healthz, port: http}
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -49,4 +49,4 @@ spec:
           ports: [{name: http, containerPort: 8080}]
           readinessProbe:
             httpGet: {path: /healthz, port: http}
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}

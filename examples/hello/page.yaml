@@ -35,6 +35,7 @@ spec:
           resources:
             requests:
               cpu: 50m
+              memory: 8Mi
             limits:
               cpu: 500m
               memory: 64Mi

@@ -31,6 +31,8 @@ spec:
           mountPath: /etc/config
           readOnly: true
       resources:
+        requests:
+          memory: 8Mi
         limits:
           cpu: 100m
           memory: 32Mi
@@ -70,6 +72,7 @@ spec:
       resources:
         requests:
           cpu: 50m
+          memory: 8Mi
         limits:
           cpu: 500m
           memory: 64Mi

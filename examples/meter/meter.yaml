@@ -15,7 +15,7 @@ spec:
           image: meter
           args: [device]
           ports: [{containerPort: 1502}]
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
 ---
 apiVersion: v1
 kind: Service
@@ -68,7 +68,7 @@ spec:
           volumeMounts:
             - {name: readings, mountPath: /data}
             - {name: config, mountPath: /etc/config}
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
       volumes:
         - name: readings
           persistentVolumeClaim: {claimName: readings}
@@ -92,7 +92,7 @@ spec:
           image: meter
           args: [collector]
           ports: [{containerPort: 1883}]
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
 ---
 apiVersion: v1
 kind: Service

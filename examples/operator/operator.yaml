@@ -38,4 +38,4 @@ spec:
       containers:
         - name: operator
           image: greeter-operator
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}

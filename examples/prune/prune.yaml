@@ -32,7 +32,7 @@ spec:
                 wait $!
               done
           volumeMounts: [{name: readings, mountPath: /data}]
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
       volumes:
         - name: readings
           persistentVolumeClaim: {claimName: readings}
@@ -65,7 +65,7 @@ spec:
                   for file in $old; do rm "$file"; done
                   echo "$(echo $old | wc -w) files deleted"
               volumeMounts: [{name: readings, mountPath: /data}]
-              resources: {limits: {memory: 32Mi}}
+              resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
           volumes:
             - name: readings
               persistentVolumeClaim: {claimName: readings}

@@ -18,7 +18,7 @@ spec:
           ports: [{name: http, containerPort: 8080}]
           readinessProbe:
             httpGet: {path: /healthz, port: http}
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
 ---
 # Linux: the image alone decides that.
 apiVersion: apps/v1

@@ -25,7 +25,7 @@ spec:
           readinessProbe:
             httpGet: {path: /healthz, port: http}
           volumeMounts: [{name: data, mountPath: /data}]
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
       volumes:
         - name: data
           persistentVolumeClaim: {claimName: orders}

@@ -50,7 +50,7 @@ spec:
           readinessProbe:
             httpGet: {path: /, port: http}
           volumeMounts: [{name: page, mountPath: /www}]
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
       volumes:
         - name: page
           configMap: {name: front}
@@ -91,7 +91,7 @@ spec:
           readinessProbe:
             httpGet: {path: /api/goods/, port: http}
           volumeMounts: [{name: goods, mountPath: /www/api/goods}]
-          resources: {limits: {memory: 32Mi}}
+          resources: {requests: {memory: 8Mi}, limits: {memory: 32Mi}}
       volumes:
         - name: goods
           configMap: {name: goods}

@@ -26,6 +26,8 @@ spec:
               path: /
               port: http
           resources:
+            requests:
+              memory: 16Mi
             limits:
               memory: 128Mi
 ---

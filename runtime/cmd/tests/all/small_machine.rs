@@ -239,3 +239,15 @@ fn check_and_import_succeed_with_little_memory_and_fail_with_too_little() {
     let (code, message) = Cgroup::new("import", "64M").run(&import);
     assert!(code == Some(1) && message.contains("compiling the module needs about"), "{message}");
 }
+
+#[tokio::test]
+#[ignore = "needs root, for a cgroup"]
+async fn the_first_example_fits_into_a_machine_of_256_mb() {
+    // That is what Debian's kernel leaves of it.
+    let cgroup = Cgroup::new("example", "218M");
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello");
+    let mut cluster = Cluster::new(Privileges::Root, &[example]);
+    cluster.limits = Some(cgroup.enter());
+    cluster.resume().await;
+    cluster.said("Everything runs.").await;
+}
