@@ -15,7 +15,7 @@ const LARGE_ADDRESS_SPACE: u64 = 1 << 46;
 const MAX_HANDLERS: u64 = 1_000;
 const MAX_COMMANDS: u64 = 25_000;
 /// What the node's own heap, threads and code take of a small address space, at most.
-const OWN_ADDRESS_SPACE: u64 = 2 * GIB;
+const OWN_ADDRESS_SPACE: u64 = 2 * GIB + 256 * MIB;
 /// The address space of an instance besides its memory: its stack, and guard pages.
 const STACK: u64 = 3 * MIB;
 /// The memory maps of the process without guests, of a handler's slots in both pools, and of a command.
@@ -41,6 +41,8 @@ pub(crate) struct Bounded {
     reservation: u64,
     /// What it gets beyond its size when it outgrows that, and is copied.
     growth: u64,
+    /// What all memories together may have, so that those which were copied leave room for the others.
+    total: u64,
 }
 
 impl Layout {
@@ -60,13 +62,14 @@ impl Layout {
             return Self { bounded: None, handlers, commands: (memories - 4 * handlers).min(MAX_COMMANDS) };
         }
         let reservation = 1 << (address_space / 2048).clamp(8 * MIB, 256 * MIB).ilog2();
-        let growth = (address_space / 64).min(4 * GIB);
+        let growth = (address_space / 256).min(4 * GIB);
         // An eighth is kept for memories that have outgrown their reservation.
-        let usable = address_space - address_space / 8 - OWN_ADDRESS_SPACE.min(address_space * 3 / 4);
+        let total = address_space / 8;
+        let usable = address_space - total - OWN_ADDRESS_SPACE.min(address_space * 3 / 4);
         let instances = usable / (reservation + STACK);
         let handlers = handlers.min(instances / 4).max(1);
         let commands = instances.saturating_sub(handlers).min(MAX_COMMANDS);
-        Self { bounded: Some(Bounded { reservation, growth }), handlers, commands }
+        Self { bounded: Some(Bounded { reservation, growth, total }), handlers, commands }
     }
 
     /// The size up to which a memory can grow in place.
@@ -77,6 +80,11 @@ impl Layout {
     /// How much more a memory can grow in place after it was copied.
     pub(crate) fn reservation_for_growth(&self) -> u64 {
         self.bounded.map_or(0, |bounded| bounded.growth)
+    }
+
+    /// The most memory that the address space allows all guests together.
+    pub(crate) fn memory(&self) -> u64 {
+        self.bounded.map_or(u64::MAX, |bounded| bounded.total)
     }
 
     /// How many commands fit into `maps` memory maps, beside the handlers.
@@ -94,10 +102,11 @@ mod tests {
         for (address_space, memory, reservation, handlers, commands) in [
             (1 << 47, 24 * GIB, u64::MAX, 1_000, 25_000),
             (1 << 47, 64 * MIB, u64::MAX, 64, 25_000),
-            (512 * GIB, 4 * GIB, 256 * MIB, 440, 1_323),
-            (4 * GIB, 512 * MIB, 8 * MIB, 34, 105),
+            (512 * GIB, 4 * GIB, 256 * MIB, 440, 1_322),
+            (4 * GIB, 512 * MIB, 8 * MIB, 29, 87),
         ] {
             let layout = Layout::plan(address_space, memory, 65_530);
+            assert_eq!(layout.memory() < address_space, layout.bounded.is_some());
             assert_eq!(
                 (layout.reservation(), layout.handlers, layout.commands),
                 (reservation, handlers, commands)

@@ -90,7 +90,7 @@ impl NodeAccount {
             descriptors: budget.descriptors.clone(),
             commands: Pool::new(commands, 2),
             handlers: Pool::new(layout.handlers, 2),
-            budget,
+            budget: Budget { memory: budget.memory.min(layout.memory()), ..budget },
             layout,
             used: AtomicU64::new(0),
             ceiling: Mutex::new(None),
