@@ -164,7 +164,8 @@ impl Machine {
         drop(std::fs::remove_file(self.kubeconfig()));
         self.spawn();
         let deadline = Instant::now() + TEST_TIMEOUT;
-        while !self.is_ready().await {
+        // The server writes its URL after the kubeconfig.
+        while !self.is_ready().await || !self.data_dir().join("server").exists() {
             self.assert_runs();
             assert!(Instant::now() < deadline, "{} is not ready in time: {}", self.name, self.errors());
             tokio::time::sleep(Duration::from_millis(50)).await;
