@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::server::Connected;
 
 /// What an HTTP/2 client begins with.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -46,6 +47,12 @@ enum Stage {
     Frames,
     /// The first request was passed on, or the client does not send one.
     Over,
+}
+
+impl<S> Connected for Opening<S> {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
 }
 
 impl<S> Opening<S> {

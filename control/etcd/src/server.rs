@@ -6,22 +6,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::{Stream, StreamExt as _, stream};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
+use sampan_http::BoxedStream;
 use sampan_store::Storage;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tonic::transport::Server;
 
-use crate::connection::{self, Stream};
 use crate::context::{Context, Options};
-use crate::dispatch::Dispatch;
 use crate::lease::Lessor;
+use crate::opening::Opening;
+use crate::routes::routes;
 use crate::view::ClusterView;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
+/// How many handshakes may be in progress.
+const MAX_HANDSHAKES: usize = 1024;
+/// How often an idle connection gets a ping, and how long the client may take to respond.
+const KEEPALIVE: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why the API cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -122,59 +129,56 @@ impl EtcdServer {
         Box::pin(async move {
             let stop = self.context.stop.clone();
             let _stop = stop.clone().drop_guard();
-            let dispatch = Dispatch::new(&self.context);
-            let connections = TaskTracker::new();
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => {}
-                () = accept(&listener, &dispatch, &connections, &stop) => {}
+            let stopping = async {
+                shutdown.cancelled().await;
+                stop.cancel();
+            };
+            let served = Server::builder()
+                .http2_keepalive_interval(Some(KEEPALIVE))
+                .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+                .serve_with_incoming_shutdown(routes(&self.context), incoming(listener), stopping);
+            if let Err(error) = served.await {
+                tracing::error!(%error, "failed to serve the etcd API");
             }
-            drop(listener);
-            stop.cancel();
-            connections.close();
-            connections.wait().await;
         })
     }
 }
 
-/// Accepts connections and serves those whose handshake succeeds.
-async fn accept(
-    listener: &Listener,
-    dispatch: &Dispatch,
-    connections: &TaskTracker,
-    stop: &CancellationToken,
-) {
+/// The connections whose handshake succeeds.
+fn incoming(listener: Listener) -> impl Stream<Item = io::Result<Opening<BoxedStream>>> {
+    let Listener { tcp, security, .. } = listener;
+    stream::unfold(tcp, async |tcp| Some((accept(&tcp).await, tcp)))
+        .map(move |(tcp, peer)| handshake(tcp, peer, security.clone()))
+        .buffer_unordered(MAX_HANDSHAKES)
+        .filter_map(async |stream| stream.map(Opening::new).map(Ok))
+}
+
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
-        let (tcp, peer) = match listener.tcp.accept().await {
-            Ok(accepted) => accepted,
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
             Err(error) => {
                 // Most likely no file descriptors are left, which passes.
-                tracing::warn!(%error, "the etcd API could not accept a connection");
+                tracing::warn!(%error, "the etcd API failed to accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
             }
-        };
-        let _ = tcp.set_nodelay(true);
-        let (security, dispatch, stop) = (listener.security.clone(), dispatch.clone(), stop.clone());
-        connections.spawn(async move {
-            let secured = tokio::time::timeout(HANDSHAKE, secure(tcp, security));
-            let secured = tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                secured = secured => secured,
-            };
-            match secured {
-                Ok(Ok(stream)) => connection::serve(stream, dispatch, stop).await,
-                Ok(Err(why)) => tracing::info!(%peer, %why, "a client of the etcd API was refused"),
-                Err(_) => tracing::info!(%peer, "a client of the etcd API took too long for its handshake"),
-            }
-        });
+        }
     }
 }
 
-async fn secure(tcp: TcpStream, security: Security) -> Result<Stream, String> {
+async fn handshake(tcp: TcpStream, peer: SocketAddr, security: Security) -> Option<BoxedStream> {
+    let _ = tcp.set_nodelay(true);
+    match tokio::time::timeout(HANDSHAKE, secure(tcp, security)).await {
+        Ok(Ok(stream)) => return Some(stream),
+        Ok(Err(why)) => tracing::info!(%peer, %why, "a client of the etcd API was refused"),
+        Err(_) => tracing::info!(%peer, "the TLS handshake with a client of the etcd API timed out"),
+    }
+    None
+}
+
+async fn secure(tcp: TcpStream, security: Security) -> Result<BoxedStream, String> {
     match security {
-        Security::Plaintext => Ok(Stream::Plain(tcp)),
+        Security::Plaintext => Ok(Box::new(tcp)),
         Security::MutualTls { config, admit } => {
             let mut config = (*config).clone();
             config.alpn_protocols = vec![b"h2".to_vec()];
@@ -182,7 +186,7 @@ async fn secure(tcp: TcpStream, security: Security) -> Result<Stream, String> {
             let tls = tls.map_err(|error| error.to_string())?;
             let (_, session) = tls.get_ref();
             admit(session.peer_certificates().ok_or("it showed no certificate")?)?;
-            Ok(Stream::Tls(Box::new(tls)))
+            Ok(Box::new(tls))
         }
     }
 }
