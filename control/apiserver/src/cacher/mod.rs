@@ -7,7 +7,6 @@
 
 mod feed;
 mod object;
-mod outline;
 mod packed;
 mod pending;
 pub(crate) mod queue;

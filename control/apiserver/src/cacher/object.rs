@@ -5,7 +5,6 @@ use std::sync::Arc;
 use sampan_api::meta::ObjectMeta;
 use serde_json::Value;
 
-use super::outline;
 use super::packed::Packed;
 use super::texts::Texts;
 use crate::strategy::Strategy;
@@ -52,39 +51,15 @@ impl Object {
 
     /// An object that has no revision yet.
     pub(crate) fn new(strategy: &dyn Strategy, key: &str, value: &Value) -> Self {
-        Self::of_outline(strategy, key, value, &[], &strategy.references(value).join("\n"))
-    }
-
-    /// The object as `edit` leaves it, without a revision; `None` if that returns false. `edit` gets an [`outline`].
-    /// It must change neither the members named in `opaque` nor what the object refers to.
-    pub(crate) fn edited(
-        &self,
-        strategy: &dyn Strategy,
-        opaque: &[&str],
-        edit: impl FnOnce(&mut Value) -> bool,
-    ) -> Option<Self> {
-        let mut text = Vec::new();
-        self.write(&mut text, None, self.revision);
-        let mut value = outline::parse(std::str::from_utf8(&text).ok()?, opaque)?;
-        edit(&mut value)
-            .then(|| Self::of_outline(strategy, self.key(), &value, opaque, self.text(REFERENCES)))
-    }
-
-    fn of_outline(
-        strategy: &dyn Strategy,
-        key: &str,
-        value: &Value,
-        opaque: &[&str],
-        references: &str,
-    ) -> Self {
+        let references = strategy.references(value).join("\n");
         let version = strategy.stored_version(value).unwrap_or_default();
         let fields: Vec<_> = strategy.field_labels().iter().map(|l| strategy.field_value(value, l)).collect();
         let labels = ObjectMeta::of(value).labels().into_iter().flatten();
-        let texts = [key, references, &version]
+        let texts = [key, &references, &version]
             .into_iter()
             .chain(fields.iter().map(AsRef::as_ref))
             .chain(labels.flat_map(|(name, value)| [name, value.as_str().unwrap_or_default()]));
-        let (tail, metadata_end) = tail(value, opaque);
+        let (tail, metadata_end) = tail(value);
         Self { revision: 0, tail, metadata_end, texts: texts.collect(), labels: FIELDS + fields.len() }
     }
 
@@ -216,43 +191,27 @@ pub(crate) struct TypeMeta<'a> {
 
 /// The JSON after `{"metadata":{"resourceVersion":"N",`: the rest of the metadata first, then the
 /// other members without the type. Also returns where the metadata ends.
-fn tail(value: &Value, opaque: &[&str]) -> (Packed, usize) {
-    let whole = |out: &mut Vec<u8>, value: &Value| drop(serde_json::to_writer(out, value));
-    let inner = |out: &mut Vec<u8>, name: &str, value: &Value| match value {
-        Value::String(text) if opaque.contains(&name) => out.extend_from_slice(text.as_bytes()),
-        _ => whole(out, value),
-    };
+fn tail(value: &Value) -> (Packed, usize) {
     let mut out = Vec::with_capacity(4096);
-    write_members(&mut out, member(value, "metadata"), &["resourceVersion"], inner);
+    write_members(&mut out, member(value, "metadata"), &["resourceVersion"]);
     let metadata_end = out.len();
-    write_members(&mut out, value, &["apiVersion", "kind", "metadata"], |out, name, value| {
-        if !(value.is_object() && outline::PARTS.contains(&name)) {
-            return whole(out, value);
-        }
-        out.push(b'{');
-        write_members(out, value, &[], inner);
-    });
+    write_members(&mut out, value, &["apiVersion", "kind", "metadata"]);
     (Packed::Whole(out.into()), metadata_end)
 }
 
-/// Appends the members of an object and its closing brace; `write` appends each value.
-fn write_members(
-    out: &mut Vec<u8>,
-    object: &Value,
-    except: &[&str],
-    write: impl Fn(&mut Vec<u8>, &str, &Value),
-) {
+/// Appends the members of an object and its closing brace.
+fn write_members(out: &mut Vec<u8>, object: &Value, except: &[&str]) {
     for (name, value) in object.as_object().into_iter().flatten() {
         if except.contains(&name.as_str()) {
             continue;
         }
-        if out.last().is_some_and(|last| *last != b'{') {
+        if !out.is_empty() {
             out.push(b',');
         }
         // Writing to memory cannot fail.
         drop(serde_json::to_writer(&mut *out, name));
         out.push(b':');
-        write(out, name, value);
+        drop(serde_json::to_writer(&mut *out, value));
     }
     out.push(b'}');
 }
@@ -264,32 +223,10 @@ mod tests {
     use super::*;
 
     fn written(value: Value) -> Value {
-        let (tail, metadata_end) = tail(&value, &[]);
+        let (tail, metadata_end) = tail(&value);
         let object =
             Object { revision: 3, tail, metadata_end, texts: ["ns/a"].into_iter().collect(), labels: FIELDS };
         object.to_value(Some(TypeMeta { api_version: "v1", kind: "Pod" }), 7)
-    }
-
-    #[test]
-    fn an_edit_of_the_outline_gives_the_same_object_as_one_of_the_whole_tree() {
-        let strategy = &*crate::kinds::testing::strategy("pods");
-        let mut pod = json!({
-            "metadata": {"name": "a", "generation": 1, "labels": {"volumes": "\"},{é"}, "managedFields": [{"f:\"}": {}}]},
-            "spec": {"hostNetwork": true, "os": {}, "volumes": [{"name": "v", "secret": {"secretName": "s"}}], "z": 0},
-            "status": {"volumes": "[]"},
-        });
-        let edit = |pod: &mut Value| {
-            pod["spec"]["nodeName"] = "n".into();
-            pod["metadata"]["labels"]["zone"] = "hall".into();
-            true
-        };
-        pod["metadata"]["namespace"] = "ns".into();
-        let (cached, opaque) = (Object::new(strategy, "ns/a", &pod).at(3), ["managedFields", "volumes"]);
-        let edited = cached.edited(strategy, &opaque, edit).unwrap();
-        edit(&mut pod);
-        assert_eq!(format!("{edited:?}"), format!("{:?}", Object::new(strategy, "ns/a", &pod)));
-        assert!(edited.refers_to("secrets", "s"));
-        assert!(cached.edited(strategy, &opaque, |_| false).is_none());
     }
 
     #[test]

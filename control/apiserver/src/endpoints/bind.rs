@@ -19,16 +19,6 @@ use crate::strategy::Part;
 use crate::validation::view::{list, member, text};
 
 const BINDING: (&str, &str, &str) = ("v1", "Binding", "io.k8s.api.core.v1.Binding");
-/// The large members of a pod that neither a binding nor a field selector reads.
-const UNREAD: [&str; 7] = [
-    "affinity",
-    "containers",
-    "initContainers",
-    "managedFields",
-    "ownerReferences",
-    "tolerations",
-    "volumes",
-];
 
 /// Binds the pod that the path (or, for `bindings`, the body) names.
 pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
@@ -46,14 +36,11 @@ pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<B
     let write = call.write(target, Part::Main, options.dry_run, &options.object);
     let write = Write { subresource: "binding", ..write };
     call.state.admission.review_request(&write, &name, &mut binding).await?;
-    let edit = |pod: &mut Value| bind(pod, &binding, &name, call.now).is_ok();
-    if write.dry_run || !target.registry.edit_cached(write.namespace, &name, &UNREAD, edit).await? {
-        let change = |pod: &Value| {
-            let mut pod = pod.clone();
-            bind(&mut pod, &binding, &name, call.now).map(|()| pod)
-        };
-        target.registry.modify(&write, &name, &change).await?;
-    }
+    let change = |pod: &Value| {
+        let mut pod = pod.clone();
+        bind(&mut pod, &binding, &name, call.now).map(|()| pod)
+    };
+    target.registry.modify(&write, &name, &change).await?;
     Ok(respond::done())
 }
 

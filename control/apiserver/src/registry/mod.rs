@@ -175,31 +175,6 @@ impl Registry {
         self.judge(write, name, claims, &done.results, draw).await
     }
 
-    /// Writes a small change of an object that has no claims, without reading the store; see [`Object::edited`].
-    /// Returns false if `edit` does or the cache is behind: [`Registry::modify`] must then decide.
-    pub(crate) async fn edit_cached(
-        &self,
-        namespace: &str,
-        name: &str,
-        opaque: &[&str],
-        edit: impl FnOnce(&mut Value) -> bool,
-    ) -> Result<bool, Status> {
-        let Some(old) = self.cacher.get(&relative_key(namespace, name)) else { return Ok(false) };
-        let Some(new) = old.edited(&*self.strategy, opaque, edit) else { return Ok(false) };
-        let (key, (new, value)) = (self.key(namespace, name), self.with_bytes(new));
-        let pending = self.cacher.pending.add(new, value.clone());
-        let txn = Txn {
-            compares: vec![Compare::ModRevision { key: key.clone(), revision: Revision(old.revision()) }],
-            success: vec![Op::Put { key, value }],
-            failure: Vec::new(),
-        };
-        let done = self.storage.txn(txn).await.map_err(|e| storage_status(&e))?;
-        if done.succeeded {
-            pending.succeeded();
-        }
-        Ok(done.succeeded)
-    }
-
     /// Removes an object if it is still as it was, and gives back what it alone had; the revision of
     /// that.
     async fn remove(&self, namespace: &str, name: &str, old: &Stored) -> Result<Option<u64>, Status> {
@@ -222,13 +197,10 @@ impl Registry {
                 "the object is nested more than {MAX_DEPTH} levels deep"
             )));
         }
-        Ok(self.with_bytes(Object::new(&*self.strategy, key, value)))
-    }
-
-    fn with_bytes(&self, object: Object) -> (Object, Bytes) {
+        let object = Object::new(&*self.strategy, key, value);
         let bytes = object
             .to_stored(TypeMeta { api_version: &self.resource.api_version(), kind: &self.resource.kind });
-        (object, bytes.into())
+        Ok((object, bytes.into()))
     }
 }
 
