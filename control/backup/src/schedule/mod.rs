@@ -7,11 +7,9 @@ mod runner;
 use std::str::FromStr;
 use std::time::Duration;
 
-use croner::Cron;
-use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
-use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use sampan_api::cron;
 
 pub use retain::{Retention, retain};
 pub use runner::{Clock, KeySource, Runner};
@@ -26,7 +24,7 @@ const LOOKED_AT: usize = 64;
 /// zone is: there no time is skipped or comes twice.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    cron: Cron,
+    cron: cron::Schedule,
     text: String,
     closest: Duration,
 }
@@ -34,18 +32,13 @@ pub struct Schedule {
 impl Schedule {
     /// The first of the times that lies after `time`.
     pub fn next(&self, time: Timestamp) -> Option<Timestamp> {
-        next(&self.cron, TimeZone::UTC.to_datetime(time))
-            .and_then(|found| TimeZone::UTC.to_timestamp(found).ok())
+        self.cron.next(time, &TimeZone::UTC)
     }
 
     /// The shortest time between two of the times, as far as one looks ahead.
     pub(crate) fn closest(&self) -> Duration {
         self.closest
     }
-}
-
-fn next(cron: &Cron, time: DateTime) -> Option<DateTime> {
-    cron.find_next_occurrence(&time, false).ok()
 }
 
 impl FromStr for Schedule {
@@ -65,12 +58,11 @@ impl FromStr for Schedule {
                 "of the names there are @hourly, @daily, @weekly, @monthly and @yearly".into(),
             ));
         }
-        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        let cron = parser.parse(trimmed).map_err(|error| refuse(error.to_string()))?;
-        // Any fixed beginning will do; a leap year is near.
-        let begin = jiff::civil::date(2027, 1, 1).at(0, 0, 0, 0);
+        let cron = cron::Schedule::parse_extended(trimmed).map_err(|error| refuse(error.to_string()))?;
+        // Any fixed beginning will do.
+        let next = |time: &Timestamp| cron.next(*time, &TimeZone::UTC);
         let times: Vec<_> =
-            std::iter::successors(next(&cron, begin), |time| next(&cron, *time)).take(LOOKED_AT).collect();
+            std::iter::successors(next(&Timestamp::UNIX_EPOCH), next).take(LOOKED_AT).collect();
         if times.is_empty() {
             return Err(refuse("such a time never comes".into()));
         }
@@ -104,6 +96,8 @@ mod tests {
             ("*/5 * * * *", "2026-11-21T15:42:00.5Z", "2026-11-21T15:45:00Z"),
             ("30 2 * * mon", "2026-11-21T15:42:00Z", "2026-11-23T02:30:00Z"),
             ("0 0 29 2 *", "2026-11-21T15:42:00Z", "2028-02-29T00:00:00Z"),
+            ("0 0 L * *", "2026-11-21T15:42:00Z", "2026-11-30T00:00:00Z"),
+            ("0 0 * * 7", "2026-11-21T15:42:00Z", "2026-11-22T00:00:00Z"),
             ("@weekly", "2026-11-21T15:42:00Z", "2026-11-22T00:00:00Z"),
             ("@yearly", "2026-11-21T15:42:00Z", "2027-01-01T00:00:00Z"),
         ];

@@ -1,14 +1,18 @@
-//! When a cron job runs: its schedule, as Kubernetes reads it, and time zones by name.
+//! Cron schedules, and time zones by name.
 //!
-//! Crates for cron expressions know more (`L`, `W`, `#`, seconds) and less (`@every`) than Kubernetes,
-//! which would make files that work here fail elsewhere. Time zones come with the program, because many
-//! small machines have no files for them.
+//! A CronJob's schedule is read as Kubernetes reads it, with its error messages. Crates for cron expressions accept more
+//! (`L`, `W`, `#`, seconds) and less (`@every`), which would make files that work here fail elsewhere. Time zones come
+//! with the program, because many small machines have no files for them.
+
+mod extended;
 
 use std::fmt;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+
+use extended::RelativeDay;
 
 /// How far ahead a match is looked for: `0 0 30 2 *` never comes.
 const HORIZON: SignedDuration = SignedDuration::from_hours(24 * 366 * 5);
@@ -33,13 +37,16 @@ pub enum Schedule {
 }
 
 /// The minutes, hours and days of a schedule: a bit for each that matches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Calendar {
     minutes: u64,
     hours: u64,
     days: u64,
     months: u64,
     weekdays: u64,
+    /// Further days of the month and of the week; only the extended syntax has them.
+    relative_days: Vec<RelativeDay>,
+    relative_weekdays: Vec<RelativeDay>,
     /// Whether days of the month or of the week are left open: then both must match, else one is enough.
     open: bool,
 }
@@ -62,21 +69,7 @@ impl Schedule {
         if text.starts_with('@') {
             return descriptor(text);
         }
-        let fields: Vec<&str> = text.split_whitespace().collect();
-        let [minutes, hours, days, months, weekdays] = fields.as_slice() else {
-            return refuse(format!(
-                "expected exactly 5 fields, found {}: [{}]",
-                fields.len(),
-                fields.join(" ")
-            ));
-        };
-        let (minutes, _) = field(minutes, 0, 59, &[])?;
-        let (hours, _) = field(hours, 0, 23, &[])?;
-        let (days, any_day) = field(days, 1, 31, &[])?;
-        let (months, _) = field(months, 1, 12, MONTHS)?;
-        let (weekdays, any_weekday) = field(weekdays, 0, 6, WEEKDAYS)?;
-        let open = any_day || any_weekday;
-        Ok(Self::Calendar(Calendar { minutes, hours, days, months, weekdays, open }))
+        Calendar::parse(five_fields(text)?).map(Self::Calendar)
     }
 
     /// The first time after `after`; nothing if there is none within five years.
@@ -118,7 +111,23 @@ impl Schedule {
     }
 }
 
+fn five_fields(text: &str) -> Result<[&str; 5], ScheduleError> {
+    text.split_whitespace().collect::<Vec<_>>().try_into().or_else(|fields: Vec<_>| {
+        refuse(format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")))
+    })
+}
+
 impl Calendar {
+    fn parse([minutes, hours, days, months, weekdays]: [&str; 5]) -> Result<Self, ScheduleError> {
+        let (minutes, _) = field(minutes, 0, 59, &[])?;
+        let (hours, _) = field(hours, 0, 23, &[])?;
+        let (days, any_day) = field(days, 1, 31, &[])?;
+        let (months, _) = field(months, 1, 12, MONTHS)?;
+        let (weekdays, any_weekday) = field(weekdays, 0, 6, WEEKDAYS)?;
+        let (open, relative_days, relative_weekdays) = (any_day || any_weekday, Vec::new(), Vec::new());
+        Ok(Self { minutes, hours, days, months, weekdays, relative_days, relative_weekdays, open })
+    }
+
     fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let minute = SignedDuration::from_mins(1);
         let end = after.checked_add(HORIZON).ok()?;
@@ -142,8 +151,10 @@ impl Calendar {
     }
 
     fn has_day(&self, date: Date) -> bool {
-        let day = has(self.days, date.day());
-        let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
+        let is_any = |days: &[RelativeDay]| days.iter().any(|day| day.is(date));
+        let day = has(self.days, date.day()) || is_any(&self.relative_days);
+        let weekday =
+            has(self.weekdays, date.weekday().to_sunday_zero_offset()) || is_any(&self.relative_weekdays);
         if self.open { day && weekday } else { day || weekday }
     }
 }
