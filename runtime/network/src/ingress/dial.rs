@@ -7,11 +7,9 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 use http::{Request, Response, StatusCode};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::pki_types::ServerName;
 use sampan_http::{Body, client};
 use tokio_rustls::TlsConnector;
 
@@ -44,7 +42,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// No endpoint is left to try; the last one, if there was one, failed like this.
-    pub(super) fn of_last(failed: Option<io::Error>) -> Self {
+    fn of_last(failed: Option<io::Error>) -> Self {
         match failed {
             Some(error) if error.kind() == io::ErrorKind::TimedOut => Self::TimedOut,
             Some(error) => Self::Unreachable(error),
@@ -89,13 +87,13 @@ pub(super) struct Way<'a> {
 /// Sends requests to endpoints.
 pub(super) struct Dialler {
     pub(super) proxy: Proxy,
-    pub(super) pool: Pool,
+    pool: Pool,
     tls: Option<TlsConnector>,
 }
 
 impl Dialler {
     pub(super) fn new(proxy: Proxy) -> Self {
-        let tls = client_config()
+        let tls = sampan_http::tls::unverified_config()
             .inspect_err(|error| tracing::error!(%error, "backends with TLS cannot be reached"));
         Self {
             pool: Pool::new(proxy.new_share()),
@@ -122,12 +120,18 @@ impl Dialler {
                 return Ok(response.map_err(Failure::Unreachable)?.map(Download::Local));
             }
             let target = Target::new(&endpoint.place, endpoint.address, way.speaks);
-            // The endpoint may just have closed an idle connection: then the request is returned and sent again.
+            // The endpoint may just have closed an idle connection. The request is sent again if it was not written yet,
+            // and once more, on a new connection, if it can be repeated.
             while let Some(waiting) = self.waiting(way, &target) {
-                match waiting.send(self, request).await {
-                    Ok(answer) => return Ok(answer),
-                    Err((Some(back), _)) => request = back,
-                    Err((None, failure)) => return Err(failure),
+                let copy = copy_for_retry(&request);
+                match (waiting.send(self, request).await, copy) {
+                    (Ok(answer), _) => return Ok(answer),
+                    (Err((Some(unsent), _)), _) => request = unsent,
+                    (Err((None, _)), Some(copy)) => {
+                        request = copy;
+                        break;
+                    }
+                    (Err((None, failure)), None) => return Err(failure),
                 }
             }
             // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
@@ -158,7 +162,7 @@ impl Dialler {
     }
 
     /// Connects to an endpoint, with TLS if the backend speaks that.
-    pub(super) async fn open(&self, way: &Way<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
+    async fn open(&self, way: &Way<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
         let connecting = async {
             let stream = self.proxy.connect(way.port, endpoint).await?;
             match way.speaks {
@@ -176,13 +180,13 @@ impl Dialler {
         match way.speaks {
             BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
                 let (sender, driver) = client::http2(stream).await.map_err(io::Error::other)?;
-                sampan_util::spawn(driver.map(note));
+                sampan_util::spawn(driver.map(log_end));
                 self.pool.share(target, sender.clone());
                 Ok(Connection::Shared(sender))
             }
             BackendProtocol::Http | BackendProtocol::Https => {
                 let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
-                sampan_util::spawn(driver.map(note));
+                sampan_util::spawn(driver.map(log_end));
                 Ok(Connection::Single(sender, (!way.is_upgrade).then_some(target)))
             }
         }
@@ -202,7 +206,19 @@ impl Dialler {
     }
 }
 
-fn note(ended: hyper::Result<()>) {
+/// A copy of a request that is idempotent and has no body.
+fn copy_for_retry(request: &Request<Body>) -> Option<Request<Body>> {
+    (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
+        let mut copy = Request::new(Body::default());
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
+        *copy.version_mut() = request.version();
+        *copy.headers_mut() = request.headers().clone();
+        copy
+    })
+}
+
+fn log_end(ended: hyper::Result<()>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to a backend ended early");
     }
@@ -238,54 +254,5 @@ impl Connection {
                 Err((error.take_message(), error.into_error().into()))
             }
         }
-    }
-}
-
-pub(super) fn client_config() -> Result<ClientConfig, rustls::Error> {
-    let provider = Arc::new(ring::default_provider());
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
-        .with_no_client_auth();
-    Ok(config)
-}
-
-/// Pods have self-signed certificates: TLS to them encrypts but does not authenticate.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
     }
 }

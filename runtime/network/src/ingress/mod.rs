@@ -2,7 +2,7 @@
 //!
 //! A pure table ([`Routes`]) says which rule a request is for; it is made anew when an ingress or a class changes.
 //! Below it lies a thin proxy: sockets on the machine's own addresses ([`listen`]), clients' connections
-//! ([`serve`]), one request at a time ([`respond`], or [`relay`] for simple ones), and connections to endpoints, which are kept for a while
+//! ([`serve`]), one request at a time ([`respond`]), and connections to endpoints, which are kept for a while
 //! ([`dial`], [`pool`]). Endpoints come from the table of services that the service proxy has. Without an ingress
 //! nothing listens. Gateways of Gateway API are served in the same way, from a table that a controller makes
 //! ([`gateway`]).
@@ -16,12 +16,13 @@ mod headers;
 mod listen;
 mod pool;
 mod proxy_protocol;
-mod relay;
 mod respond;
 mod routes;
 mod secrets;
 mod serve;
 mod settings;
+#[cfg(test)]
+mod socket_tests;
 #[cfg(test)]
 mod tests;
 

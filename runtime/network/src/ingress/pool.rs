@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use sampan_http::client;
 use sampan_resources::Share;
 
-use super::relay::Peer;
 use super::settings::BackendProtocol;
 use crate::service::Place;
 
@@ -51,15 +50,13 @@ struct Idle {
 struct Held {
     singles: HashMap<Target, Vec<(Single, Idle)>>,
     shared: HashMap<Target, (Shared, Instant)>,
-    /// The HTTP/1.1 connections of [`super::relay`].
-    peers: HashMap<Target, Vec<(Peer, Idle)>>,
     /// Whether a task that closes idle connections is running.
     swept: bool,
 }
 
 impl Held {
     fn is_empty(&self) -> bool {
-        self.singles.is_empty() && self.shared.is_empty() && self.peers.is_empty()
+        self.singles.is_empty() && self.shared.is_empty()
     }
 }
 
@@ -114,27 +111,6 @@ impl Pool {
         Some(waiting.swap_remove(at).0)
     }
 
-    /// The same for the relay.
-    pub(super) fn take_peer(&self, target: &Target) -> Option<Peer> {
-        loop {
-            let (mut peer, _) = self.0.lock().peers.get_mut(target)?.pop()?;
-            if peer.is_usable() {
-                return Some(peer);
-            }
-        }
-    }
-
-    /// Adds an idle connection of the relay.
-    pub(super) fn give_peer(&self, target: Target, peer: Peer) {
-        let mut held = self.0.lock();
-        let waiting = held.peers.entry(target).or_default();
-        if waiting.len() < MAX_IDLE {
-            waiting.extend(self.idle().map(|idle| (peer, idle)));
-        }
-        drop(held);
-        self.sweep();
-    }
-
     /// The HTTP/2 connection for all requests.
     pub(super) fn shared(&self, target: &Target) -> Option<Shared> {
         let mut held = self.0.lock();
@@ -181,10 +157,6 @@ impl Pool {
                 held.singles.retain(|_, waiting| {
                     waiting
                         .retain(|(connection, idle)| !connection.is_closed() && idle.since.elapsed() < IDLE);
-                    !waiting.is_empty()
-                });
-                held.peers.retain(|_, waiting| {
-                    waiting.retain_mut(|(peer, idle)| idle.since.elapsed() < IDLE && peer.is_usable());
                     !waiting.is_empty()
                 });
                 held.shared.retain(|_, (connection, used)| !connection.is_closed() && used.elapsed() < IDLE);

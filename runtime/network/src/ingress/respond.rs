@@ -1,6 +1,5 @@
 //! Handles one request: finds its rule, forwards it to the backend, returns the response.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -8,7 +7,7 @@ use bytes::Bytes;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
 };
-use http::{Request, Response, StatusCode, request};
+use http::{Request, Response, StatusCode, Uri, request};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
 use sampan_client::ObjectKey;
@@ -24,22 +23,6 @@ use super::routes::{Backend, Route, Routes};
 use super::settings::{BackendProtocol, Redirect, Settings};
 use crate::proxy::both_ways;
 use crate::service::ServicePort;
-
-/// The media type of [`status_text`].
-pub(super) const STATUS_TYPE: &str = "text/plain; charset=utf-8";
-
-/// What the log says of a request.
-pub(super) struct Logged {
-    begun: Instant,
-    host: String,
-    asked: String,
-}
-
-impl Logged {
-    pub(super) fn new(host: String, method: &str, target: impl Display) -> Self {
-        Self { begun: Instant::now(), host, asked: format!("{method} {target}") }
-    }
-}
 
 impl Inner {
     /// Handles one request.
@@ -58,24 +41,18 @@ impl Inner {
             return status(StatusCode::NOT_FOUND);
         };
         let logged =
-            route.settings.logged.then(|| Logged::new(host.clone(), parts.method.as_str(), &parts.uri));
-        let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
-        let response = match self.judge((parts.uri.path(), target), &host, &routes, route, client) {
+            route.settings.logged.then(|| (Instant::now(), format!("{} {}", parts.method, parts.uri)));
+        let response = match self.own_response(&parts.uri, &host, &routes, route, client) {
             Some(own) => own,
             None => self.ask(route, parts, body, (&written, client)).await,
         };
-        self.note(route, client, response.status(), logged);
-        response
-    }
-
-    /// Counts a response, and logs it if its ingress asks for that.
-    pub(super) fn note(&self, route: &Route, client: &Client, status: StatusCode, logged: Option<Logged>) {
-        if let Some(Logged { begun, host, asked }) = logged {
-            let (ingress, status, client) = (&route.ingress, status.as_u16(), client.address);
+        if let Some((begun, asked)) = logged {
+            let (ingress, status, client) = (&route.ingress, response.status().as_u16(), client.address);
             let milliseconds = begun.elapsed().as_millis();
             tracing::info!(%ingress, %client, host, asked, status, milliseconds, "request");
         }
-        self.counts.add(&route.ingress, status);
+        self.counts.add(&route.ingress, response.status());
+        response
     }
 
     /// Responds to a request as a rule of the Gateway API says.
@@ -98,10 +75,10 @@ impl Inner {
         response
     }
 
-    /// The proxy's own response, if the rule's settings refuse or redirect a request. `target` is path and query.
-    pub(super) fn judge(
+    /// The proxy's own response, if the rule's settings refuse or redirect a request.
+    fn own_response(
         &self,
-        (path, target): (&str, &str),
+        uri: &Uri,
         host: &str,
         routes: &Routes,
         route: &Route,
@@ -120,12 +97,13 @@ impl Inner {
             && let Some(port) = self.tls_port()
         {
             let port = if port == 443 { String::new() } else { format!(":{port}") };
+            let target = uri.path_and_query().map_or("/", |target| target.as_str());
             return Some(redirect(StatusCode::PERMANENT_REDIRECT, &format!("https://{host}{port}{target}")));
         }
         if let Some(Redirect { to, status }) = &settings.redirect {
             return Some(redirect(StatusCode::from_u16(*status).unwrap_or(StatusCode::FOUND), to));
         }
-        settings.root.as_ref().filter(|_| path == "/").map(|root| redirect(StatusCode::FOUND, root))
+        settings.root.as_ref().filter(|_| uri.path() == "/").map(|root| redirect(StatusCode::FOUND, root))
     }
 
     async fn ask(
@@ -243,15 +221,11 @@ fn upgrade(
     Response::from_parts(parts, Download::Text(None))
 }
 
-/// The body of a response of the proxy itself.
-pub(super) fn status_text(code: StatusCode) -> String {
-    format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default())
-}
-
 fn status(code: StatusCode) -> Response<Download> {
-    let mut response = Response::new(Download::Text(Some(Bytes::from(status_text(code)))));
+    let text = format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default());
+    let mut response = Response::new(Download::Text(Some(Bytes::from(text))));
     *response.status_mut() = code;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(STATUS_TYPE));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response
 }
 

@@ -10,7 +10,6 @@ use http_body_util::BodyExt as _;
 use sampan_http::BoxedStream;
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_resources::{Connection, InFlight};
-use sampan_util::task::when_woken;
 use tokio::net::TcpStream;
 
 use super::headers::Client;
@@ -19,7 +18,7 @@ use super::{Inner, proxy_protocol};
 /// The time limit for a client's TLS handshake, and for a PROXY header.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// The time limit for receiving the headers of a request.
-pub(super) const HEAD: Duration = Duration::from_secs(75);
+const HEAD: Duration = Duration::from_secs(75);
 /// How many requests may be in progress on one HTTP/2 connection.
 const STREAMS: u32 = 250;
 
@@ -45,7 +44,7 @@ impl Inner {
         let admitted = Arc::new(admitted);
         let (serving, evicted) =
             (pin!(self.greet(connection, client, kind, admitted.clone())), pin!(admitted.evicted()));
-        select(serving, when_woken(evicted)).await;
+        select(serving, evicted).await;
     }
 
     async fn greet(
@@ -83,13 +82,6 @@ impl Inner {
 
     async fn speak(self: &Arc<Self>, connection: BoxedStream, client: Client) {
         let address = client.address;
-        let connection = match self.relay(connection, &client).await {
-            Ok(Some(connection)) => connection,
-            Ok(None) => return,
-            Err(error) => {
-                return tracing::debug!(client = %address, %error, "a client's connection ended early");
-            }
-        };
         let shared = Arc::new((Arc::clone(self), client));
         let service: Service = Box::new(move |request| {
             let shared = Arc::clone(&shared);

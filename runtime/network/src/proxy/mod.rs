@@ -388,7 +388,7 @@ impl Inner {
         if exhausted {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        sampan_util::task::requeue().await;
+        tokio::task::yield_now().await;
     }
 
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut ServiceTable) -> Changes) {

@@ -2,10 +2,10 @@
 //! its pages through a pipe instead (`splice`). An idle connection has neither a buffer nor a pipe.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd as _};
-use std::ptr::null_mut;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
+use rustix::pipe::{SpliceFlags, fcntl_setpipe_size};
 use sampan_resources::Share;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -36,7 +36,8 @@ async fn one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, share: &Share) -
 /// Moves bytes until the sender pauses or ends; none if the process has no free descriptors.
 async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
     let Ok((output, input)) = io::pipe() else { return Ok(()) };
-    enlarge(&input);
+    // If the kernel refuses, the pipe keeps its size.
+    let _ = fcntl_setpipe_size(&input, PIPE);
     loop {
         // The pipe is empty here, so only the socket can make the call wait.
         let filling = from.async_io(Interest::READABLE, || splice(from, &input, PIPE));
@@ -50,19 +51,8 @@ async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// If the kernel refuses, the pipe keeps its size.
-#[allow(unsafe_code, reason = "the standard library cannot resize pipes")]
-fn enlarge(pipe: &impl AsFd) {
-    // SAFETY: the descriptor is borrowed for the call, whose argument is a number.
-    unsafe { libc::fcntl(pipe.as_fd().as_raw_fd(), libc::F_SETPIPE_SZ, PIPE) };
-}
-
-#[allow(unsafe_code, reason = "the standard library has no splice")]
 fn splice(from: &impl AsFd, to: &impl AsFd, most: usize) -> io::Result<usize> {
-    let (from, to) = (from.as_fd().as_raw_fd(), to.as_fd().as_raw_fd());
-    // SAFETY: both descriptors are borrowed for the call, and without offsets it touches no memory of this process.
-    let moved = unsafe { libc::splice(from, null_mut(), to, null_mut(), most, libc::SPLICE_F_NONBLOCK) };
-    usize::try_from(moved).map_err(|_| io::Error::last_os_error())
+    Ok(rustix::pipe::splice(from, None, to, None, most, SpliceFlags::NONBLOCK)?)
 }
 
 #[cfg(test)]

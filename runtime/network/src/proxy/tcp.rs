@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use sampan_util::task::when_woken;
 use tokio::net::TcpStream;
 use tokio_util::context::TokioContext;
 
@@ -150,15 +149,15 @@ impl Inner {
                 Dialled::Stream(mut pod) => both_ways(&mut client, &mut pod).await,
             }
         };
-        let cut_off = pin!(async {
+        let cut_off = async {
             tokio::select! {
                 () = relay.end.cancelled() => "its endpoint was deleted",
                 () = forbidden => "a network policy no longer allows it",
             }
-        });
+        };
         let ended = tokio::select! {
             ended = copying => ended,
-            why = when_woken(cut_off) => Err(io::Error::other(why)),
+            why = cut_off => Err(io::Error::other(why)),
         };
         if ended.is_err() {
             reset_on_close(client.as_fd());

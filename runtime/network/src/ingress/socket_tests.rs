@@ -1,16 +1,15 @@
 //! The test is both client and backend, and writes their bytes itself.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
 
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::*;
-use crate::ingress::tests::{Harness, listener, start, to_web};
+use super::tests::{Harness, listener, start, to_web};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a.b\r\n\r\n";
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
@@ -56,62 +55,72 @@ async fn rest(mut stream: TcpStream) -> String {
     text
 }
 
-/// What backend and client get, in a form in which the order of headers does not count.
-async fn messages(method: &str, response: &str, by_hyper: bool) -> (BTreeSet<String>, String) {
+/// Sends a request that the backend responds to with these bytes. Returns the head that the backend gets, and the status,
+/// headers and body that the client gets.
+async fn exchange(method: &str, response: &str) -> (String, (u16, BTreeSet<String>, String)) {
     let (by, pod) = ingress(json!({})).await;
     let stream = TokioIo::new(TcpStream::connect(by.http).await.unwrap());
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
     tokio::spawn(connection);
-    let mut ask = async |host: &str| {
+    let client = async {
         let request = http::Request::builder().method(method).uri("/a%20b?c=d");
-        let request = request.header("accept", "*/*").header("host", host).header("x-scheme", "forged");
-        sender.ready().await.unwrap();
+        let request = request.header("accept", "*/*").header("host", "A.b").header("x-scheme", "forged");
         let response = sender.send_request(request.body(Full::new(&b""[..])).unwrap()).await.unwrap();
         let (mut parts, body) = response.into_parts();
         assert!(parts.headers.remove("date").is_some());
-        let headers: BTreeSet<_> = parts.headers.iter().map(|header| format!("{header:?}")).collect();
-        format!("{} {headers:?} {:?}", parts.status, body.collect().await.unwrap().to_bytes())
+        let headers =
+            parts.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
+        let body = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+        (parts.status.as_u16(), headers.collect(), body)
     };
-    if by_hyper {
-        assert!(ask("unknown").await.starts_with("404"));
-    }
-    let answering = async {
+    let backend = async {
         let mut stream = pod.accept().await.unwrap().0;
-        let got = head(&mut stream).await;
+        let request = head(&mut stream).await;
         send(&mut stream, response).await;
-        got
+        request
     };
-    let (got, answer) = tokio::join!(answering, ask("A.b"));
-    // Only the relay moves this header to the front.
-    assert_eq!(got.lines().nth(1) != Some("host: A.b"), by_hyper, "{got}");
-    let port = format!("x-forwarded-port: {}", by.http.port());
-    (got.replace(&port, "port").lines().map(str::to_owned).collect(), answer)
+    tokio::join!(backend, client)
 }
 
 #[tokio::test]
-async fn relay_and_hyper_give_the_same_messages() {
-    let large = format!("1 200 OK|content-length: 900000||{}", "012345678".repeat(100_000));
-    for (method, response) in [
-        ("GET", "1 200 OK|Content-Length: 2|Set-Cookie: a|Set-Cookie: b|Connection: x-own|X-Own: 1||ok"),
-        ("HEAD", "1 200 OK|content-length: 7||"),
-        ("DELETE", "1 204 No Content||"),
-        ("GET", "1 200 OK|transfer-encoding: chunked||1;a|a|2|bc|0|sum: 3||"),
-        ("GET", "0 404 Not Found||until the end"),
-        ("GET", "1 103 Early Hints|link: a||HTTP/1.1 200 OK|content-length: 1||a"),
-        ("GET", "1 200 OK|content-length: 1|content-length: 2||ab"),
-        ("GET", "1 no status||"),
-        ("GET", "1 200 OK|unfinished: "),
-        ("GET", &large),
+async fn responses_of_each_framing_are_forwarded_and_invalid_ones_are_not() {
+    let body = "012345678".repeat(100_000);
+    let large = format!("1 200 OK|content-length: 900000||{body}");
+    let chunked: &[&str] = &["transfer-encoding: chunked"];
+    let invalid =
+        (502, &["content-length: 16", "content-type: text/plain; charset=utf-8"][..], "502 Bad Gateway\n");
+    for (method, response, (status, headers, body)) in [
+        (
+            "GET",
+            "1 200 OK|Content-Length: 2|Set-Cookie: a|Set-Cookie: b|Connection: x-own|X-Own: 1||ok",
+            (200, &["content-length: 2", "set-cookie: a", "set-cookie: b"][..], "ok"),
+        ),
+        ("HEAD", "1 200 OK|content-length: 7||", (200, &["content-length: 7"], "")),
+        ("DELETE", "1 204 No Content||", (204, &[], "")),
+        ("GET", "1 200 OK|transfer-encoding: chunked||1;a|a|2|bc|0|sum: 3||", (200, chunked, "abc")),
+        ("GET", "0 404 Not Found||until the end", (404, chunked, "until the end")),
+        (
+            "GET",
+            "1 103 Early Hints|link: a||HTTP/1.1 200 OK|content-length: 1||a",
+            (200, &["content-length: 1"], "a"),
+        ),
+        ("GET", "1 200 OK|content-length: 1|content-length: 2||ab", invalid),
+        ("GET", "1 no status||", invalid),
+        ("GET", "1 200 OK|unfinished: ", invalid),
+        ("GET", &large, (200, &["content-length: 900000"], &body)),
     ] {
-        let response = format!("HTTP/1.{}", response.replace('|', "\r\n"));
-        let (relayed, by_hyper) =
-            (messages(method, &response, false).await, messages(method, &response, true).await);
-        assert!(relayed == by_hyper, "{:.500}", format!("{relayed:?} {by_hyper:?}"));
+        let (request, got) = exchange(method, &format!("HTTP/1.{}", response.replace('|', "\r\n"))).await;
+        assert!(request.starts_with(&format!("{method} /a%20b?c=d HTTP/1.1\r\n")), "{request}");
+        for line in ["accept: */*", "host: A.b", "x-scheme: http"] {
+            assert!(request.lines().any(|sent| sent == line), "{request}");
+        }
+        let expected = (status, headers.iter().map(ToString::to_string).collect(), body.to_owned());
+        assert!(got == expected, "{response:.100}: {:.500}", format!("{got:?}"));
     }
 }
 
 #[tokio::test]
-async fn requests_that_were_sent_ahead_are_not_lost_when_hyper_takes_over() {
+async fn pipelined_requests_are_forwarded_in_order() {
     let (by, pod) = ingress(json!({})).await;
     let chunked = "PUT /2 HTTP/1.1\r\nhost: a.b\r\ntransfer-encoding: chunked\r\n\r\n2\r\nde\r\n0\r\n\r\n";
     let mut client = client(&by, "PUT /1 HTTP/1.1\r\nho").await;
@@ -121,9 +130,9 @@ async fn requests_that_were_sent_ahead_are_not_lost_when_hyper_takes_over() {
     send(&mut first, OK).await;
     assert!(head(&mut first).await.starts_with("GET / "));
     send(&mut first, OK).await;
-    let mut second = accept(&pod).await;
-    assert_eq!(head(&mut second).await, "2\r\nde\r\n0\r\n\r\n");
-    send(&mut second, OK).await;
+    assert!(head(&mut first).await.starts_with("PUT /2 "));
+    assert_eq!(head(&mut first).await, "2\r\nde\r\n0\r\n\r\n");
+    send(&mut first, OK).await;
     for _ in 0..3 {
         assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
     }
@@ -196,7 +205,7 @@ async fn an_ingress_that_stops_finishes_its_requests() {
 #[tokio::test]
 async fn a_client_with_tls_is_served_too() {
     let (by, pod) = ingress(json!({})).await;
-    let tls = tokio_rustls::TlsConnector::from(Arc::new(crate::ingress::dial::client_config().unwrap()));
+    let tls = tokio_rustls::TlsConnector::from(Arc::new(sampan_http::tls::unverified_config().unwrap()));
     let stream = TcpStream::connect(by.https).await.unwrap();
     let mut client = tls.connect("a.b".try_into().unwrap(), stream).await.unwrap();
     client.write_all(GET.as_bytes()).await.unwrap();
@@ -204,23 +213,4 @@ async fn a_client_with_tls_is_served_too() {
     assert!(head(&mut backend).await.contains("x-forwarded-proto: https"));
     send(&mut backend, OK).await;
     assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
-}
-
-#[tokio::test]
-async fn a_fast_sender_does_not_make_the_buffer_grow() {
-    let mut peer = Peer::new(Box::new(tokio::io::join(tokio::io::repeat(0), tokio::io::sink())));
-    for _ in 0..8 {
-        assert!(peer.read().await.unwrap());
-        peer.keep_last(10);
-    }
-    assert_eq!(peer.input.capacity(), peer::LARGE);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_time_limit_moves_both_ways() {
-    for (first, then) in [(5, 9), (9, 5)] {
-        let at = Instant::now();
-        Timer::new(at + Duration::from_secs(first)).until(at + Duration::from_secs(then)).await;
-        assert_eq!(at.elapsed().as_secs(), then);
-    }
 }
