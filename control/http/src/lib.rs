@@ -6,14 +6,12 @@
 pub mod client;
 mod preface;
 pub mod server;
-mod streams;
+pub mod tls;
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use tokio::io::{AsyncRead, AsyncWrite};
-
-pub use preface::with_unread;
 
 /// Bytes in both directions. Shutting down the writing side tells the peer that no more data comes, and an end of file
 /// means that the peer has done the same; the other direction stays open. Dropping it closes the connection.
@@ -35,7 +33,7 @@ pub fn body(body: impl http_body::Body<Data = Bytes, Error: Into<BodyError>> + S
     body.map_err(Into::into).boxed_unsync()
 }
 
-/// Runs each stream of a client's HTTP/2 connection in a task.
+/// Runs each stream of an HTTP/2 connection in a task.
 #[derive(Clone, Copy, Debug)]
 pub struct Executor;
 

@@ -19,12 +19,6 @@ pub(crate) struct Begun {
     stream: BoxedStream,
 }
 
-/// A stream from which `unread` was read already, and is read again.
-#[must_use]
-pub fn with_unread(unread: Vec<u8>, stream: BoxedStream) -> BoxedStream {
-    Box::new(Begun { unread, stream })
-}
-
 impl Begun {
     /// Reads until the protocol is known, or the stream ends.
     pub(crate) async fn read(mut stream: BoxedStream) -> io::Result<Self> {

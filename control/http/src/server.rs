@@ -12,12 +12,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sampan_util::task::when_woken;
 
 use crate::preface::Begun;
-use crate::streams::{self, Bodies};
-pub use crate::streams::{Streams, Trickling};
-use crate::{Body, BoxedStream};
+use crate::{Body, BoxedStream, Executor};
 
 /// Responds to the requests of one connection.
 pub type Service = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send>;
@@ -49,8 +46,7 @@ pub struct Server {
     /// Those for HTTP/1.1.
     pub http1: http1::Builder,
     /// Those for HTTP/2.
-    pub http2: http2::Builder<Streams>,
-    bodies: Bodies,
+    pub http2: http2::Builder<Executor>,
     protocol: Protocol,
     head_timeout: Duration,
 }
@@ -59,11 +55,10 @@ impl Server {
     /// A client has `head_timeout` to show its protocol, and as long for the headers of each HTTP/1.1 request.
     #[must_use]
     pub fn new(protocol: Protocol, head_timeout: Duration) -> Self {
-        let (streams, bodies) = streams::new();
-        let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(streams));
+        let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(Executor));
         http1.timer(TokioTimer::new()).header_read_timeout(head_timeout);
         http2.timer(TokioTimer::new());
-        Self { http1, http2, bodies, protocol, head_timeout }
+        Self { http1, http2, protocol, head_timeout }
     }
 
     /// Serves a connection until it ends or switches to another protocol. Once `closing` has completed, the requests
@@ -72,10 +67,9 @@ impl Server {
         self,
         stream: BoxedStream,
         service: Service,
-        closing: BoxFuture<'a, ()>,
+        mut closing: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Result<(), ServeError>> {
         Box::pin(async move {
-            let mut closing = when_woken(closing);
             let (stream, is_http2) = if self.protocol == Protocol::Either {
                 let reading = pin!(tokio::time::timeout(self.head_timeout, Begun::read(stream)));
                 let Either::Left((begun, _)) = select(reading, &mut closing).await else { return Ok(()) };
@@ -94,14 +88,13 @@ impl Server {
         stream: BoxedStream,
         is_http2: bool,
         service: Service,
-        closing: impl Future<Output = ()> + Send + Unpin + 'a,
+        closing: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, hyper::Result<()>> {
         let stream = TokioIo::new(stream);
-        let service =
-            service_fn(move |request| service(request).inspect(streams::note).map(Ok::<_, Infallible>));
+        let service = service_fn(move |request| service(request).map(Ok::<_, Infallible>));
         if is_http2 {
             let connection = self.http2.serve_connection(stream, service);
-            Box::pin(self.bodies.beside(finish(connection, closing, http2::Connection::graceful_shutdown)))
+            finish(connection, closing, http2::Connection::graceful_shutdown)
         } else {
             let connection = self.http1.serve_connection(stream, service).with_upgrades();
             finish(connection, closing, http1::UpgradeableConnection::graceful_shutdown)
@@ -112,7 +105,7 @@ impl Server {
 /// Runs a connection to its end; calls `close` when `closing` completes.
 fn finish<'a, C: Future + Send + 'a>(
     connection: C,
-    closing: impl Future<Output = ()> + Send + Unpin + 'a,
+    closing: BoxFuture<'a, ()>,
     close: fn(Pin<&mut C>),
 ) -> BoxFuture<'a, C::Output> {
     let mut connection = Box::pin(connection);
@@ -173,19 +166,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn trickling_bodies_are_sent_by_their_connection_and_end_with_it() {
+    async fn streamed_bodies_end_with_their_stream_or_connection() {
         let (near, far) = tokio::io::duplex(1000);
         let events = tokio::sync::watch::Sender::new(());
         let source = events.clone();
-        // Each piece names the task that has made it.
         let service: Service = Box::new(move |_| {
             let pieces = futures::stream::unfold(source.subscribe(), |mut events| async move {
                 events.changed().await.ok()?;
-                Some((Ok::<_, Infallible>(Frame::data(Bytes::from(tokio::task::id().to_string()))), events))
+                Some((Ok::<_, Infallible>(Frame::data(Bytes::from("event"))), events))
             });
-            let response =
-                Response::builder().extension(Trickling).body(crate::body(StreamBody::new(pieces)));
-            Box::pin(async { response.unwrap() })
+            Box::pin(async { Response::new(crate::body(StreamBody::new(pieces))) })
         });
         let mut server = Server::new(Protocol::Http2, SECOND);
         server.http2.max_concurrent_streams(1000);
@@ -201,10 +191,7 @@ mod tests {
         for _ in 0..3 {
             events.send_replace(());
             for body in &mut bodies {
-                assert_eq!(
-                    body.frame().await.unwrap().unwrap().into_data().unwrap(),
-                    served.id().to_string()
-                );
+                assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "event");
             }
         }
         bodies.truncate(400);

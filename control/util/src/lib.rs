@@ -4,7 +4,7 @@ pub mod backoff;
 pub mod error;
 pub mod file;
 pub mod hex;
-pub mod task;
+mod task;
 pub mod text;
 
 pub use task::spawn;

@@ -276,7 +276,7 @@ fn containers(
         ImageStore::open(&settings.data_dir.join("images"), engines.clone(), settings.compiler.clone())
             .doing(|| "the images cannot be used".to_owned())?;
     let images = Arc::new(images.with_registry(settings.registries.client()));
-    let mut config = sampan_wasm_hot::runtime_config(settings.data_dir.join("runtime"));
+    let mut config = sampan_wasm::RuntimeConfig::new(settings.data_dir.join("runtime"));
     config.network = network;
     config.budget = pod_settings::budget(&settings.pods.reserved, &settings.pods.eviction);
     if !sampan_wasm::has_counting_allocator() {

@@ -46,7 +46,6 @@ impl Guest {
     }
 
     /// The guest's resources.
-    #[inline]
     pub(crate) fn table(&mut self) -> &mut ResourceTable {
         &mut self.table
     }
@@ -59,21 +58,18 @@ impl Guest {
 }
 
 impl Accounted for Guest {
-    #[inline]
     fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
         (&mut self.account, &mut self.table)
     }
 }
 
 impl WasiView for Guest {
-    #[inline]
     fn ctx(&mut self) -> WasiCtxView<'_> {
         WasiCtxView { ctx: &mut self.wasi, table: &mut self.table }
     }
 }
 
 impl WasiHttpView for Guest {
-    #[inline]
     fn http(&mut self) -> WasiHttpCtxView<'_> {
         WasiHttpCtxView { hooks: &mut self.outgoing, table: &mut self.table, ctx: &mut self.http }
     }

@@ -14,7 +14,6 @@ use crate::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig};
 use crate::engine::{EngineClass, Engines, Tier};
 use crate::guest::{CoreGuest, Guest};
 use crate::host::{self, Imports};
-use crate::hot::HotCode;
 use crate::net;
 
 /// A linked command.
@@ -43,8 +42,6 @@ pub(crate) struct Program {
     pub config: ImageConfig,
     /// What it imports beyond WASI.
     pub imports: Imports,
-    /// The code that its HTTP requests run.
-    pub hot: HotCode,
     /// What replaces it, if it has baseline code.
     optimised: OnceLock<Arc<Program>>,
 }
@@ -61,7 +58,6 @@ pub(crate) struct Programs {
     core: wasmtime::Linker<CoreGuest>,
     command: component::Linker<Guest>,
     handler: component::Linker<Guest>,
-    hot: HotCode,
     linked: Mutex<HashMap<String, Weak<Program>>>,
 }
 
@@ -70,12 +66,11 @@ impl Programs {
     ///
     /// # Errors
     /// When the host's functions conflict (a bug of this program).
-    pub(crate) fn new(engines: &Engines, hot: HotCode) -> wasmtime::Result<Self> {
+    pub(crate) fn new(engines: &Engines) -> wasmtime::Result<Self> {
         Ok(Self {
             core: core_linker(engines.get(EngineClass::Command))?,
-            command: component_linker(engines.get(EngineClass::Command), hot)?,
-            handler: component_linker(engines.get(EngineClass::Handler), hot)?,
-            hot,
+            command: component_linker(engines.get(EngineClass::Command))?,
+            handler: component_linker(engines.get(EngineClass::Handler))?,
             linked: Mutex::default(),
         })
     }
@@ -112,14 +107,14 @@ impl Programs {
     }
 
     fn make(&self, artifact: &Artifact) -> wasmtime::Result<Program> {
-        let (config, hot, optimised) = (artifact.config.clone(), self.hot, OnceLock::new());
+        let (config, optimised) = (artifact.config.clone(), OnceLock::new());
         // Baseline code is rare, so its linkers are not kept.
         let baseline = artifact.kind.tier() == Tier::Baseline;
         let component = match &artifact.kind {
             ArtifactKind::CoreCommand(module) => {
                 let linker = if baseline { &core_linker(module.engine())? } else { &self.core };
                 let run = Run::Command(CommandPre::Core(linker.instantiate_pre(module)?));
-                return Ok(Program { run, config, imports: Imports::default(), hot, optimised });
+                return Ok(Program { run, config, imports: Imports::default(), optimised });
             }
             ArtifactKind::Component(component) => component,
         };
@@ -127,7 +122,7 @@ impl Programs {
         let mut kept = [&self.command, &self.handler].into_iter();
         let linker = match kept.find(|linker| wasmtime::Engine::same(linker.engine(), component.engine())) {
             Some(linker) => linker,
-            None => &component_linker(component.engine(), hot)?,
+            None => &component_linker(component.engine())?,
         };
         let (pre, imports) = host::link(linker, component)?;
         let run = match artifact.flavor {
@@ -144,14 +139,14 @@ impl Programs {
                 Run::Command(CommandPre::P2(wasmtime_wasi::p2::bindings::CommandPre::new(pre)?))
             }
         };
-        Ok(Program { run, config, imports, hot, optimised })
+        Ok(Program { run, config, imports, optimised })
     }
 }
 
-fn component_linker(engine: &wasmtime::Engine, hot: HotCode) -> wasmtime::Result<component::Linker<Guest>> {
+fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Linker<Guest>> {
     let mut linker = component::Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
-    (hot.link)(&mut linker)?;
+    wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
     if engine.get_concurrency_support() {
         wasmtime_wasi::p3::add_to_linker(&mut linker)?;
         wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;

@@ -31,7 +31,6 @@ use crate::cpu::Turns;
 use crate::engine::Engines;
 use crate::exit::Ended;
 use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
-use crate::hot::HotCode;
 use crate::layout::Layout;
 use crate::logs::Rotation;
 use crate::net::{HostNetwork, PodConnectivity, PodNet};
@@ -98,14 +97,11 @@ pub struct RuntimeConfig {
     pub tune_host: bool,
     /// What all guests together may have.
     pub budget: Budget,
-    /// The code that each HTTP request runs.
-    pub hot: HotCode,
 }
 
 impl RuntimeConfig {
     /// The default configuration, with records in `directory`.
     #[must_use]
-    #[inline]
     pub fn new(directory: PathBuf) -> Self {
         Self {
             directory,
@@ -117,7 +113,6 @@ impl RuntimeConfig {
             threads: std::thread::available_parallelism().map_or(1, usize::from),
             tune_host: true,
             budget: Budget::default(),
-            hot: HotCode::compiled_by_caller(),
         }
     }
 }
@@ -194,7 +189,7 @@ impl WasmRuntime {
         });
         let past = containers.into_iter().map(|record| (record.id.clone(), Known::Earlier(Box::new(record))));
         let tables = Tables { sandboxes: earlier.collect(), containers: past.collect() };
-        let programs = Programs::new(&engines, config.hot)
+        let programs = Programs::new(&engines)
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
             GuestThreads::start(config.threads).map_err(io_error("starting the guests' threads"))?;

@@ -11,7 +11,6 @@ use http_body::Frame;
 use rand::Rng;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
-use sampan_http::server::Trickling;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -153,7 +152,6 @@ fn default_timeout() -> Duration {
 fn streaming(output: Output, body: Body) -> Response<Body> {
     let mut response = respond::bytes(StatusCode::OK, output.content_type(), Bytes::new());
     *response.body_mut() = body;
-    response.extensions_mut().insert(Trickling);
     response
 }
 

@@ -13,6 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use sampan_http::tls::AnyCertificate;
 use sampan_pki::Identity;
 use x509_parser::prelude::ASN1Time;
 
@@ -45,7 +46,7 @@ fn verifier(
     bundle: Option<&str>,
     trusts_anybody: bool,
     provider: &Arc<CryptoProvider>,
-) -> Result<Arc<Bundle>, String> {
+) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let unusable = |why: String| format!("the caBundle cannot be used: {why}");
     let mut roots = RootCertStore::empty();
     let mut own = Vec::new();
@@ -62,7 +63,7 @@ fn verifier(
             }
         }
         None if trusts_anybody => {
-            return Ok(Arc::new(Bundle { chain: None, own, provider: Arc::clone(provider) }));
+            return Ok(Arc::new(AnyCertificate(Arc::clone(provider))));
         }
         None => {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -74,7 +75,7 @@ fn verifier(
     }
     let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     let chain = chain.build().map_err(|error| error.to_string())?;
-    Ok(Arc::new(Bundle { chain: Some(chain), own, provider: Arc::clone(provider) }))
+    Ok(Arc::new(Bundle { chain, own, provider: Arc::clone(provider) }))
 }
 
 /// A TLS client configuration that trusts these CA certificates (PEM), or without any those that the operating
@@ -86,8 +87,8 @@ pub(crate) fn trusting(pem: Option<&[u8]>) -> Result<Arc<ClientConfig>, String> 
 /// Checks certificates against a bundle.
 #[derive(Debug)]
 struct Bundle {
-    /// Verifies the server's certificate chain; without it, any certificate is accepted.
-    chain: Option<Arc<WebPkiServerVerifier>>,
+    /// Verifies the server's certificate chain.
+    chain: Arc<WebPkiServerVerifier>,
     /// What is in the bundle: such a certificate needs no signature of another.
     own: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
@@ -102,8 +103,8 @@ impl ServerCertVerifier for Bundle {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
-        let checked = chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let checked =
+            self.chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         if checked.is_err() && self.own.contains(end_entity) {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             check_time(end_entity, now)?;

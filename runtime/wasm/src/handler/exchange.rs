@@ -58,7 +58,6 @@ pub(super) struct Client(pub Arc<Exchange>);
 
 impl Client {
     /// Hands this side over to the response's body.
-    #[inline]
     pub(super) fn receive(self, response: Response<WasiBody>, is_head: bool) -> Response<WasiBody> {
         self.0.is_answered.store(true, Relaxed);
         let status = response.status();

@@ -32,7 +32,6 @@ impl Drop for Waiting<'_> {
 
 impl Line {
     /// Whether nobody waits.
-    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.length.load(SeqCst) == 0
     }

@@ -93,7 +93,6 @@ impl Instance {
 
 impl Handler {
     /// Runs the guest for a request as far as it gets without waiting, and leaves the rest to a new task.
-    #[inline]
     pub(super) fn submit_serial(self: &Arc<Self>, job: Job) -> Result<(), Failure> {
         let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), Counted(self.clone()));
         if others >= self.settings.max_instances + self.settings.max_waiting {

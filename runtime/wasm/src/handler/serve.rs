@@ -15,7 +15,6 @@ use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_resources::Connection;
-use sampan_util::task::{requeue, when_woken};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use wasmtime_wasi::sockets::SocketAddrUse;
@@ -207,7 +206,7 @@ impl Handler {
                 }
             });
             let serving = pin!(account.run(handler.serve_connection(stream, admitted.clone())));
-            select(serving, when_woken(cut_off)).await;
+            select(serving, cut_off).await;
         });
     }
 
@@ -222,9 +221,6 @@ impl Handler {
                 let ((handler, activity), old) = (&*shared, request.version() < Version::HTTP_2);
                 activity.begin(old);
                 let mut response = handler.respond(request).await;
-                // Under load, the responses of several connections are then written in a row: a client on this machine
-                // is woken once for all of them, and a wake-up costs as much as a short guest.
-                requeue().await;
                 if old && handler.container.stop.is_cancelled() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -250,12 +246,7 @@ impl Handler {
     }
 
     /// Responds to a request, with an error's status if the guest does not.
-    pub(super) fn respond(self: &Arc<Self>, request: Request<WasiBody>) -> BoxFuture<'_, Response<WasiBody>> {
-        (self.program.hot.respond)(self, request)
-    }
-
-    /// The body of [`Self::respond`]; see [`crate::hot`].
-    pub(crate) async fn answer(self: &Arc<Self>, request: Request<WasiBody>) -> Response<WasiBody> {
+    pub(super) async fn respond(self: &Arc<Self>, request: Request<WasiBody>) -> Response<WasiBody> {
         let request = match self.normalise(request) {
             Ok(request) => request,
             Err(why) => return plain(StatusCode::BAD_REQUEST, why),
@@ -273,7 +264,6 @@ impl Handler {
     }
 
     /// Changes a request to the form that `wasi:http` needs: with an authority.
-    #[inline]
     fn normalise(&self, request: Request<WasiBody>) -> Result<Request<WasiBody>, &'static str> {
         let (mut parts, body) = request.into_parts();
         let host = match (parts.uri.authority(), parts.headers.get(HOST)) {

@@ -16,6 +16,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
+use sampan_http::tls::AnyCertificate;
 use sampan_util::error::chain;
 use tokio_rustls::rustls::crypto;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -27,7 +28,6 @@ use super::config::{Registries, Tls, host_of};
 use super::proxy::{Dial, Proxies};
 use super::{Failure, Timeouts};
 use crate::images::import;
-use crate::tls::AnyCertificate;
 
 type HttpClient = Client<HttpsConnector<Dial>, Full<Bytes>>;
 
