@@ -95,7 +95,7 @@ async fn wait_ready(deployments: &Api<Deployment>, name: &str, replicas: u32) ->
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err(BenchError::Failed(format!("{name} did not come to {replicas} ready replicas")))
+    Err(BenchError::Failed(format!("{name} did not reach {replicas} ready replicas")))
 }
 
 /// Deletes a deployment and waits until its pods are deleted.
@@ -107,7 +107,7 @@ async fn remove(client: &Client, name: &str) -> Result<(), BenchError> {
     let begin = Instant::now();
     while !pods.list_metadata(&theirs).await?.items.is_empty() {
         if begin.elapsed() > ROLLOUT_TIMEOUT {
-            return Err(BenchError::Failed(format!("pods of {name} did not go")));
+            return Err(BenchError::Failed(format!("pods of {name} were not deleted")));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -153,8 +153,16 @@ async fn ready_to_reached(client: &Client) -> Result<(), BenchError> {
         times.push(answered.saturating_duration_since(ready));
         remove(client, &name).await?;
     }
-    row("pod ready to first answer through its service, p50", millis(percentile(&mut times, 0.5)), "100 ms");
-    row("pod ready to first answer through its service, most", millis(percentile(&mut times, 1.0)), "100 ms");
+    row(
+        "pod ready to first response through its service, p50",
+        millis(percentile(&mut times, 0.5)),
+        "100 ms",
+    );
+    row(
+        "pod ready to first response through its service, max",
+        millis(percentile(&mut times, 1.0)),
+        "100 ms",
+    );
     Ok(())
 }
 
@@ -180,7 +188,7 @@ async fn first_answer(address: SocketAddr) -> Result<Instant, BenchError> {
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    Err(BenchError::Failed(format!("no answer from {address}")))
+    Err(BenchError::Failed(format!("no response from {address}")))
 }
 
 /// Whether a server answers a request successfully.

@@ -129,7 +129,7 @@ async fn connect(client: &kube::Client, command: &[&str], stdin: bool) -> Result
         .map_err(|error| BenchError::Failed(error.to_string()))?;
     let answer = client.send(request).await?;
     if answer.status() != http::StatusCode::SWITCHING_PROTOCOLS {
-        return Err(BenchError::Failed(format!("exec was answered with {}", answer.status())));
+        return Err(BenchError::Failed(format!("exec returned {}", answer.status())));
     }
     let connection = TokioIo::new(hyper::upgrade::on(answer).await?);
     Ok(WebSocketStream::from_raw_socket(connection, Role::Client, None).await)

@@ -150,7 +150,7 @@ pub(crate) async fn one_connection(address: SocketAddr) -> Result<Vec<Duration>,
         sender.ready().await?;
         let response = sender.send_request(request).await?;
         if response.status() != http::StatusCode::OK {
-            return Err(BenchError::Failed(format!("answered {}", response.status())));
+            return Err(BenchError::Failed(format!("unexpected response status {}", response.status())));
         }
         response.into_body().collect().await?;
         times.push(begin.elapsed());

@@ -54,7 +54,7 @@ async fn measure(pods: &Api<Pod>, web: SocketAddr, rate: Option<f64>) -> Result<
         noisy.extend(beside);
     }
     row(&format!("a {kind} log, written"), format!("{:.0} MB/s", median(rates.into_iter())), "100 MB/s");
-    row("a neighbour's answer, p50, alone", millis(percentile(&mut quiet, 0.5)), "—");
+    row("a neighbour's response, p50, alone", millis(percentile(&mut quiet, 0.5)), "—");
     row("the same beside that log", millis(percentile(&mut noisy, 0.5)), "—");
     row("beside / alone", format!("{:.2}", median(ratios.into_iter())), budget);
     Ok(())

@@ -12,9 +12,9 @@ use serde_json::json;
 /// Why a benchmark could not be run.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
-    #[error("input or output failed")]
+    #[error("I/O error")]
     Io(#[from] std::io::Error),
-    #[error("the API refused")]
+    #[error("the API request failed")]
     Api(#[from] kube::Error),
     #[error("the kubeconfig is not usable")]
     Config(#[from] kube::config::KubeconfigError),
@@ -22,7 +22,7 @@ pub(crate) enum BenchError {
     Http(#[from] hyper::Error),
     #[error("the store cannot be reached")]
     Unreachable(#[from] tonic::transport::Error),
-    #[error("the store refused")]
+    #[error("the store refused the request")]
     Refused(#[from] Box<tonic::Status>),
     #[error("{0}")]
     Failed(String),

@@ -72,7 +72,7 @@ impl ClusterFacts {
             return Ok(self.clone());
         }
         let free = settings.node.loopback.reserve_services(None);
-        let free = free.doing(|| "failed to choose the services' addresses".to_owned())?;
+        let free = free.doing(|| "failed to choose the service CIDR".to_owned())?;
         let service_cidr =
             self.service_cidr.map(|range| if is_loopback(range) { free.into() } else { range });
         Ok(Self { service_cidr, ..self.clone() })

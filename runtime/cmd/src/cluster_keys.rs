@@ -99,7 +99,7 @@ pub(crate) fn put(
     let known = |name: &str| IN_TLS.contains(&name) || name == SEALING;
     if let Some((name, _)) = wanted.iter().find(|(name, _)| !known(name)) {
         return Err(CommandError::new(format!(
-            "the snapshot carries {name:?}, which this version does not know; use the newer sampan that saved it"
+            "the snapshot contains the key {name:?}, which this version does not know; use the newer sampan that saved it"
         )));
     }
     let held = read(data_dir).doing(unusable)?;
@@ -109,8 +109,8 @@ pub(crate) fn put(
             Ok("the cluster's present keys were kept; those of the snapshot are ignored\n".to_owned())
         }
         (Finding::Other(name), None) => Err(CommandError::new(format!(
-            "{} holds keys of a cluster already, and {name} is another one than in the snapshot: \
-             --on-other-keys replace moves them and the database aside, --on-other-keys keep goes on with them",
+            "{} holds keys of a cluster already, and {name} differs from the snapshot's: \
+             --on-other-keys replace moves them and the database aside, --on-other-keys keep keeps them",
             data_dir.display()
         ))),
         (Finding::Other(_), Some(OnOtherKeys::Replace)) => {
@@ -135,15 +135,18 @@ fn check_stopped(data_dir: &Path) -> Result<(), CommandError> {
     let lock = match File::options().read(true).write(true).open(data_dir.join("db/lock")) {
         Ok(lock) => lock,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error).doing(|| format!("{} cannot be used", data_dir.display())),
+        Err(error) => {
+            return Err(error).doing(|| format!("failed to open the lock file in {}", data_dir.display()));
+        }
     };
     match lock.try_lock() {
         Ok(()) => Ok(()),
-        Err(TryLockError::WouldBlock) => {
-            Err(CommandError::new(format!("a server runs on {}; stop it first", data_dir.display())))
-        }
+        Err(TryLockError::WouldBlock) => Err(CommandError::new(format!(
+            "a server is running with the data directory {}; stop it first",
+            data_dir.display()
+        ))),
         Err(TryLockError::Error(error)) => {
-            Err(error).doing(|| format!("{} cannot be used", data_dir.display()))
+            Err(error).doing(|| format!("failed to lock the data directory {}", data_dir.display()))
         }
     }
 }

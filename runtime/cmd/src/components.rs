@@ -61,7 +61,7 @@ impl Components {
             if tokio::time::timeout(component.stop_timeout, &mut component.task).await.is_err() {
                 tracing::warn!(
                     component = component.name,
-                    "did not stop in time; the next component is stopped"
+                    "component did not stop in time; stopping the next one"
                 );
                 component.task.abort();
             }

@@ -29,7 +29,7 @@ pub(crate) fn expand(
     let (options, others) = options(&text, &file, (command, subcommand), &given)?;
     for (option, of) in others {
         let text =
-            format!("{option} in {} is an option of 'sampan {of}'; it is left aside here", file.display());
+            format!("{option} in {} is an option of 'sampan {of}'; it is ignored here", file.display());
         CommandError::new(text).print();
     }
     arguments.extend(options);
@@ -110,7 +110,7 @@ fn options(
                 (true, Value::String(text)) => options.push(format!("--{key}={text}").into()),
                 (true, Value::Number(number)) => options.push(format!("--{key}={number}").into()),
                 (true, _) => {
-                    return Err(wrong(format!("{key}: must be a text or a number, or a list of them")));
+                    return Err(wrong(format!("{key}: must be a string or a number, or a list of them")));
                 }
             }
         }
@@ -189,7 +189,7 @@ mod tests {
         for (yaml, part) in [
             ("wrong: 1", "unknown option \"wrong\""),
             ("disable-agent: 5", "must be true or false"),
-            ("node-name: {a: b}", "must be a text or a number"),
+            ("node-name: {a: b}", "must be a string or a number"),
             ("- a", "must be a mapping"),
             ("a: [", "not YAML"),
         ] {

@@ -119,7 +119,7 @@ fn conflicting_entry(path: &Path) -> Option<&'static str> {
 pub(crate) fn prepare(path: &Path) -> Result<(), CommandError> {
     if !path.exists() {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        return made.map_err(|error| unusable(path, "made", error));
+        return made.map_err(|error| unusable(path, "created", error));
     }
     if let Some(name) = stray_entry(path)? {
         tracing::info!(path = %path.join(name).display(), "an unknown entry of the data directory is ignored");

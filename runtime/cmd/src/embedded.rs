@@ -226,7 +226,10 @@ impl Cluster {
 
     /// Waits until the server or agent ends by itself, and returns why. Safe to cancel.
     pub async fn failed(&mut self) -> Error {
-        outcome(&mut self.outcome).await.err().unwrap_or_else(|| Error::Ended("it is not running".into()))
+        outcome(&mut self.outcome)
+            .await
+            .err()
+            .unwrap_or_else(|| Error::Ended("the server or agent is not running".into()))
     }
 
     /// Stops the pods within their grace period, then all components, and releases ports and data directory.
@@ -246,7 +249,7 @@ async fn outcome(receiver: &mut oneshot::Receiver<Result<(), CommandError>>) -> 
     }
     receiver
         .await
-        .doing(|| "its thread panicked".to_owned())
+        .doing(|| "the server's or agent's thread panicked".to_owned())
         .flatten()
         .map_err(|error| Error::Ended(error.into()))
 }

@@ -36,7 +36,7 @@ pub(crate) async fn while_leading<Work, Fut>(
         match ended {
             Some(ended) => {
                 if let Err(error) = ended {
-                    tracing::error!(%error, "work of the leader failed; it is started again");
+                    tracing::error!(%error, "leader task failed; restarting it");
                 }
                 let _ = tokio::time::timeout(PAUSE, shutdown.cancelled()).await;
             }

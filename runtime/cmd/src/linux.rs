@@ -47,7 +47,7 @@ pub(crate) async fn beside(
     let Some(gateway) = network.reserve_gateway() else {
         tracing::warn!(
             socket,
-            "no Linux containers: pods have loopback addresses here, which those cannot have"
+            "no Linux containers: pods have loopback addresses here, which Linux containers cannot use"
         );
         return Ok(wasm);
     };
@@ -65,7 +65,7 @@ pub(crate) async fn beside(
     );
     let runtime = runtime.doing(|| "Linux containers cannot run".to_owned())?;
     if let Err(error) = masquerade::set_up(network.net(), cluster) {
-        tracing::warn!(%error, "Linux pods reach nothing beyond the cluster: the kernel does not translate addresses");
+        tracing::warn!(%error, "Linux pods cannot reach addresses outside the cluster: failed to set up masquerading (NAT)");
     }
     match (connect(&runtime, &gateway).await, &found) {
         (Ok(()), _) => tracing::info!(socket, runtime = runtime.version(), "Linux containers can run"),
@@ -81,7 +81,7 @@ pub(crate) async fn beside(
             tracing::warn!(
                 socket,
                 why,
-                "no Linux containers yet: the container runtime does not respond; it is asked again"
+                "no Linux containers yet: the container runtime does not respond; retrying"
             );
             let runtime = runtime.clone();
             sampan_util::spawn(async move {
@@ -105,11 +105,11 @@ async fn connect(runtime: &LinuxRuntime, gateway: &[IpAddr]) -> Result<(), Strin
     let config = runtime.configuration().await.map_err(explain)?;
     let [networks, plugins] = folders(&config);
     let before = cni::install(&plugins, &networks, gateway);
-    let before = before.map_err(|error| format!("its networks cannot be configured: {error}"))?;
+    let before = before.map_err(|error| format!("failed to install the CNI configuration: {error}"))?;
     if let Some(before) = before {
         tracing::warn!(
             network = %before.display(),
-            "the container runtime prefers another network to this node's: Linux pods do not start until that one is removed"
+            "the container runtime prefers another CNI network to this node's: Linux pods do not start until that one is removed"
         );
     }
     Ok(())

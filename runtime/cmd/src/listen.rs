@@ -47,7 +47,7 @@ pub(crate) async fn tcp_and_udp(settings: &Settings) -> Result<TcpListener, Comm
         let listener = tcp(settings).await?;
         let address = listener
             .local_addr()
-            .map_err(|error| CommandError::caused("the API's port is not known", error))?;
+            .map_err(|error| CommandError::caused("failed to get the API's port", error))?;
         // The port is only checked here; the component that serves it binds it later.
         match UdpSocket::bind(address) {
             Ok(_) => return Ok(listener),

@@ -18,7 +18,7 @@ pub(crate) fn identity(joined: &Joined, role: MachineRole) -> Result<Identity, C
     let (own, authorities) = match joined.identity(role) {
         Some(own) => (own, joined.client_pem.clone()),
         None => {
-            tracing::warn!(directory = %joined.dir.display(), "this machine's certificate is lost; a server is asked for a new one");
+            tracing::warn!(directory = %joined.dir.display(), "this machine's certificate is lost; requesting a new one from a server");
             joined.placeholder(role).doing(unusable)?
         }
     };
@@ -31,7 +31,7 @@ pub(crate) fn install(identity: &Identity, role: MachineRole, renewal: &Renewal)
     let Some((_, own)) = renewal.identities.iter().find(|(of, _)| *of == role) else { return };
     let credentials = Credentials::from_pem(&own.certificate_pem, &own.key_pem, &renewal.client_pem);
     match credentials.and_then(|credentials| identity.replace(credentials)) {
-        Ok(()) => tracing::info!("this machine's certificate or the cluster's authorities were renewed"),
+        Ok(()) => tracing::info!("this machine's certificate or the cluster's CAs were renewed"),
         Err(error) => {
             tracing::error!(error = %sampan_util::error::chain(&error), "a renewed certificate cannot be used");
         }

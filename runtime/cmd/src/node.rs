@@ -76,7 +76,7 @@ pub(crate) async fn start(
     check_room(settings, place)?;
     let network = pod_network(settings, place)?;
     let services = ServiceRange::set_up(place.service_cidr, network.how()).reserved(&settings.loopback);
-    let services = services.doing(|| "failed to set up the services' addresses".to_owned())?;
+    let services = services.doing(|| "failed to set up the service CIDR".to_owned())?;
     let mut informers = SharedInformers::new(api.client.clone());
     let (names, dns) = resolver::new(place, network.net(), &settings.resolv_conf, &mut informers)?;
     resolver::follow(components, api.client.clone(), names.clone());
@@ -281,7 +281,7 @@ fn containers(
     config.budget = pod_settings::budget(&settings.pods.reserved, &settings.pods.eviction);
     if !sampan_wasm::has_counting_allocator() {
         tracing::warn!(
-            "the global allocator is no sampan::CountingAllocator: memory limits do not include the host's buffers"
+            "the global allocator is not sampan::CountingAllocator: memory limits do not include the host's buffers"
         );
     }
     config.rotation = settings.pods.logs;

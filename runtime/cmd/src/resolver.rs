@@ -41,7 +41,7 @@ pub(crate) fn new(
     let serial = u32::try_from(Timestamp::now().as_second()).unwrap_or_default();
     let domain = dns::CLUSTER_DOMAIN;
     let zone = Zone::new(domain, server, ranges, serial)
-        .ok_or_else(|| CommandError::new(format!("{domain:?} is no domain for the cluster's names")))?;
+        .ok_or_else(|| CommandError::new(format!("invalid cluster domain {domain:?}")))?;
     let resolver = Arc::new(Resolver::new(zone, server, Arc::new(objects), machine.clone()));
     Ok((resolver, NodeDns { server, domain: domain.to_owned(), machine }))
 }

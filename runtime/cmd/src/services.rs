@@ -177,9 +177,9 @@ impl ClusterNetwork {
             let ending = move || sockets::end(|connection| own.is_forbidden(connection));
             match tokio::task::spawn_blocking(ending).await {
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "connections that policies forbid go on until they end")
+                    tracing::warn!(%error, "failed to close connections that network policies deny; they stay open until they end")
                 }
-                Ok(Ok(ended @ 1..)) => tracing::info!(ended, "connections that policies forbid"),
+                Ok(Ok(ended @ 1..)) => tracing::info!(ended, "closed connections that network policies deny"),
                 _ => {}
             }
             tokio::time::sleep(BETWEEN).await;
@@ -324,7 +324,7 @@ async fn wake(client: kube::Client, service: ObjectReference, node: String, text
     };
     let events = Api::<Event>::namespaced(client, event.metadata.namespace.as_deref().unwrap_or_default());
     if let Err(error) = events.create(&PostParams::default(), &event).await {
-        tracing::warn!(service = name, error = %sampan_util::error::chain(&error), "nobody learns that a client waits");
+        tracing::warn!(service = name, error = %sampan_util::error::chain(&error), "failed to create the event for a client that waits for a service's first pod");
     }
 }
 

@@ -210,8 +210,8 @@ impl Settings {
         settings.node_prefix = replication.node_cidr_mask_size;
         if replication.heartbeat_interval * 3 > replication.election_timeout * 2 {
             return Err(CommandError::new(
-                "--election-timeout must be at least one and a half times --heartbeat-interval, or servers depose a \
-                 sound leader",
+                "--election-timeout must be at least one and a half times --heartbeat-interval, or servers replace a \
+                 healthy leader",
             ));
         }
         settings.replication = Some(Replication {
@@ -326,7 +326,7 @@ fn service_ranges(mode: Mode, pods: Cidrs, given: Option<Cidrs>) -> Result<Cidrs
         })
     });
     let wrong = if pods.overlaps(services) {
-        "overlap; choose ranges apart from each other"
+        "overlap; choose disjoint ranges"
     } else if !pods.families().eq(services.families()) {
         "must have the same address families, in the same order"
     } else {

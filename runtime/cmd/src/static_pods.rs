@@ -160,7 +160,7 @@ fn read(path: &Path) -> Result<Vec<StaticPod>, Vec<String>> {
 
 fn pod(path: &Path, manifest: &Manifest) -> Result<StaticPod, Vec<String>> {
     if manifest.kind() != "Pod" {
-        let what = "only pods can be static; a server applies other objects from its folder 'manifests'";
+        let what = "only pods can be static; a server applies other objects from its directory 'manifests'";
         return Err(vec![what.to_owned()]);
     }
     let local = sampan_apiserver::examine_local_pod(manifest.object.clone())?;

@@ -67,13 +67,13 @@ pub(crate) fn explain(error: sampan_raft::OpenError, data_dir: &Path) -> Command
     use sampan_store::OpenError as Store;
     let mend = match &error {
         sampan_raft::OpenError::Store(Store::Corrupt { last_good_snapshot: Some(snapshot), .. }) => format!(
-            "'sampan snapshot restore {} --data-dir {}' goes back to it",
+            "'sampan snapshot restore {} --data-dir {}' restores it",
             snapshot.display(),
             data_dir.display()
         ),
         sampan_raft::OpenError::Store(Store::Corrupt { last_good_snapshot: None, .. }) => {
             format!(
-                "'sampan snapshot restore FILE --data-dir {}' goes back to a snapshot",
+                "'sampan snapshot restore FILE --data-dir {}' restores a snapshot",
                 data_dir.display()
             )
         }
@@ -93,10 +93,10 @@ pub(crate) fn explain(error: sampan_raft::OpenError, data_dir: &Path) -> Command
              another server and join again with an empty --data-dir",
             data_dir.join("tls").join(sampan_join::KEY_FILE).display()
         ),
-        sampan_raft::OpenError::Store(Store::NoSpace { .. }) => "make room on the disk".to_owned(),
+        sampan_raft::OpenError::Store(Store::NoSpace { .. }) => "free some disk space".to_owned(),
         sampan_raft::OpenError::Store(Store::Snapshot { source, .. }) if lacks_keys(source) => {
             "restore it where the keys of its cluster are, or restore one that was saved with --passphrase-file, which \
-             carries them"
+             contains them"
                 .to_owned()
         }
         _ => "name another directory with --data-dir".to_owned(),

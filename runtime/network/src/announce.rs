@@ -98,9 +98,9 @@ impl Announcer {
         let gone: Vec<IpAddr> = held.difference(&wanted).copied().collect();
         for address in gone {
             match Rtnetlink::open().and_then(|kernel| kernel.remove_extra_address(address)) {
-                Ok(()) => tracing::info!(%address, "another node answers for this address from now on"),
+                Ok(()) => tracing::info!(%address, "released load balancer address to another node"),
                 Err(why) => {
-                    tracing::warn!(%address, %why, "an address that is not this node's any more stays")
+                    tracing::warn!(%address, %why, "failed to remove load balancer address")
                 }
             }
         }
@@ -110,11 +110,11 @@ impl Announcer {
                 Ok(interface) => {
                     now.insert(address);
                     if is_new {
-                        tracing::info!(%address, interface, "this node answers for the address from now on");
+                        tracing::info!(%address, interface, "announcing load balancer address");
                         sampan_util::spawn(send_announcements(interface, address));
                     }
                 }
-                Err(why) => tracing::warn!(%address, %why, "this node cannot answer for the address"),
+                Err(why) => tracing::warn!(%address, %why, "failed to add load balancer address"),
             }
         }
         self.held.send_if_modified(|held| {
@@ -152,7 +152,7 @@ async fn send_announcements(interface: String, address: IpAddr) {
     for pause in ANNOUNCEMENT_PAUSES {
         tokio::time::sleep(pause).await;
         if let Err(error) = neighbours::announce(&interface, address) {
-            return tracing::warn!(%address, %error, "neighbours may look for the address elsewhere for a while");
+            return tracing::warn!(%address, %error, "failed to announce load balancer address; neighbours' caches may be stale for a while");
         }
     }
 }

@@ -65,10 +65,12 @@ fn serve(program: &OsStr) -> Result<Value, String> {
         return Ok(json!({ "cniVersion": "1.0.0", "supportedVersions": ["0.3.1", "0.4.0", "1.0.0"] }));
     }
     let mut text = String::new();
-    io::stdin().read_to_string(&mut text).map_err(|error| format!("no configuration: {error}"))?;
+    io::stdin()
+        .read_to_string(&mut text)
+        .map_err(|error| format!("failed to read the CNI configuration: {error}"))?;
     let request = Request {
         config: serde_json::from_str(&text)
-            .map_err(|error| format!("the configuration is no JSON: {error}"))?,
+            .map_err(|error| format!("the CNI configuration is not valid JSON: {error}"))?,
         container: variable("CNI_CONTAINERID"),
         namespace: variable("CNI_NETNS").into(),
         interface: variable("CNI_IFNAME"),
@@ -99,7 +101,9 @@ impl Request {
             let socket = connect(&file)?;
             Ok((file, socket))
         });
-        opened.map_err(|error| format!("the pod's network namespace {}: {error}", path.display()))
+        opened.map_err(|error| {
+            format!("failed to open the pod's network namespace {}: {error}", path.display())
+        })
     }
 
     fn add_loopback(&self) -> Result<Value, String> {
@@ -124,7 +128,7 @@ impl Request {
         for (address, gateway) in addresses {
             let family = Family::of(address);
             forward(&device, family)
-                .map_err(|error| format!("packets of {device} cannot be forwarded: {error}"))?;
+                .map_err(|error| format!("failed to enable IP forwarding on {device}: {error}"))?;
             ips.push(
                 json!({ "address": IpNet::from(address).to_string(), "gateway": gateway, "interface": 1 }),
             );
@@ -183,7 +187,7 @@ fn addresses(config: &Value) -> Result<Vec<(IpAddr, IpAddr)>, &'static str> {
     let gateways = list("/gateway").unwrap_or_default();
     let with_gateway = |address: IpAddr| {
         let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == address.is_ipv4());
-        Ok((address, *gateway.ok_or("the configuration has no gateway")?))
+        Ok((address, *gateway.ok_or("the CNI configuration has no gateway")?))
     };
     addresses.into_iter().map(with_gateway).collect()
 }

@@ -129,7 +129,7 @@ impl FarPods {
                     });
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%to, %error, "cannot accept connections");
+                    tracing::warn!(%to, %error, "failed to accept connections to a pod of another node");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 Err(_) => {

@@ -122,7 +122,7 @@ fn try_reserve(range: Ipv4Net) -> Option<Reservation> {
         Ok(socket) => Some(Reservation { range, _socket: Some(socket) }),
         Err(error) if error.kind() == ErrorKind::AddrInUse => None,
         Err(error) => {
-            tracing::warn!(%range, %error, "failed to reserve the range: another node on this machine may use it too");
+            tracing::warn!(%range, %error, "failed to reserve the loopback range: another node on this machine may use it too");
             Some(Reservation { range, _socket: None })
         }
     }

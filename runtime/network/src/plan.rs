@@ -13,7 +13,7 @@ pub enum NetworkError {
     #[error("{0}")]
     Config(String),
     /// Local routes are required by the configuration, but cannot be created.
-    #[error("cannot make the pod range {net} local: {why}")]
+    #[error("failed to add a local route for the pod range {net}: {why}")]
     Route {
         /// The range.
         net: Cidrs,
@@ -110,7 +110,7 @@ fn part(whole: IpNet, prefix: u8, index: u32) -> Result<IpNet, NetworkError> {
     found.filter(|found| whole.contains(found)).ok_or_else(|| {
         let parts = 1_u128 << (prefix - whole.prefix_len());
         NetworkError::Config(format!(
-            "the pod range {whole} has {parts} parts of /{prefix}; node number {index} gets none"
+            "the pod range {whole} has {parts} subnets of /{prefix}; node number {index} gets none"
         ))
     })
 }
@@ -147,9 +147,7 @@ pub enum Choice {
 /// Decides by the configuration and the result of the attempt (`None`: there was none).
 pub fn choose(asked: Addressing, attempt: Option<Result<(), String>>) -> Choice {
     match (asked, attempt) {
-        (Addressing::Loopback, _) => {
-            Choice::Loopback { why: "the configuration says loopback addresses".into() }
-        }
+        (Addressing::Loopback, _) => Choice::Loopback { why: "loopback addresses are configured".into() },
         (_, Some(Ok(()))) => Choice::Routed,
         (Addressing::Auto, Some(Err(why))) => Choice::Loopback { why },
         (Addressing::Auto, None) => Choice::Loopback { why: "no attempt at a local route was made".into() },

@@ -157,7 +157,7 @@ impl PodNetwork {
         if self.set_up == SetUp::Routed
             && let Err(why) = route::remove_local(self.net)
         {
-            tracing::warn!(range = %self.net, %why, "the route of the pods' range was not removed");
+            tracing::warn!(range = %self.net, %why, "failed to remove the route of the pod CIDR");
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::{Cidrs, Family, sysctl};
 
 /// Makes all ranges local, or none if another program uses one of them. The error is for users.
 pub(crate) fn add_local(ranges: Cidrs) -> Result<(), String> {
-    let kernel = Rtnetlink::open().map_err(|error| format!("rtnetlink is not usable: {error}"))?;
+    let kernel = Rtnetlink::open().map_err(|error| format!("failed to open an rtnetlink socket: {error}"))?;
     for range in ranges.iter() {
         if let Some(other) = conflict::find(&list(&kernel, range).map_err(|error| error.to_string())?, &range)
         {

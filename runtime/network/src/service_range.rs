@@ -36,7 +36,7 @@ impl ServiceRange {
                 SetUp::Routed => route::add_local(range),
                 SetUp::Loopback { why } => Err(why.clone()),
             };
-            let warn = |why: &String| tracing::warn!(services = %range, why, "this machine cannot have the services' addresses");
+            let warn = |why: &String| tracing::warn!(services = %range, why, "failed to add a local route for the service CIDR");
             routed.inspect_err(warn).map_or(How::StoodFor(loopback::SERVICES), |()| How::Routed)
         };
         Self { range, how }
@@ -99,7 +99,7 @@ impl ServiceRange {
         if self.how == How::Routed
             && let Err(why) = route::remove_local(self.range)
         {
-            tracing::warn!(range = %self.range, %why, "the route of the services' range was not removed");
+            tracing::warn!(range = %self.range, %why, "failed to remove the route of the service CIDR");
         }
     }
 }

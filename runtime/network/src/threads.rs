@@ -45,7 +45,7 @@ impl Threads {
         let start = || {
             let started = start(&self.stop);
             started
-                .inspect_err(|error| tracing::warn!(%error, "connections are forwarded on fewer threads"))
+                .inspect_err(|error| tracing::warn!(%error, "failed to start a proxy thread: connections are forwarded on fewer threads"))
                 .ok()
         };
         let turn = self.turn.fetch_add(1, Relaxed) % (self.others.len() + 1);

@@ -110,7 +110,7 @@ async fn measure(client: &Client, machines: &[Machine]) -> Result<(), BenchError
         }
         remove(client, &name).await?;
     }
-    let what = |share| format!("pod ready to answers through its service on each of 3 machines, {share}");
+    let what = |share| format!("pod ready to responses through its service on each of 3 machines, {share}");
     row(&what("p50"), millis(percentile(&mut times, 0.5)), "100 ms");
     row(&what("most"), millis(percentile(&mut times, 1.0)), "100 ms");
     Ok(())
@@ -127,7 +127,7 @@ pub(crate) async fn client(kubeconfig: &Path, url: &str) -> Result<Client, Bench
     }
     let config = Kubeconfig::read_from(kubeconfig)?;
     let mut config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
-    config.cluster_url = url.parse().map_err(|_| BenchError::Failed(format!("{url} is no address")))?;
+    config.cluster_url = url.parse().map_err(|_| BenchError::Failed(format!("invalid address {url}")))?;
     Ok(Client::try_from(config)?)
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn first_answer_on(namespace: &str, address: SocketAddr) -> Result<In
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        Err(BenchError::Failed(format!("no answer from {address}")))
+        Err(BenchError::Failed(format!("no response from {address}")))
     };
     // A thread of its own, because it cannot leave the namespace.
     std::thread::spawn(ask).join().map_err(|_| BenchError::Failed("a client failed".to_owned()))?

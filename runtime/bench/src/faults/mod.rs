@@ -84,7 +84,7 @@ pub(crate) async fn run(options: &Options) -> Result<(), BenchError> {
             one(&mut cluster, *fault, round, &acknowledged, tallies.entry(*fault).or_default()).await;
         if let Err(error) = result {
             for server in &cluster.servers {
-                println!("-- {} said last:\n{}", server.name, server.last_words());
+                println!("-- {} last output:\n{}", server.name, server.last_words());
             }
             return Err(BenchError::Failed(format!("round {round}, {fault:?}: {error}")));
         }
@@ -256,7 +256,7 @@ async fn whole_again(cluster: &mut Cluster, fault: Fault, at: usize) -> Result<(
             if !restarts {
                 return Err(error);
             }
-            println!("{error}; it is started again");
+            println!("{error}; restarting the server");
             if let Some(server) = cluster.servers.get_mut(at) {
                 server.start()?;
             }

@@ -140,7 +140,7 @@ impl Server {
         let Some(child) = &mut self.child else { return Ok(None) };
         let Some(status) = child.try_wait()? else { return Ok(None) };
         self.child = None;
-        Ok(Some(format!("{} ended with {status}; it said last:\n{}", self.name, self.last_words())))
+        Ok(Some(format!("{} ended with {status}; last output:\n{}", self.name, self.last_words())))
     }
 
     pub(crate) fn last_words(&self) -> String {

@@ -48,7 +48,7 @@ pub(super) async fn wait_serving(
         }
         if Instant::now() > deadline {
             let words = server.last_words();
-            let why = format!("{} takes no writes: {result:?}; it said last:\n{words}", server.name);
+            let why = format!("{} accepts no writes: {result:?}; last output:\n{words}", server.name);
             return Err(BenchError::Failed(why));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -107,7 +107,7 @@ pub(super) async fn leader(cluster: &Cluster) -> Result<usize, BenchError> {
                     last = format!("{members:?}");
                 }
                 Ok(Err(error)) => last = error.to_string(),
-                Err(_) => "no answer".clone_into(&mut last),
+                Err(_) => "no response".clone_into(&mut last),
             }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -134,7 +134,7 @@ pub(super) async fn wait_agent(cluster: &Cluster) -> Result<(), BenchError> {
     let log = std::fs::read_to_string(cluster.logs.join("agent.log")).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
     let words = lines.get(lines.len().saturating_sub(10)..).unwrap_or_default().join("\n");
-    Err(BenchError::Failed(format!("the agent behind the NAT is not Ready; it said last:\n{words}")))
+    Err(BenchError::Failed(format!("the agent behind the NAT is not Ready; last output:\n{words}")))
 }
 
 /// A client of one server, with the administrator's rights.

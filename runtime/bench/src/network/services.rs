@@ -39,6 +39,6 @@ pub(crate) async fn run(sampan: &Path, count: usize) -> Result<(), BenchError> {
         times.push(until_answer(count + number).await?);
     }
     let times = [0.5, 1.0].map(|share| millis(percentile(&mut times, share))).join(" / ");
-    row("one more service until it responds on the agent, p50 / most", times, "100 ms");
+    row("one more service until it responds on the agent, p50 / max", times, "100 ms");
     Ok(())
 }

@@ -181,7 +181,7 @@ impl Cluster {
             if ended.is_some() || Instant::now() > deadline {
                 let words = self.last_words(index);
                 let why = format!(
-                    "member {index} of {:?} does not serve: {result:?}; it said:\n{words}",
+                    "member {index} of {:?} does not serve: {result:?}; output:\n{words}",
                     self.system
                 );
                 return Err(BenchError::Failed(why));

@@ -18,10 +18,10 @@ pub(crate) struct TokenArgs {
 pub(crate) enum TokenCommand {
     /// Create a token and print it: it is not stored in readable form.
     Create {
-        /// How long it is valid: 30m, 24h, 7d; 0 for ever
+        /// How long the token is valid: 30m, 24h, 7d; 0 for no expiry
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
         ttl: std::time::Duration,
-        /// The kind of machine that may join with it
+        /// The role of the machines that may join with the token
         #[arg(long, value_enum, default_value_t = TokenRole::Agent)]
         role: TokenRole,
         /// A description for 'sampan token list'
@@ -59,16 +59,16 @@ pub(crate) struct MemberArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// List the servers that have the database.
+    /// List the servers that replicate the database.
     List,
     /// Remove a server permanently; its key cannot join again.
     Remove {
-        /// Its name or id.
+        /// The server's name or id.
         member: String,
     },
-    /// Give a learner a vote.
+    /// Promote a learner to a voter.
     Promote {
-        /// Its name or id.
+        /// The server's name or id.
         member: String,
     },
 }
@@ -86,7 +86,7 @@ pub(crate) struct NodeAdminArgs {
 pub(crate) enum NodeCommand {
     /// Remove a node's machine permanently: its key is refused immediately and cannot join again.
     Remove {
-        /// Its name.
+        /// The node's name.
         node: String,
     },
 }
@@ -102,8 +102,8 @@ pub(crate) struct CertificateArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum CertificateCommand {
-    /// Start or continue the rotation of the cluster's authorities; the cluster keeps working meanwhile.
+    /// Start or continue the rotation of the cluster's CAs; the cluster keeps working meanwhile.
     RotateCa,
-    /// Show the state of a rotation.
+    /// Show the state of a CA rotation.
     Status,
 }

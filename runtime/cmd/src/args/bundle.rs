@@ -15,7 +15,7 @@ pub(crate) struct BundleArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum BundleCommand {
-    /// Make a pair of keys: FILE, the private key, signs bundles; with FILE.pub, machines verify them.
+    /// Generate a key pair: FILE, the private key, signs bundles; with FILE.pub, machines verify them.
     Key {
         /// The private key's file, which must not exist.
         file: PathBuf,
@@ -54,7 +54,7 @@ pub(crate) struct KeyArgs {
 pub(crate) struct MakeArgs {
     /// The file to write; its name without the extension is the bundle's name
     pub(crate) file: PathBuf,
-    /// Manifests, folders of manifests, and projects as `sampan new` makes them
+    /// Manifests, directories of manifests, and projects created by `sampan new`
     #[arg(value_name = "PATH", required = true)]
     pub(crate) paths: Vec<PathBuf>,
     /// The private key to sign with
@@ -63,7 +63,7 @@ pub(crate) struct MakeArgs {
     /// Take an image from a file instead of from this machine's images or the image's registry
     #[arg(long, value_name = "NAME=FILE")]
     pub(crate) image: Vec<String>,
-    /// File with mirrors, credentials and authorities of image registries
+    /// File with mirrors, credentials and CA certificates of image registries
     /// [default: registries.yaml in the data directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) private_registry: Option<PathBuf>,

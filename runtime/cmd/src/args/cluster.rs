@@ -16,7 +16,7 @@ use super::{DataDirArgs, OidcArgs, PodArgs, SnapshotTargetArgs};
 /// Options for this machine's node.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct NodeArgs {
-    /// Read options from a YAML file with the same names; the command line wins
+    /// Read options from a YAML file whose keys are the option names; the command line takes precedence
     #[arg(short = 'c', long, env = "SAMPAN_CONFIG_FILE", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
@@ -27,10 +27,10 @@ pub(crate) struct NodeArgs {
     /// Address of this node, or one of each family [default: those of the default routes]
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub(crate) node_ip: Vec<IpAddr>,
-    /// File with the resolvers for names outside the cluster
+    /// A resolv.conf file with the DNS resolvers for names outside the cluster
     #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
     pub(crate) resolv_conf: PathBuf,
-    /// File with mirrors, credentials and authorities of image registries, as k3s has it; read anew for
+    /// File with mirrors, credentials and CA certificates of image registries, in k3s' format; read again for
     /// each pull [default: registries.yaml in the data directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) private_registry: Option<PathBuf>,
@@ -47,7 +47,7 @@ pub(crate) struct NodeArgs {
     /// Taint for this node, set when it registers
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',')]
     pub(crate) node_taint: Vec<String>,
-    /// Where this node creates folders for claims of the storage class local-path
+    /// Where this node creates directories for PersistentVolumeClaims of the storage class local-path
     /// [default: storage in the data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) default_local_storage_path: Option<PathBuf>,
@@ -60,21 +60,21 @@ pub(crate) struct NodeArgs {
     /// Load balancers that begin their connections to ingresses with a PROXY protocol header
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub(crate) ingress_proxy_protocol: Vec<IpNet>,
-    /// Who forwards connections to services: kernel (wherever it can), userspace (always this program), or auto
+    /// Proxy mode for services: kernel (wherever it can), userspace (always this program), or auto
     /// (kernel, but only for node ports and load balancers on a node without Linux pods)
     #[arg(long, value_name = "MODE", default_value = "auto", value_parser = proxy_mode)]
     pub(crate) proxy_mode: ProxyMode,
-    /// Largest number of pods on this node
+    /// Maximum number of pods on this node
     #[arg(long, value_name = "COUNT", default_value_t = 250)]
     pub(crate) max_pods: u32,
     /// How often this node renews its lease
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval, hide = true)]
     pub(crate) node_status_update_frequency: Duration,
-    /// How much to log: error, warn, info, debug, or a filter as of RUST_LOG
+    /// Log level: error, warn, info, debug, or a filter in RUST_LOG syntax
     /// [default: warn for dev, else info]
     #[arg(long, env = "SAMPAN_LOG", value_name = "LEVEL")]
     pub(crate) log_level: Option<String>,
-    /// Use no features that are newer than this version, so that a return to it stays possible: 0.2 or 0.3
+    /// Use no features that are newer than this version, so that a downgrade to it stays possible: 0.2 or 0.3
     /// [default: the newest that all machines support]
     #[arg(long, value_name = "VERSION")]
     pub(crate) emulated_version: Option<Level>,
@@ -99,7 +99,7 @@ pub(crate) struct ClusterArgs {
     /// Address on which the API listens [default: 127.0.0.1 for dev, else 0.0.0.0, or :: with IPv6]
     #[arg(long, value_name = "IP")]
     pub(crate) bind_address: Option<IpAddr>,
-    /// Port on which the API listens; 0 takes a free one
+    /// Port on which the API listens; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 6443)]
     pub(crate) https_listen_port: u16,
     /// Address at which other machines reach the API [default: this node's address]
@@ -112,13 +112,13 @@ pub(crate) struct ClusterArgs {
     /// [default: kubeconfig.yaml in the data directory for dev, else /etc/sampan/sampan.yaml]
     #[arg(short = 'o', long, value_name = "FILE")]
     pub(crate) write_kubeconfig: Option<PathBuf>,
-    /// Permissions of that file, octal
+    /// File mode of the administrator's kubeconfig, in octal
     #[arg(long, value_name = "MODE", default_value = "600", value_parser = octal)]
     pub(crate) write_kubeconfig_mode: u32,
-    /// Range of pod addresses: IPv4, IPv6, or both, as in 10.42.0.0/16,fd00:42::/56
+    /// CIDR of pod addresses: IPv4, IPv6, or both, as in 10.42.0.0/16,fd00:42::/56
     #[arg(long, value_name = "CIDR", default_value = "10.42.0.0/16")]
     pub(crate) cluster_cidr: Cidrs,
-    /// Range of service addresses, in the families of --cluster-cidr
+    /// CIDR of service addresses, in the IP families of --cluster-cidr
     /// [default: 10.43.0.0/16, or the first free of 127.43.0.0/16, 127.45.0.0/16... for dev without root;
     /// fd00:43::/112]
     #[arg(long, value_name = "CIDR")]
@@ -151,7 +151,7 @@ pub(crate) struct ClusterArgs {
     /// servers need the same keys
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_provider_config: Option<PathBuf>,
-    /// Follow changes of the EncryptionConfiguration, so that keys are rotated without a restart
+    /// Reload the EncryptionConfiguration when it changes, so that keys are rotated without a restart
     #[arg(long, requires = "encryption_provider_config")]
     pub(crate) encryption_provider_config_automatic_reload: bool,
     #[command(flatten)]
@@ -170,7 +170,7 @@ pub(crate) struct ClusterArgs {
 /// `sampan dev`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct DevArgs {
-    /// Manifests, folders of manifests, and projects as `sampan new` makes them: projects are built, the manifests
+    /// Manifests, directories of manifests, and projects created by `sampan new`: projects are built, the manifests
     /// are applied, and the addresses of their services are printed
     #[arg(value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) paths: Vec<PathBuf>,
@@ -190,7 +190,7 @@ pub(crate) struct JoinArgs {
     /// The token to join with; needed until the machine has joined
     #[arg(short = 't', long, env = "SAMPAN_TOKEN", value_name = "TOKEN")]
     pub(crate) token: Option<String>,
-    /// A file with the token
+    /// File with the join token
     #[arg(long, env = "SAMPAN_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
     pub(crate) token_file: Option<PathBuf>,
 }
@@ -212,7 +212,7 @@ pub(crate) struct ReplicationArgs {
     /// twice this
     #[arg(long, value_name = "MS", default_value = "150", value_parser = milliseconds)]
     pub(crate) election_timeout: Duration,
-    /// Length of a node's part of the range of pod addresses [default: 24, or what --max-pods needs]
+    /// Prefix length of each node's pod CIDR [default: 24, or what --max-pods needs]
     #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u8).range(8..=30))]
     pub(crate) node_cidr_mask_size: Option<u8>,
 }
@@ -236,7 +236,7 @@ pub(crate) struct AgentArgs {
     #[command(flatten)]
     pub(crate) join: JoinArgs,
     /// Loopback port of a read-only API with this node's own pods, for the data directory's
-    /// kubeconfig.yaml; 0 takes a free one
+    /// kubeconfig.yaml; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 6444)]
     pub(crate) local_listen_port: u16,
 }

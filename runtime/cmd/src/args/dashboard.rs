@@ -14,7 +14,7 @@ pub(crate) struct DashboardArgs {
     /// The context of the kubeconfig to use [default: the current one]
     #[arg(long, value_name = "NAME")]
     pub(crate) context: Option<String>,
-    /// Loopback port on which the dashboard is served; 0 takes a free one
+    /// Loopback port on which the dashboard is served; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub(crate) port: u16,
     /// Print the dashboard's address without opening a browser

@@ -8,19 +8,19 @@ use clap::{Args, ValueEnum};
 /// What a machine does in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ServiceRole {
-    /// As `sampan server` does.
+    /// Run `sampan server`.
     Server,
-    /// As `sampan agent` does.
+    /// Run `sampan agent`.
     Agent,
 }
 
 /// `sampan install`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct InstallArgs {
-    /// Install into this folder, which is or will be another machine's root file system; starts nothing
+    /// Install into this directory, which is or will be another machine's root file system; starts nothing
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<PathBuf>,
-    /// Start the service neither now nor when the machine boots
+    /// Do not start the service, and do not enable it at boot
     #[arg(long)]
     pub(crate) no_start: bool,
     /// Run the service as this user, who is created if missing, instead of root; it then runs no Linux containers
@@ -37,7 +37,7 @@ pub(crate) struct InstallArgs {
 /// `sampan uninstall`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct UninstallArgs {
-    /// Uninstall from this folder, which is another machine's root file system
+    /// Uninstall from this directory, which is another machine's root file system
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<PathBuf>,
     /// Delete the data and the configuration as well

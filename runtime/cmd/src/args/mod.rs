@@ -58,7 +58,7 @@ pub(crate) enum Command {
     Uninstall(UninstallArgs),
     /// Manage the tokens with which machines join.
     Token(TokenArgs),
-    /// Manage the servers that have the database.
+    /// Manage the servers that replicate the database.
     Member(MemberArgs),
     /// Manage the machines that have joined as nodes.
     Node(NodeAdminArgs),
@@ -70,7 +70,7 @@ pub(crate) enum Command {
     Dashboard(DashboardArgs),
     /// Manage the images of this machine's node.
     Image(ImageArgs),
-    /// Make and apply bundles: signed files with images and manifests, for machines without a network.
+    /// Create and apply bundles: signed files with images and manifests, for machines without a network.
     Bundle(BundleArgs),
     /// Save, inspect and restore snapshots of the database.
     Snapshot(SnapshotArgs),
@@ -93,7 +93,7 @@ pub(crate) enum Command {
 /// The option for the data directory.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct DataDirArgs {
-    /// Directory of all state [default: ~/.local/share/sampan for dev, else /var/lib/sampan]
+    /// Data directory, which holds all state [default: ~/.local/share/sampan for dev, else /var/lib/sampan]
     #[arg(short = 'd', long, env = "SAMPAN_DATA_DIR", value_name = "DIR", global = true)]
     pub(crate) data_dir: Option<PathBuf>,
 }
@@ -138,12 +138,12 @@ pub(crate) enum ImageCommand {
         #[arg(long)]
         volume: bool,
     },
-    /// Fetch images from their registries.
+    /// Pull images from their registries.
     Pull {
         /// The images' names, as in pods.
         #[arg(required = true)]
         names: Vec<String>,
-        /// File with mirrors, credentials and authorities of image registries
+        /// File with mirrors, credentials and CA certificates of image registries
         /// [default: registries.yaml in the data directory]
         #[arg(long, value_name = "FILE")]
         private_registry: Option<PathBuf>,

@@ -16,7 +16,7 @@ pub(crate) enum Language {
 /// `sampan new`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct NewArgs {
-    /// The folder to create; its name becomes the application's name
+    /// The directory to create; its name becomes the application's name
     #[arg(value_name = "NAME")]
     pub(crate) folder: PathBuf,
     /// The programming language

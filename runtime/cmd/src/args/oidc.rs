@@ -40,7 +40,7 @@ pub(crate) struct OidcArgs {
 
 fn claim(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    let (name, value) = parts.ok_or_else(|| format!("{text:?} is not CLAIM=VALUE"))?;
+    let (name, value) = parts.ok_or_else(|| format!("invalid claim {text:?}: expected CLAIM=VALUE"))?;
     Ok((name.to_owned(), value.to_owned()))
 }
 

@@ -11,38 +11,38 @@ use sampan_kubelet::devices::Grant;
 #[derive(Args, Debug, Clone)]
 #[command(next_help_heading = "Pods of this node")]
 pub(crate) struct PodArgs {
-    /// File or folder with static pods, which this node runs without the API
+    /// File or directory with static pods, which this node runs without the API
     /// [default: static-pods in the data directory]
     #[arg(long, value_name = "PATH")]
     pub(crate) pod_manifest_path: Option<PathBuf>,
     /// Grant a device to containers with a limit for the resource, such as sampan.dev/serial=/dev/ttyUSB0; repeatable
     #[arg(long, value_name = "RESOURCE=PATH")]
     pub(crate) device: Vec<Grant>,
-    /// Folder in which device plugins register
+    /// Directory in which device plugins register
     /// [default: /var/lib/kubelet/device-plugins if the node runs Linux containers]
     #[arg(long, value_name = "PATH")]
     pub(crate) device_plugin_dir: Option<PathBuf>,
-    /// Resources that are kept for sampan itself: cpu, memory, ephemeral-storage
+    /// Resources reserved for sampan itself: cpu, memory, ephemeral-storage
     /// [default: memory of 20Mi and an eighth of the machine's, at most 256Mi]
     #[arg(long, value_name = "RESOURCE=AMOUNT,...", value_parser = Reserved::parse)]
     pub(crate) kube_reserved: Option<Reserved>,
-    /// Resources that are kept for the machine's other programs: cpu=200m,memory=64Mi
+    /// Resources reserved for the machine's other programs: cpu=200m,memory=64Mi
     #[arg(long, value_name = "RESOURCE=AMOUNT,...", value_parser = Reserved::parse)]
     pub(crate) system_reserved: Option<Reserved>,
-    /// Evict pods immediately below these amounts
+    /// Hard eviction thresholds: evict pods immediately when less than this is available
     /// [default: a tenth of the memory, at most 100Mi; a tenth of the disks, at most 2Gi; nodefs.inodesFree<5%]
     #[arg(long, value_name = "SIGNAL<AMOUNT,...")]
     pub(crate) eviction_hard: Option<String>,
-    /// Evict pods if less than these amounts were free for a while
+    /// Soft eviction thresholds: evict pods when less than this is available for the grace period
     #[arg(long, value_name = "SIGNAL<AMOUNT,...", default_value = "", hide_default_value = true)]
     pub(crate) eviction_soft: String,
-    /// How long that must last, by signal: memory.available=1m30s
+    /// Grace period of each soft eviction threshold, by signal: memory.available=1m30s
     #[arg(long, value_name = "SIGNAL=TIME,...", default_value = "", hide_default_value = true)]
     pub(crate) eviction_soft_grace_period: String,
-    /// How long pods may take to end then, in seconds
+    /// Maximum termination grace period of pods in a soft eviction, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     pub(crate) eviction_max_pod_grace_period: u32,
-    /// Evict until this much more than the threshold is free
+    /// Minimum reclaim: evict pods until this much more than the threshold is available
     #[arg(long, value_name = "SIGNAL=AMOUNT,...", default_value = "", hide_default_value = true)]
     pub(crate) eviction_minimum_reclaim: String,
     /// How long the node reports pressure after its cause has ended
@@ -54,16 +54,16 @@ pub(crate) struct PodArgs {
     /// Size at which a container's log is rotated [default: 10Mi on disk, 128Ki in memory]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(crate) container_log_max_size: Option<u64>,
-    /// Number of files of a container's log, at least 2 [default: 5 on disk, 2 in memory]
+    /// Maximum number of log files per container, at least 2 [default: 5 on disk, 2 in memory]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..))]
     pub(crate) container_log_max_files: Option<u16>,
     /// How long the lines of a WebAssembly container that logs steadily are buffered before they go to the disk
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = time)]
     pub(crate) container_log_flush_interval: Duration,
-    /// How long all pods together may take to end when the node stops
+    /// How long all pods together may take to terminate when the node stops
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = time)]
     pub(crate) shutdown_grace_period: Duration,
-    /// How much of that time is reserved for pods of the priority classes system-*-critical, which end last
+    /// Part of --shutdown-grace-period reserved for pods of the priority classes system-*-critical, which end last
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time)]
     pub(crate) shutdown_grace_period_critical_pods: Duration,
 }

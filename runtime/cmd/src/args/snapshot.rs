@@ -16,7 +16,7 @@ pub(crate) struct SnapshotTargetArgs {
     /// [default: 5]
     #[arg(long, value_name = "COUNT")]
     pub(crate) snapshot_retention: Option<String>,
-    /// Folder for scheduled snapshots [default: snapshots in the data directory]
+    /// Directory for scheduled snapshots [default: snapshots in the data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) snapshot_dir: Option<PathBuf>,
     /// Encrypt snapshots with the passphrase in this file
@@ -54,22 +54,22 @@ pub(crate) struct S3Args {
     /// Region of the bucket [default: us-east-1]
     #[arg(long, value_name = "REGION")]
     pub(crate) snapshot_s3_region: Option<String>,
-    /// Folder within the bucket
+    /// Key prefix (folder) within the bucket
     #[arg(long, value_name = "FOLDER")]
     pub(crate) snapshot_s3_folder: Option<String>,
-    /// Access key [default: the variable AWS_ACCESS_KEY_ID]
+    /// S3 access key [default: the environment variable AWS_ACCESS_KEY_ID]
     #[arg(long, value_name = "KEY")]
     pub(crate) snapshot_s3_access_key: Option<String>,
-    /// Secret key [default: the variable AWS_SECRET_ACCESS_KEY]
+    /// S3 secret key [default: the environment variable AWS_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "KEY", conflicts_with = "snapshot_s3_secret_key_file")]
     pub(crate) snapshot_s3_secret_key: Option<String>,
-    /// A file with the secret key
+    /// File with the S3 secret key
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot_s3_secret_key_file: Option<PathBuf>,
-    /// Authority that signs the service's certificate, PEM
+    /// CA certificate (PEM) that verifies the S3 service's certificate
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot_s3_ca: Option<PathBuf>,
-    /// Allow a service without TLS
+    /// Allow an S3 service without TLS
     #[arg(long)]
     pub(crate) snapshot_s3_insecure: bool,
 }
@@ -87,11 +87,11 @@ pub(crate) enum SnapshotCommand {
     Save {
         /// The file to write, or s3://BUCKET/NAME.
         destination: String,
-        /// Replace the file if there is one
+        /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
-        /// Encrypt it with the passphrase in this file; it then contains the cluster's keys: its
-        /// authorities, and the keys that encrypt secrets
+        /// Encrypt the snapshot with the passphrase in this file; it then contains the cluster's keys: its
+        /// CAs, and the keys that encrypt secrets
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
         /// Leave the cluster's keys out of an encrypted snapshot
@@ -133,8 +133,8 @@ pub(crate) enum SnapshotCommand {
 /// What happens to a machine's keys if they differ from the snapshot's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnOtherKeys {
-    /// They are kept, and the snapshot's are ignored.
+    /// Keep this machine's keys, and ignore the snapshot's.
     Keep,
-    /// They are moved aside with their database, and replaced by the snapshot's.
+    /// Move this machine's keys aside with their database, and use the snapshot's.
     Replace,
 }

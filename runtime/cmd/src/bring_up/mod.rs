@@ -150,7 +150,7 @@ async fn apply(
     }
     delete_others(applier, wanted)
         .await
-        .doing(|| "what is in no file any more cannot be deleted".to_owned())?;
+        .doing(|| "failed to delete objects that were removed from the manifests".to_owned())?;
     Ok(applied)
 }
 
@@ -167,7 +167,7 @@ async fn import(modules: Vec<Module>, images: PathBuf) -> Result<(), CommandErro
         }
         Ok(())
     });
-    imported.await.map_err(|error| CommandError::caused("the modules cannot be imported", error)).flatten()
+    imported.await.map_err(|error| CommandError::caused("failed to import the modules", error)).flatten()
 }
 
 /// Deletes objects that were in these sources when they were last applied, also by an earlier process, and are not

@@ -40,7 +40,7 @@ pub(super) fn pod(pod: &Value) -> State {
     match (text(pod, "/status/phase"), condition(pod, "Ready")) {
         ("Succeeded", _) | (_, Some(("True", _))) => State::Ready,
         ("Failed", _) => {
-            State::Failed(problem(pod, &[]).unwrap_or_else(|| "it ended with an error".to_owned()))
+            State::Failed(problem(pod, &[]).unwrap_or_else(|| "the pod ended with an error".to_owned()))
         }
         ("Running", _) => State::Waiting("runs, but is not ready".to_owned()),
         _ => State::Waiting("starts".to_owned()),
@@ -70,7 +70,7 @@ fn count(object: &Value, ready: u64, wanted: u64) -> State {
 /// Why a pod is not ready; `events` are warnings about it, the newest last.
 pub(super) fn problem(pod: &Value, events: &[Value]) -> Option<String> {
     if let Some(("False", message)) = condition(pod, "PodScheduled") {
-        return Some(format!("no node takes it: {message}"));
+        return Some(format!("unschedulable: {message}"));
     }
     let statuses = ["/status/initContainerStatuses", "/status/containerStatuses"];
     let mut statuses = statuses.iter().filter_map(|path| pod.pointer(path)?.as_array()).flatten();
@@ -162,7 +162,7 @@ mod tests {
             ),
             (
                 json!({"kind": "Pod", "status": {"phase": "Failed"}}),
-                State::Failed("it ended with an error".into()),
+                State::Failed("the pod ended with an error".into()),
             ),
             (deployment(json!({})), waiting("0 of 2 ready")),
             (
@@ -212,7 +212,7 @@ mod tests {
             (
                 json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/1 nodes"}]}}),
                 &[],
-                Some("no node takes it: 0/1 nodes"),
+                Some("unschedulable: 0/1 nodes"),
             ),
             (
                 container(json!({"image": "a:1", "state": {"waiting":

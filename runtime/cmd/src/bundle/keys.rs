@@ -28,11 +28,7 @@ fn unusable(why: impl std::fmt::Display) -> BundleError {
 impl PrivateKey {
     pub(crate) fn parse(pem: &str) -> Result<Self, BundleError> {
         let pair = KeyPair::from_pem(pem).map_err(unusable)?;
-        if pair.is_compatible(&PKCS_ED25519) {
-            Ok(Self(pair))
-        } else {
-            Err(unusable("it is not of the kind Ed25519"))
-        }
+        if pair.is_compatible(&PKCS_ED25519) { Ok(Self(pair)) } else { Err(unusable("not an Ed25519 key")) }
     }
 
     pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, BundleError> {
@@ -43,10 +39,10 @@ impl PrivateKey {
 impl PublicKey {
     pub(crate) fn parse(pem: &str) -> Result<Self, BundleError> {
         let info = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes())
-            .map_err(|_| unusable("there is no PUBLIC KEY in it"))?;
+            .map_err(|_| unusable("no PEM block PUBLIC KEY found"))?;
         match info.strip_prefix(&PREFIX) {
             Some(key) if key.len() == 32 => Ok(Self(key.to_vec())),
-            _ => Err(unusable("it is not of the kind Ed25519")),
+            _ => Err(unusable("not an Ed25519 key")),
         }
     }
 
@@ -54,7 +50,8 @@ impl PublicKey {
         let provider = rustls::crypto::ring::default_provider();
         let mut algorithms = provider.signature_verification_algorithms.all.iter();
         let algorithm = algorithms.find(|algorithm| algorithm.public_key_alg_id() == alg_id::ED25519);
-        let algorithm = algorithm.ok_or_else(|| unusable("this program cannot check it"))?;
+        let algorithm =
+            algorithm.ok_or_else(|| unusable("this build does not support Ed25519 signatures"))?;
         algorithm.verify_signature(&self.0, message, signature).map_err(|_| BundleError::Signature)
     }
 }

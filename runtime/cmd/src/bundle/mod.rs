@@ -52,15 +52,15 @@ struct Entry {
 /// Why a bundle is refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BundleError {
-    #[error("reading or writing")]
+    #[error("I/O error")]
     Io(#[from] io::Error),
-    #[error("it is no bundle: {0}")]
+    #[error("invalid bundle: {0}")]
     Format(String),
-    #[error("it was signed with another key, or changed since")]
+    #[error("invalid signature: the bundle was signed with another key, or changed since")]
     Signature,
-    #[error("{0} is not what was signed")]
+    #[error("{0} does not match the bundle's signature")]
     Changed(String),
-    #[error("the key cannot be used: {0}")]
+    #[error("invalid key: {0}")]
     Key(String),
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn read(from: impl Read, key: &PublicKey, folder: Option<&Path>) -> R
     let contents: Contents =
         serde_json::from_slice(&list).map_err(|error| BundleError::Format(error.to_string()))?;
     if contents.version != VERSION {
-        return Err(BundleError::Format(format!("version {} is not known here", contents.version)));
+        return Err(BundleError::Format(format!("unsupported version {}", contents.version)));
     }
     let mut open = contents.files.clone();
     for entry in entries {
@@ -226,8 +226,8 @@ mod tests {
         let refused = |bytes: &[u8], key: &PublicKey| read(bytes, key, None).unwrap_err().to_string();
         assert!(refused(&bytes, &keys().1).contains("another key"));
         assert!(
-            refused(b"no bundle", &public).contains("no bundle")
-                || refused(b"no bundle", &public).contains("reading")
+            refused(b"no bundle", &public).contains("invalid bundle")
+                || refused(b"no bundle", &public).contains("I/O error")
         );
         // Changes one byte in each block of the contents.
         for at in (0..bytes.len()).step_by(512).flat_map(|block| [block, block + 40]) {

@@ -21,7 +21,7 @@ pub(crate) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), C
     let data_dir = data_dir::existing(given)?;
     let missing = || {
         format!(
-            "{} is not that of a server that has run; run this on a server, or name its directory with --data-dir",
+            "{} is not the data directory of a server that has run; run this on a server, or name its directory with --data-dir",
             data_dir.display()
         )
     };
@@ -34,7 +34,7 @@ fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, Comma
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .doing(|| "threads cannot be started".to_owned())?;
+        .doing(|| "failed to start the async runtime".to_owned())?;
     runtime.block_on(work).doing(|| "the server refused the request".to_owned())
 }
 
@@ -89,11 +89,11 @@ pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
         MemberCommand::List => members(&block(client.members())?),
         MemberCommand::Remove { member } => {
             let removed = block(client.remove_member(&member))?;
-            format!("{} is removed; it cannot come back under its key\n", removed.name)
+            format!("{} is removed; it cannot rejoin with the same key\n", removed.name)
         }
         MemberCommand::Promote { member } => {
             let voter = block(client.promote_member(&member))?;
-            format!("{} has a vote\n", voter.name)
+            format!("{} is now a voter\n", voter.name)
         }
     };
     super::print(&text);
@@ -105,7 +105,7 @@ pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
     let NodeCommand::Remove { node } = args.command;
     let removed = block(client.remove_node(&node))?;
     super::print(&format!(
-        "{} is removed; it cannot come back under its key ('kubectl delete node {}' forgets its pods, too)\n",
+        "{} is removed; it cannot rejoin with the same key ('kubectl delete node {}' deletes its pods, too)\n",
         removed.name, removed.name
     ));
     Ok(ExitCode::SUCCESS)
@@ -153,7 +153,7 @@ fn quorum(members: &[MemberState]) -> String {
     }
     format!(
         "Nothing can be written: of {all} servers with a vote {needed} must run and reach each other. Start them, or, if \
-         they are lost for good, go on from one with 'sampan server --force-new-cluster'.\n"
+         they are lost permanently, continue from one with 'sampan server --force-new-cluster'.\n"
     )
 }
 

@@ -89,7 +89,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
                 () = stop.asked() => Ok(Ended::Stopped(ExitCode::SUCCESS)),
                 why = machine.removed(settings, agent.link()) => Ok(Ended::Removed(why)),
                 name = components.failed() => {
-                    tracing::error!(component = name, "ended by itself; stopping");
+                    tracing::error!(component = name, "component ended unexpectedly; stopping");
                     Ok(Ended::Stopped(ExitCode::FAILURE))
                 }
             }
@@ -105,7 +105,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
     };
     tokio::select! {
         () = ending => ended,
-        () = stop.asked() => Err(CommandError::new("stopped at once: asked twice")),
+        () = stop.asked() => Err(CommandError::new("forced shutdown: received a second stop signal")),
     }
 }
 
@@ -116,14 +116,14 @@ fn local_kubeconfig(settings: &AgentSettings, agent: &Agent) -> Result<(), Comma
     let cannot = || format!("the kubeconfig {} cannot be written", path.display());
     let text = std::fs::read_to_string(made).doing(cannot)?;
     kubeconfig_file::replace(&path, &text, 0o600).doing(cannot)?;
-    tracing::info!(%address, kubeconfig = %path.display(), "this node's own pods can be read here");
+    tracing::info!(%address, kubeconfig = %path.display(), "serving the read-only API for this node's pods");
     Ok(())
 }
 
 /// The node's address ranges, which the server sent when the node joined.
 fn place(joined: &Joined) -> Result<node::Place, CommandError> {
     let lacking =
-        || CommandError::new("the server did not send which pod addresses this node has; it is too old");
+        || CommandError::new("the server did not send this node's pod CIDR; its version is too old");
     let facts = ClusterFacts::from_map(&joined.settings).ok_or_else(lacking)?;
     let index = joined.settings.get(sampan_join::NODE_INDEX).and_then(|text| text.parse().ok());
     let port = joined
@@ -167,7 +167,7 @@ impl Machine {
             Arc::clone(&clock) as Arc<dyn Clock>,
         );
         config.protocols = settings.node.protocols();
-        let endpoint = Endpoint::bind(config).doing(|| format!("cannot send from {any} (UDP)"))?;
+        let endpoint = Endpoint::bind(config).doing(|| format!("failed to bind UDP socket {any}"))?;
         let mut servers: Vec<String> =
             addresses(joined).map(|address| format!("https://{address}")).collect();
         servers.extend(settings.join.iter().map(|join| join.url.clone()));

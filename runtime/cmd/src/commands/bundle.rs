@@ -33,16 +33,16 @@ pub(super) fn run(args: BundleArgs) -> Result<ExitCode, CommandError> {
 
 fn key(file: &Path) -> Result<String, CommandError> {
     if file.exists() {
-        return Err(CommandError::new(format!("{} is there already", file.display())));
+        return Err(CommandError::new(format!("{} already exists", file.display())));
     }
     let public = file.with_added_extension("pub");
-    let (private_pem, public_pem) = bundle::generate().doing(|| "no key can be made".to_owned())?;
+    let (private_pem, public_pem) = bundle::generate().doing(|| "failed to generate a key".to_owned())?;
     for (path, text, mode) in [(file, private_pem, 0o600), (public.as_path(), public_pem, 0o644)] {
         sampan_util::file::replace(path, text.as_bytes(), mode)
             .doing(|| format!("{} cannot be written", path.display()))?;
     }
     Ok(format!(
-        "{} signs bundles: keep it. Machines believe them with {} at /etc/sampan/bundle.pub.\n",
+        "{} signs bundles: keep it. Machines verify them with {} at /etc/sampan/bundle.pub.\n",
         file.display(),
         public.display()
     ))
@@ -54,10 +54,10 @@ fn make(args: MakeArgs) -> Result<String, CommandError> {
     let key = PrivateKey::parse(&pem).doing(|| unusable(&args.key))?;
     let name = args.file.file_stem().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     if let Some(mistake) = sampan_api::names::is_dns1123_label(&name).first() {
-        return Err(CommandError::new(format!("{name:?} cannot be a bundle's name: {mistake}")));
+        return Err(CommandError::new(format!("invalid bundle name {name:?}: {mistake}")));
     }
     let content = Sources::new(args.paths.clone(), false)?.first;
-    let staging = tempfile::tempdir().doing(|| "no temporary folder can be made".to_owned())?;
+    let staging = tempfile::tempdir().doing(|| "failed to create a temporary directory".to_owned())?;
     let list: Vec<&Value> = content.manifests.iter().map(|manifest| &manifest.object).collect();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": list}).to_string();
     std::fs::write(staging.path().join(bundle::MANIFESTS), list)
@@ -132,10 +132,10 @@ fn images(value: &Value, found: &mut BTreeSet<String>) {
 }
 
 fn read(file: &Path, key: &Path, folder: Option<&Path>) -> Result<Contents, CommandError> {
-    let unusable = || format!("the key {}, by which bundles are believed", key.display());
+    let unusable = || format!("failed to load the public key {} that verifies bundles", key.display());
     let pem = sampan_util::text::read(key).doing(unusable)?;
     let key = PublicKey::parse(&pem).doing(unusable)?;
-    let cannot = || format!("{} is not used", file.display());
+    let cannot = || format!("bundle {} was rejected", file.display());
     let from = BufReader::new(File::open(file).doing(cannot)?);
     bundle::read(from, &key, folder).doing(cannot)
 }
@@ -158,7 +158,7 @@ fn apply(file: &Path, key: &Path, data_dir: Option<PathBuf>) -> Result<String, C
     let joined = sampan_join::joined(&data_dir.join("tls"))
         .doing(|| "this machine's keys cannot be used".to_owned())?;
     if joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server)) {
-        text.push_str("The images are here. Apply the bundle on a server, too: it has the manifests.\n");
+        text.push_str("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
         return Ok(text);
     }
     let folder = data_dir.join(manifests::FOLDER);
@@ -168,7 +168,7 @@ fn apply(file: &Path, key: &Path, data_dir: Option<PathBuf>) -> Result<String, C
             sampan_util::file::replace_private(&folder.join(format!("bundle-{}.json", contents.name)), &list)
         })
         .doing(cannot)?;
-    text.push_str("The images are here, and the server applies the manifests.\n");
+    text.push_str("The images are imported, and the server applies the manifests.\n");
     Ok(text)
 }
 

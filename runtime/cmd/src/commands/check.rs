@@ -124,7 +124,7 @@ fn memory(Memory { total, available }: Memory, allocatable: u64) -> Finding {
     let detail =
         format!("{} MiB, {} MiB available, {} MiB for pods", total >> 20, available >> 20, allocatable >> 20);
     match (total, available) {
-        (0, _) => less("memory", "/proc/meminfo does not say"),
+        (0, _) => less("memory", "unknown: not found in /proc/meminfo"),
         (_, ..MIN_AVAILABLE) => {
             less("memory", format!("{detail}; a server needs {} MiB", MIN_AVAILABLE >> 20))
         }
@@ -159,7 +159,7 @@ fn port(port: u16, data_dir: &Path) -> Finding {
         Ok(_) => good("API port", format!("{port} is free")),
         Err(_) if is_own(port, data_dir) => good(
             "API port",
-            format!("{port} is that of the server that runs here, with {}", data_dir.display()),
+            format!("{port} is used by the server that runs here, with {}", data_dir.display()),
         ),
         Err(error) => bad("API port", format!("{port}: {error}; choose another with --https-listen-port")),
     }
@@ -212,7 +212,7 @@ fn memory_maps(count: &str) -> Finding {
             ),
         ),
         Ok(count) => good("memory maps", format!("{count}")),
-        Err(_) => less("memory maps", "/proc/sys/vm/max_map_count does not say"),
+        Err(_) => less("memory maps", "unknown: failed to read /proc/sys/vm/max_map_count"),
     }
 }
 
@@ -234,7 +234,7 @@ fn pod(data_dir: &Path, budget: Budget) -> Finding {
                 _ => good(what, ran),
             }
         }
-        Err(error) => bad(what, format!("a pod does not run: {}", sampan_util::error::chain(&*error))),
+        Err(error) => bad(what, format!("failed to run a test pod: {}", sampan_util::error::chain(&*error))),
     }
 }
 

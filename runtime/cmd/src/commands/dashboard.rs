@@ -49,7 +49,9 @@ async fn serve(args: DashboardArgs) -> Result<ExitCode, CommandError> {
     let mut stop = Stop::new()?;
     let client = client(args.kubeconfig, args.context).await?;
     let mut token = [0; 24];
-    getrandom::fill(&mut token).map_err(std::io::Error::other).doing(|| "no token can be made".to_owned())?;
+    getrandom::fill(&mut token)
+        .map_err(std::io::Error::other)
+        .doing(|| "failed to generate a token".to_owned())?;
     let dashboard = Arc::new(Dashboard { client, token: hex::encode(&token) });
     let wanted = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), args.port);
     let cannot = || format!("cannot listen on {wanted}; choose another port with --port");
@@ -73,7 +75,7 @@ async fn accept(listener: TcpListener, dashboard: Arc<Dashboard>) {
         match listener.accept().await {
             Ok((stream, _)) => drop(sampan_util::spawn(connection(stream, Arc::clone(&dashboard)))),
             Err(error) => {
-                tracing::warn!(%error, "a connection cannot be accepted");
+                tracing::warn!(%error, "failed to accept a dashboard connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -87,7 +89,7 @@ async fn connection(stream: TcpStream, dashboard: Arc<Dashboard>) {
     });
     let server = Server::new(Protocol::Either, HEAD_TIMEOUT);
     if let Err(error) = server.serve(Box::new(stream), service, Box::pin(std::future::pending())).await {
-        tracing::debug!(%error, "a connection broke");
+        tracing::debug!(%error, "dashboard connection failed");
     }
 }
 
@@ -108,7 +110,7 @@ async fn client(file: Option<PathBuf>, context: Option<String>) -> Result<kube::
     };
     // Watches and followed logs may send nothing for a long time.
     (config.read_timeout, config.write_timeout) = (None, None);
-    kube::Client::try_from(config).doing(|| "the API cannot be spoken to".to_owned())
+    kube::Client::try_from(config).doing(|| "failed to create the API client".to_owned())
 }
 
 /// The kubeconfig of the cluster on this machine, if kubectl has no kubeconfig of its own.
@@ -158,13 +160,16 @@ impl Dashboard {
         }
         take_websocket_token(request.headers_mut());
         if !self.knows(request.headers()) {
-            return status(StatusCode::UNAUTHORIZED, "this needs the token that 'sampan dashboard' printed");
+            return status(
+                StatusCode::UNAUTHORIZED,
+                "unauthorized: use the token that 'sampan dashboard' printed",
+            );
         }
         match self.forward(request).await {
             Ok(response) => response,
             Err(error) => status(
                 StatusCode::BAD_GATEWAY,
-                &format!("the API does not answer: {}", sampan_util::error::chain(&error)),
+                &format!("the API does not respond: {}", sampan_util::error::chain(&error)),
             ),
         }
     }
@@ -185,7 +190,7 @@ impl Dashboard {
         }
         let (head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, LARGEST).collect().await else {
-            return Ok(status(StatusCode::PAYLOAD_TOO_LARGE, "the request does not end, or is too large"));
+            return Ok(status(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or too large"));
         };
         let request = Request::from_parts(head, kube::client::Body::from(body.to_bytes().to_vec()));
         let response = self.client.send(request).await?;

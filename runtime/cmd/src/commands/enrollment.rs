@@ -27,7 +27,7 @@ pub(super) async fn join(settings: &AgentSettings) -> Result<Joined, CommandErro
         (None, Some(join)) => first_time(settings, join, &tls).await,
         (None, None) => Err(CommandError::new(
             "this machine has not joined a cluster yet: name one with --server https://HOST:6443 and --token; \
-             'sampan token create --role agent' on a server makes one",
+             'sampan token create --role agent' on a server creates one",
         )),
     }
 }
@@ -35,13 +35,13 @@ pub(super) async fn join(settings: &AgentSettings) -> Result<Joined, CommandErro
 fn as_node(known: Joined, settings: &AgentSettings) -> Result<Joined, CommandError> {
     if known.roles.contains(&MachineRole::Server) {
         return Err(CommandError::new(format!(
-            "{} is that of a server; run 'sampan server', or name another directory with --data-dir",
+            "{} is the data directory of a server; run 'sampan server', or name another directory with --data-dir",
             settings.node.data_dir.display()
         )));
     }
     if known.name != settings.node.name {
         return Err(CommandError::new(format!(
-            "this machine joined its cluster as {:?} and stays that; start it with --node-name {}",
+            "this machine joined its cluster as {:?} and cannot be renamed; start it with --node-name {}",
             known.name, known.name
         )));
     }
@@ -91,7 +91,7 @@ async fn first_time(settings: &AgentSettings, join: &Join, tls: &Path) -> Result
         )));
     }
     let token = join.token.clone().ok_or_else(|| {
-        CommandError::new("this machine has not joined yet: give it a token with --token; 'sampan token create --role agent' on a server makes one")
+        CommandError::new("this machine has not joined yet: give it a token with --token; 'sampan token create --role agent' on a server creates one")
     })?;
     let wanted = Enrollment {
         server: join.url.clone(),
@@ -108,7 +108,7 @@ async fn first_time(settings: &AgentSettings, join: &Join, tls: &Path) -> Result
             Err(error) if error.may_pass() => {
                 // A gateway may start long before its servers.
                 let why = sampan_util::error::chain(&error);
-                tracing::warn!(why, "cannot join yet; asking again");
+                tracing::warn!(why, "cannot join yet; retrying");
                 settings.node.supervisor.waiting(&format!("cannot join yet: {why}"));
                 tokio::time::sleep(ASK_AGAIN).await;
             }

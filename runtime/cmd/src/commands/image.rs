@@ -114,7 +114,7 @@ fn store(images: &Path) -> Result<ImageStore, CommandError> {
 
 fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.doing(|| "no thread can be started".to_owned())
+    runtime.doing(|| "failed to start the async runtime".to_owned())
 }
 
 /// Compiles an image. Only a lack of memory is an error: after other failures the node tries again, and tells its pods.

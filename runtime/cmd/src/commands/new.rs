@@ -59,14 +59,14 @@ const PYTHON: [File; 11] = [
 fn project(language: Language) -> (&'static [File], &'static str) {
     match language {
         Language::Rust => {
-            (&RUST, "It takes Rust with its target for WebAssembly: `rustup target add wasm32-wasip2`.")
+            (&RUST, "It requires Rust with its target for WebAssembly: `rustup target add wasm32-wasip2`.")
         }
         Language::C => (
             &C,
-            "It takes zig, which `pip install ziglang` brings, or another compiler: `CC=/opt/wasi-sdk/bin/clang`.",
+            "It requires zig, which `pip install ziglang` installs, or another compiler: `CC=/opt/wasi-sdk/bin/clang`.",
         ),
-        Language::Js => (&JS, "It takes Node.js with npm."),
-        Language::Python => (&PYTHON, "It takes Python from 3.10 on."),
+        Language::Js => (&JS, "It requires Node.js with npm."),
+        Language::Python => (&PYTHON, "It requires Python 3.10 or later."),
     }
 }
 
@@ -74,10 +74,10 @@ pub(super) fn run(args: &NewArgs) -> Result<ExitCode, CommandError> {
     let folder = &args.folder;
     let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if let Some(mistake) = sampan_api::names::is_dns1035_label(name).first() {
-        return Err(CommandError::new(format!("{name:?} cannot be an application's name: {mistake}")));
+        return Err(CommandError::new(format!("invalid application name {name:?}: {mistake}")));
     }
     if folder.exists() {
-        return Err(CommandError::new(format!("{} is there already", folder.display())));
+        return Err(CommandError::new(format!("{} already exists", folder.display())));
     }
     let (files, needs) = project(args.lang);
     for (file, text) in files.iter().chain(&COMMON) {
@@ -112,7 +112,7 @@ mod tests {
             let folder = parent.path().join(format!("{lang:?}").to_lowercase());
             let args = NewArgs { folder: folder.clone(), lang: *lang };
             run(&args).unwrap();
-            assert!(run(&args).unwrap_err().to_string().contains("there already"));
+            assert!(run(&args).unwrap_err().to_string().contains("already exists"));
             // Creates the module that the build command would make.
             let project = std::fs::read_to_string(folder.join("sampan.yaml")).unwrap();
             let module = project.lines().find_map(|line| line.trim().strip_prefix("module: ")).unwrap();

@@ -18,7 +18,7 @@ pub(super) fn run(args: SnapshotArgs) -> Result<ExitCode, CommandError> {
         .worker_threads(2)
         .enable_all()
         .build()
-        .doing(|| "threads cannot be started".to_owned())?;
+        .doing(|| "failed to start the async runtime".to_owned())?;
     let text = runtime.block_on(async {
         match args.command {
             SnapshotCommand::Save { destination, force, passphrase_file, without_keys, s3, data } => {
@@ -54,7 +54,7 @@ impl One {
     fn new(text: &str, s3: &S3Args, passphrase_file: Option<PathBuf>) -> Result<Self, CommandError> {
         check_s3(text, s3)?;
         let given = snapshot_text::of_command(s3, passphrase_file);
-        let unusable = || "the snapshot cannot be named".to_owned();
+        let unusable = || "invalid snapshot location".to_owned();
         let location = given.location(text, &|name| std::env::var(name).ok()).doing(unusable)?;
         let passphrase = given.passphrase().doing(|| "--passphrase-file".to_owned())?;
         Ok(Self { text: text.to_owned(), location, passphrase })
@@ -64,7 +64,7 @@ impl One {
     async fn of_etcd(&self) -> Result<Option<PathBuf>, CommandError> {
         let found = etcd_snapshot::find(&self.text).await;
         if found.is_some() && self.passphrase.is_some() {
-            let why = "is one of etcd's, which are never sealed; leave out --passphrase-file";
+            let why = "is in etcd's format, which is never encrypted; leave out --passphrase-file";
             return Err(CommandError::new(format!("the snapshot {} {why}", self.text)));
         }
         Ok(found)
@@ -93,7 +93,7 @@ fn check_s3(text: &str, s3: &S3Args) -> Result<(), CommandError> {
     }
     if s3.snapshot_s3_bucket.is_some() || s3.snapshot_s3_folder.is_some() {
         return Err(CommandError::new(
-            "bucket and folder of one snapshot stand in its name: s3://BUCKET/FOLDER/NAME",
+            "specify the snapshot's bucket and prefix in its URL: s3://BUCKET/FOLDER/NAME",
         ));
     }
     Ok(())
@@ -106,7 +106,7 @@ async fn save(
     given: Option<PathBuf>,
 ) -> Result<String, CommandError> {
     let (client, data_dir) = super::admin::client(given)?;
-    let snapshot = client.snapshot().await.doing(|| "the server gives no snapshot".to_owned())?;
+    let snapshot = client.snapshot().await.doing(|| "failed to get a snapshot from the server".to_owned())?;
     let known = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
     let (cluster, name) = known.map(|known| (known.cluster_id, known.name)).unwrap_or_default();
     // Only an encrypted snapshot contains the keys.
@@ -134,7 +134,7 @@ async fn restore(
     given: Option<PathBuf>,
 ) -> Result<String, CommandError> {
     let no_keys = || {
-        let why = "carries no keys; --on-other-keys is for those that do";
+        let why = "contains no keys; --on-other-keys is for those that do";
         CommandError::new(format!("the snapshot {} {why}", one.text))
     };
     if let Some(path) = one.of_etcd().await? {
@@ -178,8 +178,8 @@ async fn restore(
 /// taken.
 fn without_keys(text: &str) -> String {
     format!(
-        "the snapshot {text} carries no keys, and what it holds is sealed with those of its cluster: restore it in the data \
-         directory of a server that has them, or restore one that was saved with --passphrase-file, which carries them"
+        "the snapshot {text} contains no keys, and its data is encrypted with those of its cluster: restore it in the data \
+         directory of a server that has them, or restore one that was saved with --passphrase-file, which contains them"
     )
 }
 
@@ -204,7 +204,7 @@ fn describe(summary: &Summary) -> String {
         summary.size,
         summary.sha256,
         if summary.sealed { "yes" } else { "no" },
-        if summary.private { "inside: authorities, token key, sealing keys" } else { "not inside" },
+        if summary.private { "inside: CAs, token key, encryption keys" } else { "not inside" },
     )
 }
 

@@ -249,7 +249,7 @@ impl Applier {
         let until = Instant::now() + MAX_WAIT;
         while self.get(target).await?.is_some() {
             if Instant::now() >= until {
-                return Err(Refusal::new("it is being deleted, but still exists"));
+                return Err(Refusal::new("the object is being deleted, but still exists"));
             }
             tokio::time::sleep(PAUSE).await;
         }

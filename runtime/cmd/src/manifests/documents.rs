@@ -112,7 +112,7 @@ fn json_documents(text: &str) -> Vec<Result<Value, String>> {
         found.push(match decoded {
             Ok(document) => match document.duplicates.first() {
                 None => Ok(document.value),
-                Some(field) => Err(format!("{field} is given twice")),
+                Some(field) => Err(format!("duplicate field {field}")),
             },
             Err(error) => Err(format!("not JSON: {error}")),
         });
@@ -254,7 +254,7 @@ mod tests {
             ("apiVersion: v1\nkind: Pod\n", "f.yaml (Pod): metadata.name is missing"),
             ("just text", "f.yaml: must be an object with apiVersion, kind and metadata"),
             (&format!("{good}---\na: b\n  c: d\n"), "f.yaml, document 2: not YAML: "),
-            (r#"{"apiVersion": "v1", "kind": "Pod", "kind": "Pod"}"#, "f.yaml: kind is given twice"),
+            (r#"{"apiVersion": "v1", "kind": "Pod", "kind": "Pod"}"#, "f.yaml: duplicate field kind"),
         ] {
             let (_, mistakes) = parts(text);
             assert!(mistakes.len() == 1 && mistakes[0].starts_with(expected), "{text}: {mistakes:?}");

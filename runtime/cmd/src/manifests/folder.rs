@@ -114,7 +114,7 @@ impl Folder {
         // The record is written first, so that no object is forgotten if the server stops in the middle.
         let both = union(&before, &wanted);
         if let Err(error) = self.notes.write(&self.applier, &before, &both).await {
-            return self.complain(format!("what is applied cannot be written down: {error}"));
+            return self.complain(format!("failed to record the objects to apply: {error}"));
         }
         for (_, manifest) in &changed {
             match self.applier.apply(&manifest.object).await {
@@ -128,13 +128,13 @@ impl Folder {
         }
         for target in superfluous(&before, &wanted, &others) {
             match self.applier.delete(&target).await {
-                Ok(()) => tracing::info!(%target, "deleted an object that is in no file any more"),
+                Ok(()) => tracing::info!(%target, "deleted an object that was removed from the manifests"),
                 // The object stays in the record, so that the deletion is tried again.
                 Err(error) => return self.complain(format!("{target} cannot be deleted: {error}")),
             }
         }
         if let Err(error) = self.notes.write(&self.applier, &both, &wanted).await {
-            return self.complain(format!("what was applied cannot be written down: {error}"));
+            return self.complain(format!("failed to record the applied objects: {error}"));
         }
         if complete {
             self.done.clone_from(now);

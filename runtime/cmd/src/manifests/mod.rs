@@ -34,8 +34,8 @@ pub(crate) fn load_one(file: &std::path::Path) -> Result<Value, CommandError> {
 pub(crate) fn report(mistakes: &[Mistake]) -> CommandError {
     mistakes.iter().for_each(|mistake| eprintln!("{mistake}"));
     CommandError::new(match mistakes.len() {
-        1 => "there is a mistake in the files".to_owned(),
-        count => format!("there are {count} mistakes in the files"),
+        1 => "there is an error in the manifests".to_owned(),
+        count => format!("there are {count} errors in the manifests"),
     })
 }
 

@@ -43,7 +43,7 @@ pub(super) async fn ready(
 async fn how_to_join(settings: &Settings, url: &str, join: &JoinService) -> Result<(), CommandError> {
     let made = super::waiting::with_quorum(|| join.first_tokens())
         .await
-        .doing(|| "tokens cannot be made".to_owned())?;
+        .doing(|| "failed to create join tokens".to_owned())?;
     // The tokens are printed only at the cluster's first start; 'sampan token create' creates others.
     let Some([server, agent]) = made else { return Ok(()) };
     let port = url.rsplit_once(':').map_or("6443", |(_, port)| port);

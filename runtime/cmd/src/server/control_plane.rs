@@ -148,15 +148,15 @@ async fn joining(
     let service = JoinService::new(config);
     with_quorum(|| service.share_authorities())
         .await
-        .doing(|| "the cluster's authorities cannot be read".to_owned())?;
+        .doing(|| "failed to read the cluster's CAs".to_owned())?;
     let joined = machines.joined.lock().take();
     if let Some(joined) = joined {
         let recorded = with_quorum(|| service.record_self(&joined, &machines.addresses)).await;
         *machines.joined.lock() = Some(joined);
-        recorded.doing(|| format!("this server cannot be {name:?}"))?;
+        recorded.doing(|| format!("failed to register this server as {name:?}"))?;
         let index = with_quorum(|| service.node_index(name))
             .await
-            .doing(|| "this node has no pod addresses".to_owned())?;
+            .doing(|| "failed to allocate this node's pod CIDR".to_owned())?;
         // This runs only once, so the value is not set yet.
         let _ = setup.node_index.set(index);
     }
@@ -228,7 +228,7 @@ fn moved(components: &mut Components, settings: &Settings, setup: &ServerSetup, 
                 tracing::error!(
                     here = ?addresses,
                     elsewhere = ?own.member.addresses,
-                    "another machine says that it is this server, as after a data directory was copied: stop one of them, \
+                    "another machine claims to be this server, as after a data directory was copied: stop one of them, \
                      and have it join with an empty --data-dir and a new token"
                 );
             }
@@ -236,17 +236,17 @@ fn moved(components: &mut Components, settings: &Settings, setup: &ServerSetup, 
                 continue;
             }
             if let Err(error) = pki.set_names(super::names::serving(&settings)) {
-                tracing::error!(error = %sampan_util::error::chain(&error), "the API's certificate cannot be made for the new address");
+                tracing::error!(error = %sampan_util::error::chain(&error), "failed to issue the API's certificate for the new address");
             }
             let member = sampan_raft::Member { addresses: addresses.clone(), ..own.member };
             match store.update_member(member).await {
                 Ok(()) if told == addresses => {}
                 Ok(()) => {
-                    tracing::info!(?addresses, "the other servers have this server's new address");
+                    tracing::info!(?addresses, "sent this server's new address to the other servers");
                     told = addresses;
                 }
                 Err(error) => {
-                    tracing::debug!(error = %sampan_util::error::chain(&error), "this server's new address was not sent yet");
+                    tracing::debug!(error = %sampan_util::error::chain(&error), "failed to send this server's new address; retrying");
                     pause = TELL_AGAIN;
                 }
             }

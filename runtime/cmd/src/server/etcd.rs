@@ -61,7 +61,7 @@ fn admit(chain: &[CertificateDer<'_>]) -> Result<(), String> {
     let leaf = chain.first().ok_or("a client certificate is needed")?;
     match sampan_apiserver::certificate_user(leaf) {
         Some(user) if user.in_group(MASTERS) => Ok(()),
-        _ => Err(format!("the client certificate is not one of {MASTERS}")),
+        _ => Err(format!("the client certificate is not in the group {MASTERS}")),
     }
 }
 

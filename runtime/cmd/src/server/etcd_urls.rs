@@ -98,9 +98,9 @@ pub(super) async fn forget(store: &RaftStore, member: u64) {
     let why = match tokio::time::timeout(RETRY_PAUSE, forgotten).await {
         Ok(Ok(_)) => return,
         Ok(Err(error)) => sampan_util::error::chain(&error),
-        Err(_) => "no answer in time".into(),
+        Err(_) => "timed out".into(),
     };
-    tracing::debug!(why, "the URL of a former member's etcd API was not removed yet");
+    tracing::debug!(why, "failed to remove a former member's etcd API URL");
 }
 
 /// The URLs of the members that serve the etcd API, by id, as far as this member has them.

@@ -74,7 +74,7 @@ impl Figures {
         [
             ("sampan_server_has_leader", Gauge, "Whether a leader is known.", self.has_leader.into()),
             ("sampan_server_is_leader", Gauge, "Whether this server leads.", self.is_leader.into()),
-            ("sampan_server_is_learner", Gauge, "Whether this server has no vote.", self.is_learner.into()),
+            ("sampan_server_is_learner", Gauge, "Whether this server is a learner.", self.is_learner.into()),
             ("sampan_server_term", Gauge, "The term of the leader.", self.term),
             ("sampan_server_cluster_level", Gauge, "The level that the cluster is at.", self.level.into()),
             (
@@ -119,7 +119,7 @@ impl Figures {
             (
                 "sampan_mvcc_volatile_lost_revision",
                 Gauge,
-                "The revision at which what is only kept in memory was last given up; 0 where it was not.",
+                "The revision at which the keys kept only in memory were last reset; 0 if never.",
                 stats.volatile_lost,
             ),
             ("sampan_disk_wal_size_in_bytes", Gauge, "Log that a restart would read.", stats.log_bytes),
@@ -130,11 +130,11 @@ impl Figures {
                 "Bytes written to the tables.",
                 stats.tables_written,
             ),
-            ("sampan_disk_fsyncs_total", Counter, "How often log or tables were made durable.", stats.fsyncs),
+            ("sampan_disk_fsyncs_total", Counter, "Number of syncs of log or tables to disk.", stats.fsyncs),
             (
                 "sampan_disk_checkpoints_total",
                 Counter,
-                "How often the log went into the tables.",
+                "Number of flushes of the log into the tables.",
                 stats.checkpoints,
             ),
             (

@@ -62,7 +62,7 @@ impl Forced {
             _ if !asked => None,
             Ok(text) => serde_json::from_slice::<Note>(&text)
                 .map(Some)
-                .doing(|| format!("{}; remove it to force anew", unusable()))?,
+                .doing(|| format!("{}; remove it to force a new cluster again", unusable()))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(error).doing(unusable),
         };
@@ -71,7 +71,7 @@ impl Forced {
             Plan::Nothing => {}
             Plan::Force if !directory.join(DATABASE_FILE).exists() => {
                 return Err(CommandError::new(format!(
-                    "--force-new-cluster: {} holds no database to go on from; name the survivor's with --data-dir, \
+                    "--force-new-cluster: {} holds no database to continue from; name the survivor's with --data-dir, \
                      or begin a new cluster with --cluster-init",
                     data_dir.display()
                 )));
@@ -101,7 +101,7 @@ impl Forced {
             Plan::Force => {
                 tracing::warn!(
                     cluster,
-                    "this server continues alone, by force: the others can only join again, with empty directories"
+                    "forced a new cluster of this server alone: the others can only join again, with empty directories"
                 );
                 write(&self.file, Some(cluster)).doing(unusable)
             }

@@ -45,7 +45,7 @@ impl LookUp for Images {
                 Ok(true) => Some(Platform::Wasm),
                 Ok(false) => Some(Platform::Linux),
                 Err(error) => {
-                    tracing::debug!(%error, "it cannot be learnt what an image is for");
+                    tracing::debug!(%error, "failed to determine an image's platform");
                     None
                 }
             }

@@ -59,7 +59,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
         .thread_name("sampan")
         .enable_all()
         .build()
-        .doing(|| "threads cannot be started".to_owned())
+        .doing(|| "failed to start the async runtime".to_owned())
 }
 
 async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
@@ -141,7 +141,7 @@ async fn serve_on(
             error = node.failed() => Err(error),
             error = bring_up(settings, &api) => Err(error),
             name = components.failed() => {
-                tracing::error!(component = name, "ended by itself; stopping");
+                tracing::error!(component = name, "component ended unexpectedly; stopping");
                 Ok(ExitCode::FAILURE)
             }
         },
@@ -155,7 +155,7 @@ async fn serve_on(
     };
     tokio::select! {
         () = ending => code,
-        () = stop.asked() => Err(CommandError::new("stopped at once: asked twice")),
+        () = stop.asked() => Err(CommandError::new("forced shutdown: received a second stop signal")),
     }
 }
 

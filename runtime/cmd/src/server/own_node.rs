@@ -123,7 +123,7 @@ impl OwnNode {
 }
 
 fn ended() -> CommandError {
-    CommandError::new("the node ended by itself; stopping")
+    CommandError::new("the node ended unexpectedly; stopping")
 }
 
 /// The task that runs the node.
@@ -195,7 +195,7 @@ impl Task {
         };
         tokio::select! {
             () = late => {}
-            name = parts.failed() => tracing::error!(component = name, "ended by itself"),
+            name = parts.failed() => tracing::error!(component = name, "component ended unexpectedly"),
         }
     }
 

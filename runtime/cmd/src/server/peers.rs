@@ -117,7 +117,7 @@ impl Handover for OverTcp {
         remote: std::net::SocketAddr,
     ) {
         if let Err(error) = self.0.adopt(stream, chain, remote) {
-            tracing::debug!(%remote, error = %sampan_util::error::chain(&error), "a machine's connection was refused");
+            tracing::debug!(%remote, error = %sampan_util::error::chain(&error), "refused a machine's connection");
         }
     }
 }

@@ -87,7 +87,7 @@ impl ServerSetup {
             (None, None) => {}
         }
         let pki = Pki::load_or_create(&tls, names::serving(settings))
-            .doing(|| "certificates cannot be made".to_owned())?;
+            .doing(|| "failed to create certificates".to_owned())?;
         let opening = Opening { settings, pki: Arc::new(pki), token_key, port, listener };
         match settings.replication {
             None => opening.alone(&tls, known.is_some()).await,
@@ -104,7 +104,7 @@ impl ServerSetup {
             )));
         }
         let token = join.token.clone().ok_or_else(|| {
-            CommandError::new("this machine has not joined yet: give it a token with --token; 'sampan token create --role server' on a server makes one")
+            CommandError::new("this machine has not joined yet: give it a token with --token; 'sampan token create --role server' on a server creates one")
         })?;
         let wanted = Enrollment {
             server: join.url.clone(),
@@ -139,7 +139,7 @@ impl ServerSetup {
 
     /// Stops in order: leadership is transferred to another server first.
     pub(super) async fn close(self) -> Result<(), CommandError> {
-        let closed = self.store.close().await.doing(|| "closing the database".to_owned());
+        let closed = self.store.close().await.doing(|| "failed to close the database".to_owned());
         if let Some(machines) = &self.machines {
             machines.accepting.cancel();
             machines.clock.persist();
@@ -170,13 +170,13 @@ async fn removed(store: &RaftStore) -> CommandError {
 fn check(known: &Joined, settings: &Settings) -> Result<(), CommandError> {
     if !known.roles.contains(&MachineRole::Server) {
         return Err(CommandError::new(format!(
-            "{} is that of an agent; run 'sampan agent', or name another directory with --data-dir",
+            "{} is the data directory of an agent; run 'sampan agent', or name another directory with --data-dir",
             settings.node.data_dir.display()
         )));
     }
     if known.name != settings.node.name {
         return Err(CommandError::new(format!(
-            "this server joined its cluster as {:?} and stays that; start it with --node-name {}",
+            "this server joined its cluster as {:?} and cannot be renamed; start it with --node-name {}",
             known.name, known.name
         )));
     }
@@ -244,7 +244,7 @@ impl Opening<'_> {
     async fn alone(self, tls: &Path, has_joined: bool) -> Result<ServerSetup, CommandError> {
         if has_joined {
             return Err(CommandError::new(format!(
-                "{} is that of a server; run 'sampan server', or name another directory with --data-dir",
+                "{} is the data directory of a server; run 'sampan server', or name another directory with --data-dir",
                 self.settings.node.data_dir.display()
             )));
         }
@@ -258,7 +258,7 @@ impl Opening<'_> {
 
     async fn with_others(self, tls: &Path, force: bool) -> Result<ServerSetup, CommandError> {
         let joined = prepare_server(tls, &self.pki, &self.settings.node.name, &ROLES)
-            .doing(|| "this machine's certificates cannot be made".to_owned())?;
+            .doing(|| "failed to create this machine's certificates".to_owned())?;
         let forced = Forced::begin(&self.settings.node.data_dir, force)?;
         let start = match (forced.acts(), joined.servers.is_empty()) {
             (true, _) => Start::ForceNew,
@@ -273,22 +273,22 @@ impl Opening<'_> {
         if let Some(join) = &self.settings.join
             && is_of_its_own(&store, join, began, &self.pki)
         {
-            store.close().await.doing(|| "closing the database".to_owned())?;
+            store.close().await.doing(|| "failed to close the database".to_owned())?;
             return Err(CommandError::new(format!(
                 "{} holds a cluster of its own, of which this server is the only one, so that it cannot join {}; to join, \
-                 start with an empty directory (--data-dir); to go on alone, leave out --server",
+                 start with an empty directory (--data-dir); to continue alone, leave out --server",
                 self.settings.node.data_dir.display(),
                 join.url
             )));
         }
         if let Err(error) = self.token_key.check(tls, store.members().len()) {
-            store.close().await.doing(|| "closing the database".to_owned())?;
+            store.close().await.doing(|| "failed to close the database".to_owned())?;
             return Err(error);
         }
         forced.opened(&store.cluster_id().to_string())?;
         machines.accept(&store);
         let waiting = Waiting::begin(self.listener, &self.pki, &store)
-            .doing(|| "clients cannot be answered".to_owned())?;
+            .doing(|| "failed to serve API clients during startup".to_owned())?;
         let settled = async {
             if start == Start::Join {
                 self.become_member(&store, &machines).await?;
@@ -311,7 +311,7 @@ impl Opening<'_> {
         machines: Option<Machines>,
     ) -> Result<ServerSetup, CommandError> {
         let names = names::serving(&Settings { service_cidr: facts.service_cidr, ..self.settings.clone() });
-        self.pki.set_names(names).doing(|| "the API's certificate cannot be made".to_owned())?;
+        self.pki.set_names(names).doing(|| "failed to issue the API's certificate".to_owned())?;
         Ok(ServerSetup {
             store,
             pki: self.pki,
@@ -371,11 +371,12 @@ impl Opening<'_> {
             match asked {
                 Ok(_) => break Ok(()),
                 Err(error) if error.may_pass() || machine::lags_behind(&error) => {
-                    tracing::info!(why = %sampan_util::error::chain(&error), "not a member yet; asking again");
+                    tracing::info!(why = %sampan_util::error::chain(&error), "this server is not a member yet; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => {
-                    break Err(error).doing(|| "the cluster does not take this server in".to_owned());
+                    break Err(error)
+                        .doing(|| "the cluster refused to add this server as a member".to_owned());
                 }
             }
         };

@@ -24,7 +24,7 @@ pub(super) fn start(
     let directory = settings.node.data_dir.join("snapshots");
     let wanted = text
         .read(&directory, &|name| std::env::var(name).ok())
-        .doing(|| "snapshots cannot be kept".to_owned())?;
+        .doing(|| "invalid settings for scheduled snapshots".to_owned())?;
     let Some(schedule) = wanted.schedule else { return Ok(()) };
     let origin = snapshot_text::origin(setup.store.cluster_id().to_string(), &settings.node.name);
     let data_dir = settings.node.data_dir.clone();

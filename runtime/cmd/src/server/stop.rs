@@ -16,7 +16,7 @@ pub(crate) enum Stop {
 impl Stop {
     /// Listens for the signals.
     pub(crate) fn new() -> Result<Self, CommandError> {
-        let listen = |kind| signal(kind).doing(|| "signals cannot be listened to".to_owned());
+        let listen = |kind| signal(kind).doing(|| "failed to install signal handlers".to_owned());
         Ok(Self::Signals {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,

@@ -35,7 +35,7 @@ where
         match step().await {
             Err(JoinError::Refused { code: 503, message }) if message == logged => {}
             Err(JoinError::Refused { code: 503, message }) => {
-                tracing::warn!("the start waits: {message}");
+                tracing::warn!("waiting to start: {message}");
                 logged = message;
             }
             done => return done,

@@ -81,7 +81,7 @@ impl Sources {
         }
         for file in &loaded.others {
             crate::commands::print(&format!(
-                "{} is left aside: it holds no object of Kubernetes\n",
+                "{} is skipped: it contains no Kubernetes object\n",
                 file.display()
             ));
         }

@@ -64,7 +64,8 @@ async fn a_signed_file_brings_an_application_and_its_next_version() {
     std::fs::write(folder.join("changed.bundle"), changed).unwrap();
     let refused = apply("changed.bundle");
     assert!(
-        !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("not what was signed"),
+        !refused.status.success()
+            && String::from_utf8_lossy(&refused.stderr).contains("does not match the bundle's signature"),
         "{refused:?}"
     );
     assert!(!data.join("manifests").exists());

@@ -106,7 +106,7 @@ async fn check_knows_the_port_of_the_server_that_runs_here() {
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
     let text = check(&cluster.data_dir());
-    assert!(text.contains("is that of the server that runs here") && !text.contains("FAIL"), "{text}");
+    assert!(text.contains("is used by the server that runs here") && !text.contains("FAIL"), "{text}");
     let elsewhere = tempfile::tempdir().unwrap();
     assert!(check(elsewhere.path()).contains("FAIL  API port"));
 }

@@ -141,7 +141,7 @@ async fn a_sealed_snapshot_alone_restores_a_lost_machine_with_its_nodes() {
     drop(other);
     let refused = Machine::server("s4", &[]).run(&["snapshot", "restore", &bare]);
     let text = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && text.contains("carries no keys"), "{text}");
+    assert!(!refused.status.success() && text.contains("contains no keys"), "{text}");
 
     // A machine with a cluster of its own keeps that, unless the option says otherwise.
     let mut third = first(&[]).await;

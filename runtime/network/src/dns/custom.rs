@@ -66,7 +66,9 @@ impl Custom {
     /// Reads a server block, which may be for several domains.
     fn server<'a>(&mut self, entry: &str, head: &[&'a str], lines: &mut impl Iterator<Item = Vec<&'a str>>) {
         let Some(("{", zones)) = head.split_last().map(|(last, zones)| (*last, zones)) else {
-            return self.complaints.push(format!("{entry}: {:?} begins no block", head.join(" ")));
+            return self
+                .complaints
+                .push(format!("{entry}: {:?} does not begin a server block", head.join(" ")));
         };
         let body: Vec<Vec<&str>> = block(lines);
         for zone in zones {
@@ -247,7 +249,7 @@ mod tests {
             [
                 r#"a.server: "file db.example" has no effect"#,
                 r#"a.server: "forward . tls://192.0.2.1" has no effect"#,
-                r#"a.server: "nonsense" begins no block"#,
+                r#"a.server: "nonsense" does not begin a server block"#,
                 r#"b.override: "rewrite type A AAAA" has no effect"#,
                 "c.txt: the name must end in .server or .override",
             ]

@@ -52,7 +52,7 @@ pub enum LookupError {
     #[error("no such name")]
     NoName,
     /// No resolver responded.
-    #[error("the resolver does not answer")]
+    #[error("the resolver does not respond")]
     NoAnswer,
 }
 

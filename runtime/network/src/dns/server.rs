@@ -70,7 +70,7 @@ async fn datagrams(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
             Ok(received) => received,
             Err(error) => {
                 // The kernel also reports here that an earlier response could not be delivered.
-                tracing::debug!(%error, "a query was not received");
+                tracing::debug!(%error, "failed to receive a DNS query");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -93,7 +93,7 @@ async fn datagrams(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
 
 async fn send(socket: &UdpSocket, client: SocketAddr, bytes: &[u8]) {
     if let Err(error) = socket.send_to(bytes, client).await {
-        tracing::debug!(%error, %client, "a response was not sent");
+        tracing::debug!(%error, %client, "failed to send a DNS response");
     }
 }
 
@@ -111,7 +111,7 @@ async fn connections(resolver: &Arc<Resolver>, listener: &TcpListener) {
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "a connection was not accepted");
+                tracing::debug!(%error, "failed to accept a DNS connection");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -256,7 +256,7 @@ impl Answer {
         match self.message.emit(&mut encoder) {
             Ok(()) => bytes,
             Err(error) => {
-                tracing::debug!(%error, "a response cannot be encoded");
+                tracing::debug!(%error, "failed to encode a DNS response");
                 let metadata = &self.message.metadata;
                 let failure = Message::error_msg(metadata.id, metadata.op_code, ResponseCode::ServFail);
                 failure.to_vec().unwrap_or_default()

@@ -73,7 +73,7 @@ impl Upstream {
                     told = reply;
                 }
                 failed => {
-                    tracing::debug!(%server, name = %question.name, ?failed, "a resolver did not respond");
+                    tracing::debug!(%server, name = %question.name, ?failed, "an upstream DNS resolver did not respond");
                     self.silent.lock().insert(server, Instant::now());
                 }
             }

@@ -92,7 +92,7 @@ fn self_signed() -> Option<Arc<CertifiedKey>> {
         Ok(CertifiedKey::from_der(vec![certificate.der().clone()], private, &ring::default_provider())?)
     };
     make()
-        .inspect_err(|error| tracing::error!(%error, "no certificate for hosts without one"))
+        .inspect_err(|error| tracing::error!(%error, "failed to generate the default ingress certificate"))
         .ok()
         .map(Arc::new)
 }

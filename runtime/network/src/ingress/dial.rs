@@ -32,13 +32,13 @@ pub(super) enum Failure {
     #[error("no endpoint can be reached")]
     Unreachable(#[source] io::Error),
     /// The response took too long.
-    #[error("the answer takes too long")]
+    #[error("timed out waiting for the response")]
     TimedOut,
     /// The client's body is larger than allowed.
     #[error("the request's body is too large")]
     TooLarge,
     /// The endpoint closed the connection early.
-    #[error("the endpoint broke off")]
+    #[error("the endpoint closed the connection early")]
     Broken(#[source] sampan_http::BodyError),
 }
 
@@ -96,7 +96,7 @@ pub(super) struct Dialler {
 impl Dialler {
     pub(super) fn new(proxy: Proxy) -> Self {
         let tls = client_config()
-            .inspect_err(|error| tracing::error!(%error, "backends with TLS cannot be reached"));
+            .inspect_err(|error| tracing::error!(%error, "failed to set up TLS for ingress backends"));
         Self {
             pool: Pool::new(proxy.new_share()),
             proxy,

@@ -216,7 +216,7 @@ impl IngressProxy {
             match serde_json::from_str(text.as_deref().unwrap_or(r#"{"rules":[],"certificates":[]}"#)) {
                 Ok(read) => *table.lock() = read,
                 // A newer release wrote the table: the last one that could be read stays in use.
-                Err(error) => return tracing::warn!(%error, "gateways go on as they were"),
+                Err(error) => return tracing::warn!(%error, "failed to parse the gateway routing table; keeping the previous one"),
             }
             changed.notify_one();
         });

@@ -189,7 +189,7 @@ impl Inner {
             }
             Err(failure) => {
                 let (ingress, service) = (&route.ingress, &port.name);
-                tracing::debug!(%ingress, %service, error = %chain(&failure), "a request failed");
+                tracing::debug!(%ingress, %service, error = %chain(&failure), "an ingress request failed");
                 status(failure.status())
             }
         }
@@ -227,7 +227,7 @@ fn upgrade(
         let _in_flight = in_flight;
         let (client, backend) = match tokio::try_join!(client, backend) {
             Ok(both) => both,
-            Err(error) => return tracing::debug!(%error, "a connection did not change its protocol"),
+            Err(error) => return tracing::debug!(%error, "failed to upgrade a connection"),
         };
         if let Err(error) = both_ways(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await {
             tracing::debug!(%error, "an upgraded connection ended early");

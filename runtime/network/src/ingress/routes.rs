@@ -272,7 +272,7 @@ fn matcher(path: &HTTPIngressPath, settings: &Settings) -> Result<Matcher, Strin
     if settings.patterns || settings.rewrite.is_some() {
         let pattern =
             RegexBuilder::new(&format!("^{text}")).case_insensitive(true).size_limit(PATTERN_SIZE).build();
-        return pattern.map(Matcher::Pattern).map_err(|_| format!("{text:?} is no regular expression"));
+        return pattern.map(Matcher::Pattern).map_err(|_| format!("invalid regular expression {text:?}"));
     }
     Ok(Matcher::Prefix(text.trim_end_matches('/').to_owned()))
 }
@@ -415,7 +415,7 @@ mod tests {
         assert_eq!(found(&routes, "a.b", "/b"), "b");
         assert_eq!(
             routes.complaints,
-            [(ObjectKey::new("ns", "i"), "\"/a(\" is no regular expression".to_owned())]
+            [(ObjectKey::new("ns", "i"), "invalid regular expression \"/a(\"".to_owned())]
         );
     }
 

@@ -62,7 +62,7 @@ impl Inner {
             match read.unwrap_or_else(|late| Err(late.into())) {
                 Ok(named) => address = named.unwrap_or(address),
                 Err(error) => {
-                    return tracing::debug!(%client, %error, "a load balancer's connection was closed");
+                    return tracing::debug!(%client, %error, "failed to read a load balancer's PROXY protocol header; closing the connection");
                 }
             }
         }
@@ -75,7 +75,7 @@ impl Inner {
                     tracing::debug!(client = %client.address, %error, "a TLS handshake with a client failed")
                 }
                 Err(_) => {
-                    tracing::debug!(client = %client.address, "a client's TLS handshake took too long")
+                    tracing::debug!(client = %client.address, "a client's TLS handshake timed out")
                 }
             },
         }

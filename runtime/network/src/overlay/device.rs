@@ -29,7 +29,7 @@ impl Device {
     /// packets that the machine itself, not a pod, sends to pods of other nodes.
     pub(super) fn open(cluster: Cidrs, own: Cidrs, mtu: u16) -> Result<Self, String> {
         let device = DeviceBuilder::new().name(NAME).mtu(mtu).offload(true).build_async();
-        let device = device.map_err(|error| format!("no interface can be made: {error}"))?;
+        let device = device.map_err(|error| format!("failed to create the TUN interface: {error}"))?;
         let name = device.name().map_err(|error| error.to_string())?;
         let index = device.if_index().map_err(|error| error.to_string())?;
         for (range, source) in cluster.iter().zip(own.at(1)) {
@@ -38,7 +38,7 @@ impl Device {
                 .map_err(|error| error.to_string())?;
             // The kernel must forward packets from this interface to those of Linux pods.
             if let Err(error) = sysctl::forward(&name, Family::of(source)) {
-                tracing::warn!(%range, %error, "Linux pods are not reached from other nodes");
+                tracing::warn!(%range, %error, "failed to enable IP forwarding: other nodes cannot reach Linux pods");
             }
         }
         Ok(Self { device, index })
@@ -62,7 +62,7 @@ impl Device {
                 }
                 // `EBADFD`: the interface was deleted.
                 Err(error) if error.raw_os_error() == Some(77) => return error,
-                Err(error) => tracing::debug!(%error, "a packet of this machine was lost"),
+                Err(error) => tracing::debug!(%error, "failed to read a packet from the overlay interface"),
             }
         }
     }
@@ -85,7 +85,7 @@ impl Device {
             }
             let batch = buffers.get_mut(..count).unwrap_or_default();
             if let Err(error) = self.device.send_multiple(&mut table, batch, VIRTIO_NET_HDR_LEN).await {
-                tracing::debug!(%error, "packets for this machine were lost");
+                tracing::debug!(%error, "failed to write packets to the overlay interface");
             }
         }
     }

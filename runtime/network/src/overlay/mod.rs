@@ -111,7 +111,10 @@ impl Overlay {
     /// node's.
     pub fn take(&self, from: &str, packet: Bytes) {
         if !self.0.may_come(from, &packet) {
-            return tracing::debug!(node = from, "a packet that is none of that node's pods was dropped");
+            return tracing::debug!(
+                node = from,
+                "dropped a packet that is not from that node's pods to this node's"
+            );
         }
         // If the machine reads packets too slowly, they are dropped, as on any network.
         drop(self.0.arrived.try_send(packet));
@@ -161,7 +164,10 @@ impl Overlay {
                 match Device::open(self.0.cluster, self.0.own, MTU) {
                     Ok(device) => break device,
                     Err(why) if !told => {
-                        tracing::warn!(why, "pods of other nodes are reached through Services only");
+                        tracing::warn!(
+                            why,
+                            "no overlay interface: pods of other nodes are reached through Services only"
+                        );
                         told = true;
                     }
                     Err(_) => {}
@@ -181,7 +187,7 @@ impl Overlay {
             });
             let least = if self.0.own.has_ipv6() { LEAST_IPV6_MTU } else { LEAST_MTU };
             tokio::select! {
-                error = reading => tracing::error!(%error, "the interface to other nodes' pods is gone"),
+                error = reading => tracing::error!(%error, "the overlay interface was deleted"),
                 () = device.write(waiting) => {}
                 () = follow_mtu(&device, least, links.mtu()) => {}
                 () = shutdown.cancelled() => {}
@@ -195,8 +201,8 @@ async fn follow_mtu(device: &Device, least: u16, mut mtu: watch::Receiver<u16>) 
     while mtu.changed().await.is_ok() {
         let now = (*mtu.borrow_and_update()).clamp(least, MTU);
         match device.set_mtu(now) {
-            Ok(()) => tracing::info!(mtu = now, "packets to other nodes' pods have another length"),
-            Err(why) => tracing::warn!(why, "packets to other nodes' pods stay as long as they are"),
+            Ok(()) => tracing::info!(mtu = now, "changed the overlay interface's MTU"),
+            Err(why) => tracing::warn!(why, "failed to change the overlay interface's MTU"),
         }
     }
     std::future::pending().await

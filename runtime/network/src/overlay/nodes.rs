@@ -131,7 +131,7 @@ impl Nodes {
         let mut nodes = Self::default();
         for node in objects.into_iter().filter_map(read) {
             if node.range.iter().any(|range| nodes.overlaps(range)) {
-                tracing::warn!(node = node.name, range = %node.range, "another node has these pod addresses already");
+                tracing::warn!(node = node.name, range = %node.range, "another node already has this pod CIDR");
                 continue;
             }
             let node = Arc::new(node);

@@ -82,7 +82,7 @@ impl Overlay {
             if let Ok(request) = request
                 && let Ok(Err(error)) = tokio::time::timeout(CHECK, client.request_text(request)).await
             {
-                tracing::debug!(%error, "cannot publish whether packets reach this node; it is retried");
+                tracing::debug!(%error, "failed to publish whether overlay packets reach this node; retrying");
             }
         }
     }

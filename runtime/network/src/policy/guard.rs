@@ -90,7 +90,7 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
             };
             let guarded: io::Result<()> = guarding.await;
             if let Err(error) = guarded {
-                tracing::error!(%error, "network policies do not hold for Linux pods");
+                tracing::error!(%error, "failed to enforce network policies for Linux pods");
                 tokio::time::sleep(AGAIN).await;
             }
         }
@@ -104,7 +104,7 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
 fn remove_table(policies: &Policies) {
     for family in policies.0.own_pods.families() {
         if let Err(error) = netfilter::commit(&netfilter::removal(family, TABLE)) {
-            tracing::debug!(%error, "there is no table to remove");
+            tracing::debug!(%error, "failed to remove the nftables table of network policies");
         }
     }
 }

@@ -71,7 +71,7 @@ impl Target {
         if self.protocol == Protocol::Udp
             && let Err(error) = conntrack::forget_others(self.place, kept)
         {
-            tracing::warn!(place = %self.place, %error, "UDP clients keep their endpoints until they pause");
+            tracing::warn!(place = %self.place, %error, "failed to delete conntrack entries: UDP clients keep their endpoints until they pause");
         }
     }
 

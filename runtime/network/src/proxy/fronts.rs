@@ -153,7 +153,7 @@ impl Inner {
         match opened {
             Ok(token) => {
                 if told == Told::Before {
-                    self.report(front, "PortOpened", format!("{place} could be opened now"));
+                    self.report(front, "PortOpened", format!("{place} is open now"));
                 }
                 SocketState::Open(token)
             }
@@ -197,13 +197,11 @@ enum Told {
 fn explain(place: SocketAddr, protocol: Protocol, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            format!(
-                "another process of this machine uses {place}/{protocol}; it is tried again until it is free"
-            )
+            format!("another process of this machine uses {place}/{protocol}; retrying until it is free")
         }
         io::ErrorKind::AddrNotAvailable => {
-            format!("{place} is no address of this machine, and may not be made one without root")
+            format!("{place} is not an address of this machine, and adding it requires root")
         }
-        _ => format!("{place}/{protocol} cannot be opened: {error}; it is tried again"),
+        _ => format!("{place}/{protocol} cannot be opened: {error}; retrying"),
     }
 }

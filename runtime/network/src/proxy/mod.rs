@@ -368,7 +368,7 @@ impl Inner {
             match self.sockets.ready().await {
                 Ok(ready) => self.handle(ready).await,
                 Err(error) => {
-                    tracing::error!(%error, "services are not served");
+                    tracing::error!(%error, "failed to poll the service proxy's sockets: services are not served");
                     tokio::time::sleep(TRY_AGAIN).await;
                 }
             }

@@ -62,12 +62,12 @@ impl<T: AsFd> Sockets<T> {
         let socket = self.held.lock().by_token.remove(&token.0)?;
         // A client that uses the socket at this moment keeps it open a little longer, so it is removed from epoll explicitly.
         if let Err(error) = epoll::delete(self.epoll.get_ref(), socket.as_ref()) {
-            tracing::debug!(%error, "a socket was not watched");
+            tracing::debug!(%error, "failed to remove a socket from epoll");
         }
         if sockopt::socket_acceptconn(socket.as_ref()) == Ok(true)
             && let Err(error) = rustix::net::shutdown(socket.as_ref(), Shutdown::Read)
         {
-            tracing::debug!(%error, "a socket listens until it is closed");
+            tracing::debug!(%error, "failed to shut down a listening socket");
         }
         Some(socket)
     }
@@ -137,7 +137,7 @@ fn socket(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd> {
 /// Makes the kernel send a reset when the socket is closed: the client's endpoint does not exist.
 pub(crate) fn reset_on_close(socket: BorrowedFd<'_>) {
     if let Err(error) = sockopt::set_socket_linger(socket, Some(Duration::ZERO)) {
-        tracing::debug!(%error, "a connection ends in an orderly way instead of a reset");
+        tracing::debug!(%error, "failed to set SO_LINGER: the connection is closed without a reset");
     }
 }
 

@@ -43,7 +43,7 @@ impl Inner {
                 // The client closed the connection before it was accepted.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    tracing::warn!(%front, %error, "cannot accept connections");
+                    tracing::warn!(%front, %error, "failed to accept connections to a service");
                     return true;
                 }
             }
@@ -83,7 +83,7 @@ impl Inner {
         let carrying = async move {
             let _descriptors = descriptors;
             if let Err(error) = inner.carry(connection, client, &port, first, candidates).await {
-                tracing::debug!(service = %port.name, %client, %error, "a connection ended early");
+                tracing::debug!(service = %port.name, %client, %error, "a connection to a service ended early");
             }
         };
         self.threads.next().spawn(carrying.boxed());
@@ -152,8 +152,8 @@ impl Inner {
         };
         let cut_off = pin!(async {
             tokio::select! {
-                () = relay.end.cancelled() => "its endpoint was deleted",
-                () = forbidden => "a network policy no longer allows it",
+                () = relay.end.cancelled() => "the connection's endpoint was deleted",
+                () = forbidden => "a network policy no longer allows the connection",
             }
         });
         let ended = tokio::select! {

@@ -119,7 +119,7 @@ impl Flow {
     fn reply(&self, datagram: &[u8]) {
         self.touch();
         if let Err(error) = self.service.send_to(datagram, self.key.1) {
-            tracing::debug!(client = %self.key.1, %error, "a response was lost");
+            tracing::debug!(client = %self.key.1, %error, "failed to send a UDP response to a client");
         }
     }
 }
@@ -179,7 +179,7 @@ impl Inner {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                     // The error of an earlier response; the next call reads the next datagram.
                     Err(error) => {
-                        tracing::debug!(%front, %error, "a client of a service does not accept responses any more")
+                        tracing::debug!(%front, %error, "a UDP client of a service is unreachable")
                     }
                 }
             }
@@ -198,7 +198,7 @@ impl Inner {
         match self.flow(service, front, key) {
             Ok(Some(flow)) => drop(flow.send(datagram)),
             Ok(None) => {}
-            Err(error) => tracing::debug!(%front, %error, "a datagram was lost"),
+            Err(error) => tracing::debug!(%front, %error, "failed to forward a UDP datagram"),
         }
     }
 
@@ -220,7 +220,7 @@ impl Inner {
             self.end_flows(|flow| flow.quiet() >= Duration::from_secs(1));
             self.take_descriptors(&port.name, 1).filter(|_| has_room())
         });
-        let descriptor = descriptor.ok_or_else(|| io::Error::other("too many clients at once"))?;
+        let descriptor = descriptor.ok_or_else(|| io::Error::other("too many concurrent UDP clients"))?;
         let (way, carrier) = self.way(&endpoint)?;
         let flow = Arc::new(Flow {
             key,

@@ -84,7 +84,7 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
             args.no_start = true;
         } else if text == "--root" {
             let folder: Option<OsString> = words.next();
-            args.root = Some(folder.ok_or_else(|| CommandError::new("--root names no folder"))?.into());
+            args.root = Some(folder.ok_or_else(|| CommandError::new("--root is not a directory"))?.into());
         } else if let Some(folder) = text.strip_prefix("--root=") {
             args.root = Some(folder.into());
         } else if text == "--user" {
@@ -166,7 +166,7 @@ impl Machine {
         match step {
             Step::Folder(path, mode) => {
                 let path = self.path(path);
-                folder(&path, *mode).doing(|| format!("the folder {} cannot be made", path.display()))
+                folder(&path, *mode).doing(|| format!("failed to create directory {}", path.display()))
             }
             Step::Give(path, name) => user::give(&self.path(Path::new("/")), name, &self.path(path)),
             Step::Program(path) => self.copy_program(&self.path(path)),
@@ -181,7 +181,7 @@ impl Machine {
                 above(&path)
                     .and_then(|()| remove(&path))
                     .and_then(|()| std::os::unix::fs::symlink(to, &path))
-                    .doing(|| format!("the link {} cannot be made", path.display()))
+                    .doing(|| format!("failed to create symlink {}", path.display()))
             }
             Step::Remove(path) => {
                 let path = self.path(path);
@@ -216,7 +216,7 @@ impl Machine {
         if !self.is_this() || (self.init == Init::Systemd && !Path::new("/run/systemd/system").exists()) {
             return Ok(());
         }
-        let failed = || format!("'{}' failed; what the service says is in its log", words.join(" "));
+        let failed = || format!("'{}' failed; see the service's log", words.join(" "));
         let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().doing(failed)?;
         match output.status.success() {
             true => Ok(()),

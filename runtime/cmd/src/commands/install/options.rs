@@ -101,7 +101,7 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
         .find(|text| text.contains(['\n', '\r', '\'']))
     {
         Some(text) => Err(CommandError::new(format!(
-            "{text:?}: a service cannot be given line ends or quotation marks; say it in /etc/sampan/config.yaml"
+            "{text:?}: a service's arguments cannot contain newlines or quotation marks; set it in /etc/sampan/config.yaml"
         ))),
         None => Ok(options),
     }

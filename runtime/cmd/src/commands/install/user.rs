@@ -22,12 +22,12 @@ pub(super) fn validate(name: &str) -> Result<(), CommandError> {
 
 /// Makes the user `name` of the root file system `root` the owner of `folder`; creates the user if it is missing.
 pub(super) fn give(root: &Path, name: &str, folder: &Path) -> Result<(), CommandError> {
-    let cannot = || format!("{} cannot be given to the user {name}", folder.display());
+    let cannot = || format!("failed to change the owner of {} to {name}", folder.display());
     let known = look_up(root, name);
     let is_own = known.map(|(user, _)| user) == Some(folder.metadata().doing(cannot)?.uid());
     if !is_own && folder.read_dir().doing(cannot)?.next().is_some() {
         return Err(
-            "it has another user's data; create the user and change their owner with 'chown -R' first",
+            "the directory contains another user's data; create the user and change their owner with 'chown -R' first",
         )
         .doing(cannot);
     }

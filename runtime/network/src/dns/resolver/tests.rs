@@ -79,7 +79,7 @@ async fn guests_find_names_of_the_cluster_and_beyond() {
         ("x.localhost", "127.0.0.1 ::1"),
         ("x.invalid", "no such name"),
         ("web.", "no such name"),
-        ("circle", "the resolver does not answer"),
+        ("circle", "the resolver does not respond"),
     ] {
         assert_eq!(text(fixture.resolver.lookup(&cluster_first(), name).await), expected, "{name}");
     }
@@ -125,7 +125,7 @@ async fn another_resolver_is_asked_where_one_is_silent() {
     let begun = tokio::time::Instant::now();
     assert_eq!(
         text(fixture.resolver.lookup(&cluster_first(), "www.example").await),
-        "the resolver does not answer"
+        "the resolver does not respond"
     );
     assert!(begun.elapsed() <= LOOKUP, "{:?}", begun.elapsed());
     assert_eq!(text(fixture.resolver.lookup(&cluster_first(), "web").await), "10.43.0.80");
