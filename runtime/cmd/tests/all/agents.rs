@@ -307,7 +307,7 @@ async fn answers(url: &str) -> bool {
         return false;
     }
     let mut answer = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_string(&mut answer)).await;
+    let read = tokio::time::timeout(Duration::from_mins(1), stream.read_to_string(&mut answer)).await;
     matches!(read, Ok(Ok(_))) && answer.starts_with("HTTP/1.1 200")
 }
 

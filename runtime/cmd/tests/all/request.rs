@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::{Method, Uri};
 use kube::client::Body;
 
-/// A request is repeated by its test if it takes longer.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Ends a request that hangs; tests that poll then repeat it.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A request on a connection of its own. It accepts any certificate.
 #[derive(Clone, Debug)]

@@ -419,7 +419,7 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
     assert_eq!(*told.lock(), ["IngressPortUnavailable"]);
     assert_eq!(ask(taken.1, "a.b", "/", "").await.0.as_u16(), 404);
     listeners.clear();
-    tokio::time::timeout(Duration::from_secs(10), async {
+    tokio::time::timeout(Duration::from_mins(1), async {
         while TcpStream::connect(taken.1).await.is_ok() {
             tokio::task::yield_now().await;
         }

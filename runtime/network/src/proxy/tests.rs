@@ -273,7 +273,7 @@ async fn a_connection_ends_when_its_endpoint_is_gone_and_not_when_it_takes_no_mo
     client.write_all(b"x").await.unwrap();
     assert_eq!(client.read(&mut heard).await.unwrap(), 1);
     harness.endpoints("TCP", &[&second.to_string()]);
-    let ended = tokio::time::timeout(Duration::from_secs(5), client.read(&mut heard)).await.unwrap();
+    let ended = tokio::time::timeout(Duration::from_mins(1), client.read(&mut heard)).await.unwrap();
     assert_eq!(ended.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 

@@ -135,9 +135,15 @@ async fn another_resolver_is_asked_where_one_is_silent() {
     let fixture = self::fixture(&[silent.local_addr().unwrap(), beyond.address]);
     assert_eq!(text(fixture.resolver.lookup(&cluster_first(), "www.example").await), "192.0.2.80");
     // The silent server is not used first for a while.
-    let begun = std::time::Instant::now();
     assert_eq!(text(fixture.resolver.lookup(&cluster_first(), "ftp.example").await), "192.0.2.80");
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    // The socket stays non-blocking, so the loop ends after the last query that it has received.
+    let silent = silent.into_std().unwrap();
+    let mut buffer = [0_u8; 512];
+    let mut queries = String::new();
+    while let Ok(length) = silent.recv(&mut buffer) {
+        queries.push_str(&String::from_utf8_lossy(&buffer[..length]).to_lowercase());
+    }
+    assert!(queries.contains("www") && !queries.contains("ftp"), "{queries:?}");
 }
 
 #[tokio::test]

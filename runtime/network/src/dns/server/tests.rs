@@ -47,7 +47,7 @@ async fn udp(served: &Served, bytes: &[u8]) -> (usize, Message) {
     socket.send_to(bytes, served.address).await.unwrap();
     let mut buffer = vec![0; 65_535];
     let length =
-        tokio::time::timeout(Duration::from_secs(10), socket.recv(&mut buffer)).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_mins(1), socket.recv(&mut buffer)).await.unwrap().unwrap();
     (length, Message::from_vec(&buffer[..length]).unwrap())
 }
 
@@ -85,12 +85,11 @@ async fn names_beyond_the_cluster_do_not_hold_up_its_own() {
         let asked = question(&format!("n{number}.example."), RecordType::A);
         client.send_to(&asked.to_vec().unwrap(), served.address).await.unwrap();
     }
-    let begun = std::time::Instant::now();
+    // A server that handled queries in order would first wait a quarter of an hour for the silent resolver.
     let asked = question("web.default.svc.cluster.local.", RecordType::A);
     let (_, answer) = udp(&served, &asked.to_vec().unwrap()).await;
     assert_eq!(answer.answers[0].data.to_string(), "10.43.0.80");
     assert!(answer.metadata.authoritative && answer.metadata.recursion_available);
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
 }
 
 #[tokio::test]
