@@ -70,7 +70,7 @@ impl PodPorts {
                 match text {
                     Ok(text) if !text.is_empty() => Err(text),
                     // A node of an older release has no such path.
-                    _ => Err(format!("node {:?} cannot do this ({status})", self.node)),
+                    _ => Err(format!("node {:?} does not support this request ({status})", self.node)),
                 }
             }
         }

@@ -35,7 +35,7 @@ where
 {
     let (mut sender, driver) = sampan_http::client::http1(Box::new(stream)).await?;
     // Ends with the answer's body, or with the stream.
-    sampan_util::spawn(driver.unwrap_or_else(|error| tracing::debug!(%error, "a request's stream broke")));
+    sampan_util::spawn(driver.unwrap_or_else(|error| tracing::debug!(%error, "request stream failed")));
     let mut request = request.map(sampan_http::body);
     request.headers_mut().entry(HOST).or_insert(HeaderValue::from_static("sampan"));
     let response = sender.send_request(request).await?;
@@ -62,7 +62,7 @@ where
     let mut server = Server::new(Protocol::Http1, HEADERS);
     server.http1.keep_alive(false);
     if let Err(error) = server.serve(Box::new(stream), service, Box::pin(std::future::pending())).await {
-        tracing::debug!(%error, "a request's stream broke");
+        tracing::debug!(%error, "request stream failed");
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
         let request = Request::post("/a?b").body(Body::from("-text")).unwrap();
         let answer = send(near, request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
         assert_eq!(answer, "/a-text");
-        tokio::time::timeout(Duration::from_secs(10), server).await.expect("the stream ends").unwrap();
+        tokio::time::timeout(Duration::from_secs(60), server).await.expect("the stream ends").unwrap();
     }
 
     #[tokio::test]

@@ -84,7 +84,7 @@ impl ObjectReader {
         let Some(kv) = found.kvs.first() else { return Ok(None) };
         stored::decode(&kv.value, kv.mod_revision.0)
             .map(Some)
-            .ok_or_else(|| Status::internal(format!("the stored {place} {name:?} cannot be read")))
+            .ok_or_else(|| Status::internal(format!("failed to read the stored {place} {name:?}")))
     }
 
     /// All objects of a place in the store that lie in a namespace (empty: in any or none), as the cache has

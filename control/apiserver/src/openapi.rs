@@ -104,7 +104,7 @@ fn unpack(packed: &[u8]) -> Result<Vec<u8>, Status> {
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: std::io::Error) -> Status {
-    Status::internal(format!("the OpenAPI document cannot be kept: {error}"))
+    Status::internal(format!("failed to cache the OpenAPI document: {error}"))
 }
 
 #[cfg(test)]

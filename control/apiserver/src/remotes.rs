@@ -127,7 +127,7 @@ impl Remotes {
             return Ok(Arc::clone(identity));
         }
         let secret = self.objects.core("secrets", "kube-system", AUTHORITY).await;
-        let secret = secret.map_err(|status| status.message)?.ok_or("the front proxy has no authority")?;
+        let secret = secret.map_err(|status| status.message)?.ok_or("front proxy CA not found")?;
         let authority = FrontProxy::open(stored(&secret)?).map_err(|error| error::chain(&error))?;
         let identity = authority.client(now, LIFE).map_err(|error| error::chain(&error))?;
         let identity = Arc::new(identity);
@@ -143,9 +143,7 @@ fn stored(secret: &Value) -> Result<Identity, String> {
     let field = |name: &str| {
         let text = text(member(secret, "data"), name);
         let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok();
-        bytes
-            .and_then(|bytes| String::from_utf8(bytes).ok())
-            .ok_or("the front proxy's authority cannot be read")
+        bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or("failed to read the front proxy CA")
     };
     Ok(Identity { certificate_pem: field("tls.crt")?, key_pem: field("tls.key")? })
 }

@@ -85,7 +85,11 @@ impl ServerState {
                 return Ok(own.to_vec());
             }
             let held: Vec<String> = own.iter().filter(|own| audiences.contains(own)).cloned().collect();
-            if held.is_empty() { Err("the token is not for these audiences".to_owned()) } else { Ok(held) }
+            if held.is_empty() {
+                Err("the token is not valid for these audiences".to_owned())
+            } else {
+                Ok(held)
+            }
         };
         if let Some(parts) = bootstrap_parts(token) {
             return Ok((bootstrap_user(&self.objects, parts, jiff::Timestamp::now()).await?, held()?));

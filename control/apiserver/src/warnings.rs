@@ -22,7 +22,7 @@ impl Warnings {
         let mut all = self.texts.lock();
         if all.len() <= MOST && !all.contains(&text) {
             let full = all.len() == MOST;
-            all.push(if full { "further warnings are left out".to_owned() } else { text });
+            all.push(if full { "further warnings are omitted".to_owned() } else { text });
         }
     }
 

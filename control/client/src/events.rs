@@ -133,7 +133,7 @@ impl Writer {
         match attempt(|| api.create(&params, &event)).await {
             Ok(made) => correlator.created(occurrence, made.metadata.name.unwrap_or_default()),
             Err(error) => {
-                tracing::debug!(reason = occurrence.reason, error = %sampan_util::error::chain(&error), "event lost");
+                tracing::debug!(reason = occurrence.reason, error = %sampan_util::error::chain(&error), "failed to record event");
             }
         }
     }

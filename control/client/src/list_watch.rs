@@ -132,7 +132,7 @@ impl Source {
                     // A server that is stopping ends each watch at once.
                     Ok(()) => sleep((FIRST_PAUSE / 8).saturating_sub(begun.elapsed())).await,
                     Err(error) => {
-                        tracing::debug!(path = self.request.url_path, error = %chain(&*error), "watch failed; it is retried");
+                        tracing::debug!(path = self.request.url_path, error = %chain(&*error), "watch failed; retrying");
                         if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 410)
                         {
                             version = None;
@@ -187,13 +187,13 @@ impl Source {
             if let Err(error) = decoded {
                 self.warn(&error);
             }
-            *version = head.object.metadata.resource_version.ok_or("an event has no resourceVersion")?;
+            *version = head.object.metadata.resource_version.ok_or("a watch event has no resourceVersion")?;
         }
         Ok(())
     }
 
     fn warn(&self, error: &serde_json::Error) {
-        tracing::warn!(path = self.request.url_path, %error, "an object cannot be decoded");
+        tracing::warn!(path = self.request.url_path, %error, "failed to decode an object");
     }
 }
 

@@ -129,7 +129,10 @@ async fn reconcile(
                 "data": {"token": token, "namespace": text(&key.namespace), "ca.crt": text(root_ca)},
             });
             let patched = secrets.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await;
-            settled(patched).map_err(ControllerError::api(format!("filling the secret {}", key.name)))
+            settled(patched).map_err(ControllerError::api(format!(
+                "populating the service account token secret {}",
+                key.name
+            )))
         }
     }
 }

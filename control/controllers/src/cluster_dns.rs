@@ -67,7 +67,7 @@ pub(crate) fn run(
             async move {
                 if let Some(service) = wanted {
                     let made = api.create(&PostParams::default(), &service).await;
-                    settled(made).map_err(ControllerError::api("making the service of the cluster's DNS"))?;
+                    settled(made).map_err(ControllerError::api("creating the cluster DNS service"))?;
                 }
                 Ok::<_, ControllerError>(Next::Wait)
             }

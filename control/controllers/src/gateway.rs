@@ -139,7 +139,7 @@ pub(crate) fn run(
             loop {
                 let plan = decide(&kinds, &cluster);
                 if let Err(error) = act(&client, plan).await {
-                    tracing::warn!(error = %sampan_util::error::chain(&error), "gateways are not served as they should; trying again");
+                    tracing::warn!(error = %sampan_util::error::chain(&error), "failed to reconcile gateways; retrying");
                     tokio::time::sleep(AGAIN).await;
                     continue;
                 }
@@ -192,7 +192,7 @@ async fn ensure_class(client: &kube::Client, classes: &Reader<GatewayClass>) {
     let class = DynamicObject::new(CLASS, &kind).data(json!({"spec": spec}));
     let api: Api<DynamicObject> = Api::all_with(client.clone(), &kind);
     if let Err(error) = settled(api.create(&PostParams::default(), &class).await) {
-        tracing::warn!(%error, "there is no GatewayClass for this cluster's nodes");
+        tracing::warn!(%error, "failed to create the built-in GatewayClass");
     }
 }
 
@@ -254,7 +254,7 @@ async fn publish(client: &kube::Client, plan: &Plan) -> Result<(), ControllerErr
     let (namespace, name) = TABLE;
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let text = serde_json::to_string(&plan.table).unwrap_or_default();
-    let doing = || ControllerError::api("telling the nodes which gateways there are");
+    let doing = || ControllerError::api("writing the ConfigMap of gateway routes");
     match api.get_opt(name).await.map_err(doing())? {
         Some(held) if held.data.as_ref().and_then(|data| data.get(ENTRY)) == Some(&text) => Ok(()),
         Some(_) => {

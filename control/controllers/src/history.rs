@@ -112,7 +112,7 @@ impl<K: Watched + kube::Resource<Scope = NamespaceResourceScope>> History<'_, K>
                 let name = held.metadata.name.clone().unwrap_or_default();
                 let patch = Patch::Merge(json!({"metadata": {"uid": held.metadata.uid}, "revision": number}));
                 let renewed = self.api().patch(&name, &PatchParams::default(), &patch).await;
-                let renewed = renewed.map_err(ControllerError::api(format!("renewing revision {name}")))?;
+                let renewed = renewed.map_err(ControllerError::api(format!("updating revision {name}")))?;
                 Ok(Synced::Current(Arc::new(renewed)))
             }
             Newest::New(number) => self.create(number).await,

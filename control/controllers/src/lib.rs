@@ -81,7 +81,7 @@ pub struct ControllersConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ControllerError {
     /// A call to the API failed.
-    #[error("{doing}")]
+    #[error("error {doing}")]
     Api {
         /// What was being done.
         doing: String,
@@ -90,7 +90,7 @@ pub enum ControllerError {
         source: kube::Error,
     },
     /// An object changed each time it was to be changed here.
-    #[error("{object} keeps changing")]
+    #[error("too many conflicts while updating {object}")]
     Busy {
         /// Kind and name.
         object: String,
@@ -178,7 +178,7 @@ where
         match settled(api.create(&PostParams::default(), &missing).await) {
             Ok(()) => return,
             Err(error) => {
-                tracing::debug!(%error, kind = %K::kind(&()), "an object was not created; retrying")
+                tracing::debug!(%error, kind = %K::kind(&()), "failed to create an object; retrying")
             }
         }
         tokio::time::sleep(CREATE_PAUSE).await;

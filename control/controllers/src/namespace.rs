@@ -173,7 +173,7 @@ async fn observe(
     namespace: &str,
 ) -> Result<(Vec<Remaining>, Vec<ControllerError>), ControllerError> {
     let (mut remaining, mut failures) = (Vec::new(), Vec::new());
-    let served = served(client).await.map_err(ControllerError::api("asking which kinds there are"))?;
+    let served = served(client).await.map_err(ControllerError::api("discovering API resources"))?;
     let kinds = served.into_iter().filter(|served| served.namespaced).map(|served| served.kind);
     let (pods, others): (Vec<_>, Vec<_>) = kinds.partition(|kind| qualified(kind) == "pods");
     for kinds in [pods, others] {
@@ -254,7 +254,8 @@ async fn report(
     let patch = Patch::Merge(serde_json::json!({"status": {"conditions": conditions}}));
     let result =
         Api::<Namespace>::all(client.clone()).patch_status(name, &PatchParams::default(), &patch).await;
-    gone_is_fine(result.map(drop)).map_err(ControllerError::api(format!("reporting on namespace {name}")))
+    gone_is_fine(result.map(drop))
+        .map_err(ControllerError::api(format!("writing the status of namespace {name}")))
 }
 
 async fn finalize(client: &kube::Client, namespace: &Namespace, name: &str) -> Result<(), ControllerError> {

@@ -192,9 +192,10 @@ where
         Ok(object) => Ok(Some(object)),
         // Deleted, or another object by this name.
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(None),
-        Err(error) => {
-            Err(ControllerError::api(format!("changing the owners of {}/{name}", K::plural(&())))(error))
-        }
+        Err(error) => Err(ControllerError::api(format!(
+            "updating the owner references of {}/{name}",
+            K::plural(&())
+        ))(error)),
     }
 }
 

@@ -142,7 +142,7 @@ async fn act(action: Action, client: &kube::Client, pod: &CachedPod) -> Result<(
     };
     match result {
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
-        result => result.map_err(ControllerError::api(format!("collecting pod {namespace}/{name}"))),
+        result => result.map_err(ControllerError::api(format!("garbage collecting pod {namespace}/{name}"))),
     }
 }
 

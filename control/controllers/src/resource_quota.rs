@@ -241,7 +241,7 @@ impl Counter {
         plural: &str,
     ) -> Result<Option<Api<DynamicObject>>, ControllerError> {
         let found = resource_at(&self.client, group, plural).await;
-        let found = found.map_err(ControllerError::api("asking which kinds there are"))?;
+        let found = found.map_err(ControllerError::api("discovering API resources"))?;
         Ok(found.map(|kind| Api::namespaced_with(self.client.clone(), namespace, &kind)))
     }
 
@@ -257,9 +257,9 @@ impl Counter {
         match api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)).await {
             Err(kube::Error::Api(refusal)) if refusal.code == 404 => Ok(true),
             Err(kube::Error::Api(refusal)) if refusal.code == 409 => Ok(false),
-            result => result
-                .map(|_| true)
-                .map_err(ControllerError::api(format!("writing what quota {namespace}/{name} has used"))),
+            result => result.map(|_| true).map_err(ControllerError::api(format!(
+                "writing the usage of resource quota {namespace}/{name}"
+            ))),
         }
     }
 }

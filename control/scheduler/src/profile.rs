@@ -117,7 +117,10 @@ impl Profiles {
             let profile: Profile = typed(&path, profile)?;
             let name = profile.scheduler_name.clone().unwrap_or_else(|| DEFAULT_SCHEDULER.to_owned());
             if read.get(&name).is_some() {
-                return Err(wrong(format!("{path}.schedulerName"), format!("{name:?} stands twice")));
+                return Err(wrong(
+                    format!("{path}.schedulerName"),
+                    format!("duplicate scheduler name {name:?}"),
+                ));
             }
             let framework = profile.framework(&path, percentage)?;
             read.profiles.push((name, framework));
@@ -259,7 +262,7 @@ impl Profile {
             ("postBind", &plugins.post_bind),
         ] {
             if let Some(unknown) = changes.enabled.iter().find(|plugin| !known(&plugin.name)) {
-                let why = format!("there is no plugin {:?}", unknown.name);
+                let why = format!("unknown plugin {:?}", unknown.name);
                 return Err(wrong(format!("{path}.plugins.{step}.enabled"), why));
             }
         }
@@ -321,7 +324,7 @@ fn configure(framework: &mut Framework, config: &PluginConfig, path: &str) -> Re
         }
         // Their arguments bound the work that they do, not the result.
         "DefaultPreemption" | "VolumeBinding" | "NodeResourcesBalancedAllocation" | "DynamicResources" => {}
-        unknown => return Err(wrong(format!("{path}.name"), format!("there is no plugin {unknown:?}"))),
+        unknown => return Err(wrong(format!("{path}.name"), format!("unknown plugin {unknown:?}"))),
     }
     Ok(())
 }
@@ -354,7 +357,7 @@ fn fit(strategy: &ScoringStrategy, path: &str) -> Result<NodeResourcesFit, Confi
         }
         other => {
             let path = format!("{path}.args.scoringStrategy.type");
-            return Err(wrong(path, format!("there is no strategy {other:?}")));
+            return Err(wrong(path, format!("unknown scoring strategy {other:?}")));
         }
     };
     let mut plugin = NodeResourcesFit { strategy: how, ..Default::default() };
@@ -413,7 +416,7 @@ mod tests {
         let of = |profile| Profiles::from_config(&config(profile)).unwrap_err().to_string();
         assert_eq!(
             of(json!({"plugins": {"score": {"enabled": [{"name": "Mine"}]}}})),
-            "profiles[0].plugins.score.enabled: there is no plugin \"Mine\""
+            "profiles[0].plugins.score.enabled: unknown plugin \"Mine\""
         );
         assert_eq!(
             of(json!({"percentageOfNodesToScore": 101})),
@@ -423,7 +426,7 @@ mod tests {
             of(
                 json!({"pluginConfig": [{"name": "NodeResourcesFit", "args": {"scoringStrategy": {"type": "x"}}}]})
             ),
-            "profiles[0].pluginConfig[0].args.scoringStrategy.type: there is no strategy \"x\""
+            "profiles[0].pluginConfig[0].args.scoringStrategy.type: unknown scoring strategy \"x\""
         );
         assert_eq!(
             Profiles::from_config(&json!({"kind": "Pod"})).unwrap_err().to_string(),

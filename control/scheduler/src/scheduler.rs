@@ -360,13 +360,13 @@ impl Scheduler {
         sampan_util::spawn(async move {
             for (other, _) in displaced.into_values() {
                 if let Err(error) = act::clear_nomination(client.clone(), &other).await {
-                    tracing::debug!(error = %chain(&error), "a pod's nominated node was not cleared");
+                    tracing::debug!(error = %chain(&error), "failed to clear a pod's nominated node");
                 }
             }
             for victim in preemption.victims {
                 if let Err(error) = act::delete_victim(client.clone(), &victim, &scheduler).await {
                     let (namespace, name) = names(&victim);
-                    tracing::warn!(error = %chain(&error), "pod {namespace}/{name} was not preempted");
+                    tracing::warn!(error = %chain(&error), "failed to preempt pod {namespace}/{name}");
                     continue;
                 }
                 let message = format!("Preempted by pod {uid} on node {node}");
@@ -430,7 +430,7 @@ impl Scheduler {
         let (client, pod) = (self.client.clone(), pod.clone());
         sampan_util::spawn(async move {
             if let Err(error) = act::set_unschedulable(client, &pod, message, nominated.as_deref()).await {
-                tracing::debug!(error = %chain(&error), "the pod's PodScheduled condition was not written");
+                tracing::debug!(error = %chain(&error), "failed to update the pod's PodScheduled condition");
             }
         });
     }

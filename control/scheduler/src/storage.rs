@@ -118,7 +118,7 @@ pub async fn prepare(
         ask(client, node, need).await.map_err(|error| chain(&error))?;
     }
     let bound = tokio::time::timeout(LONGEST_WAIT, until_bound(storage, pod, node));
-    bound.await.map_err(|_| "the volumes of the pod were not made in time".to_owned())?
+    bound.await.map_err(|_| "timed out waiting for the pod's volumes to be provisioned".to_owned())?
 }
 
 async fn ask(client: &kube::Client, node: &str, need: Need) -> Result<(), kube::Error> {
@@ -158,7 +158,7 @@ async fn until_bound(storage: &Informed, pod: &CachedPod, node: &str) -> Result<
             return Ok(());
         }
         if changes.changed().await.is_err() {
-            return Err("the scheduler is ending".to_owned());
+            return Err("the scheduler is shutting down".to_owned());
         }
     }
 }
@@ -183,7 +183,7 @@ fn is_bound(
         if annotation(&claim, names::SELECTED_NODE) == Some(node) {
             selected.push(used.name);
         } else if selected.contains(&used.name) {
-            return Err(format!("no volume can be made for claim \"{}\" on node {node}", used.name));
+            return Err(format!("failed to provision a volume for claim \"{}\" on node {node}", used.name));
         }
     }
     Ok(all)

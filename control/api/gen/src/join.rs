@@ -73,8 +73,8 @@ pub(crate) fn join(
     let specials = SPECIAL.iter().filter_map(|(special, _)| join.open_type(special));
     join.table.specials = specials.map(|open| (open.name.clone(), open.description.clone())).collect();
     join.check_references();
-    join.problems.extend(join.pointers.unused().into_iter().map(|stray| format!("{stray} is no field")));
-    join.problems.extend(join.enums.unused().into_iter().map(|stray| format!("{stray} is no field")));
+    join.problems.extend(join.pointers.unused().into_iter().map(|stray| format!("{stray} is not a field")));
+    join.problems.extend(join.enums.unused().into_iter().map(|stray| format!("{stray} is not a field")));
     if join.problems.is_empty() { Ok(join.table) } else { Err(Error::Shape(join.problems.join("\n"))) }
 }
 

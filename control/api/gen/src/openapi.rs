@@ -165,7 +165,9 @@ fn object(tokens: TokenStream) -> Result<Value, String> {
         let Some(key) = entry.next() else { continue };
         // The colon.
         entry.next();
-        let Ok(Value::String(key)) = value(key.into()) else { return Err("a key that is no text".into()) };
+        let Ok(Value::String(key)) = value(key.into()) else {
+            return Err("a key that is not a string".into());
+        };
         members.insert(key, value(entry.collect())?);
     }
     Ok(Value::Object(members))

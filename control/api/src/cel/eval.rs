@@ -16,7 +16,7 @@ pub enum Fault {
     #[error("operation cancelled: actual cost limit exceeded")]
     TooCostly,
     /// The value depends on an authorization check whose answer is not in [`Rights`](super::Rights) yet.
-    #[error("it is not known who may {} {}", .0.verb, .0.resource)]
+    #[error("the authorization check for {} {} has no result", .0.verb, .0.resource)]
     Unanswered(Box<Question>),
     /// Something in it cannot be done: `no such key: x`.
     #[error("{0}")]

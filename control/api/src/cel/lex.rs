@@ -88,7 +88,7 @@ fn prefixed(rest: &mut Rest<'_>, here: &str) -> Result<Token, String> {
 
 /// A text in quotes, or in three of them.
 fn string(rest: &mut Rest<'_>, here: &str, raw: bool) -> Result<String, String> {
-    let Some((_, quote)) = rest.next() else { return Err("a text is missing".to_owned()) };
+    let Some((_, quote)) = rest.next() else { return Err("expected a string literal".to_owned()) };
     let triple = here.starts_with(&quote.to_string().repeat(3));
     if triple {
         rest.next();
@@ -97,8 +97,10 @@ fn string(rest: &mut Rest<'_>, here: &str, raw: bool) -> Result<String, String> 
     let mut text = String::new();
     loop {
         match rest.next() {
-            None => return Err("a text does not end".to_owned()),
-            Some((_, '\n')) if !triple => return Err("a text does not end on its line".to_owned()),
+            None => return Err("unterminated string literal".to_owned()),
+            Some((_, '\n')) if !triple => {
+                return Err("unterminated string literal at the end of the line".to_owned());
+            }
             Some((_, c)) if c == quote => {
                 if !triple {
                     return Ok(text);
@@ -120,7 +122,7 @@ fn string(rest: &mut Rest<'_>, here: &str, raw: bool) -> Result<String, String> 
 }
 
 fn escaped(rest: &mut Rest<'_>) -> Result<char, String> {
-    let Some((_, c)) = rest.next() else { return Err("a text does not end".to_owned()) };
+    let Some((_, c)) = rest.next() else { return Err("unterminated string literal".to_owned()) };
     let mut code = |digits: usize, radix: u32| {
         let mut code = String::new();
         while code.len() < digits
@@ -130,7 +132,7 @@ fn escaped(rest: &mut Rest<'_>) -> Result<char, String> {
         }
         let known =
             (code.len() == digits).then(|| u32::from_str_radix(&code, radix).ok().and_then(char::from_u32));
-        known.flatten().ok_or_else(|| "an escape has too few digits".to_owned())
+        known.flatten().ok_or_else(|| "escape sequence has too few digits".to_owned())
     };
     match c {
         'a' => Ok('\u{7}'),
@@ -175,7 +177,7 @@ fn number(rest: &mut Rest<'_>) -> Result<Token, String> {
         }
         rest.next();
     }
-    let wrong = || format!("{text} is no number");
+    let wrong = || format!("invalid number {text}");
     if float {
         return text.parse().map(Token::Double).map_err(|_| wrong());
     }

@@ -34,7 +34,7 @@ pub(super) fn macro_of(on: Expr, name: Box<str>, mut arguments: Vec<Expr>) -> Pa
     let names = arguments.into_iter().map(variable).collect::<Result<Vec<_>, _>>()?;
     let mut rest = rest.into_iter();
     let filter = if filtered { rest.next() } else { None };
-    let body = rest.next().ok_or("a macro lacks an expression")?;
+    let body = rest.next().ok_or("macro is missing an expression")?;
     let element = Expr::Variable(names.first().cloned().unwrap_or_default());
     let each = |body| Expr::Each(Box::new(Each { over: on, what, names, filter, body }));
     Ok(match &*name {

@@ -6,7 +6,7 @@ use super::value::plain_name;
 
 /// Expressions within expressions, at most so deep.
 const MAX_DEPTH: usize = 100;
-const TOO_DEEP: &str = "the expression is too deep";
+const TOO_DEEP: &str = "the expression is nested too deeply";
 /// Operators, members and calls in an expression: each may have all before it on its left.
 const MAX_STEPS: usize = 500;
 
@@ -182,7 +182,7 @@ pub(super) fn parse(text: &str) -> Result<Expr, String> {
     let read = parser.expression().and_then(|expr| match parser.peek() {
         Token::End if expr.depth() > MAX_DEPTH => Err(TOO_DEEP.to_owned()),
         Token::End => Ok(expr),
-        _ => Err("unexpected words after the expression".to_owned()),
+        _ => Err("unexpected tokens after the expression".to_owned()),
     });
     read.map_err(|why| place(parser.place(), &why))
 }

@@ -76,8 +76,8 @@ fn what_cannot_be_done_is_said() {
         ("other", "undeclared reference to 'other'"),
         ("1 +", "1:4: expected an expression"),
         ("(1", "1:3: expected ')'"),
-        ("'a", "1:1: a text does not end"),
-        ("a b", "1:3: unexpected words after the expression"),
+        ("'a", "1:1: unterminated string literal"),
+        ("a b", "1:3: unexpected tokens after the expression"),
     ] {
         assert_eq!(run(text, &object), Err(expected.to_owned()), "{text}");
     }

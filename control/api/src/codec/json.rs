@@ -140,7 +140,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             self.0.path.push(Segment::Name(name));
             let value = access.next_value_seed(Node(self.0))?;
             let Some(Segment::Name(name)) = self.0.path.pop() else {
-                return Err(A::Error::custom("lost the path"));
+                return Err(A::Error::custom("internal error: lost the path of the current JSON field"));
             };
             members.insert(name, value);
         }

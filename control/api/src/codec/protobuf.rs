@@ -162,7 +162,9 @@ fn read_field(
         }
         Shape::List => {
             let entry = members.entry(field.name).or_insert_with(|| Value::Array(Vec::new()));
-            let Value::Array(list) = entry else { return Err(wire("proto: a list is no list")) };
+            let Value::Array(list) = entry else {
+                return Err(wire("proto: repeated field does not hold a list"));
+            };
             match (value, is_varint(field.kind)) {
                 (Wire::Bytes(packed), true) => {
                     let mut reader = Reader(packed);
@@ -176,7 +178,7 @@ fn read_field(
         Shape::Map => {
             let (key, value) = read_entry(field, value, depth)?;
             let entry = members.entry(field.name).or_insert_with(|| Value::Object(Map::new()));
-            let Value::Object(map) = entry else { return Err(wire("proto: a map is no map")) };
+            let Value::Object(map) = entry else { return Err(wire("proto: map field does not hold a map")) };
             map.insert(key, value);
         }
     }

@@ -194,7 +194,7 @@ fn plain(text: &str) -> Result<Value, String> {
             ".inf" | ".Inf" | ".INF" | ".nan" | ".NaN" | ".NAN"
         ) =>
         {
-            return Err(format!("JSON has no number {text}"));
+            return Err(format!("number {text} cannot be represented in JSON"));
         }
         _ => number(text).map_or_else(|| text.into(), Value::Number),
     })
@@ -264,7 +264,7 @@ mod tests {
     fn errors_name_their_line() {
         let deep = "- ".repeat(MAX_DEPTH + 1);
         for (text, expected) in [
-            ("a: 1\nb: .inf", "line 2: JSON has no number .inf"),
+            ("a: 1\nb: .inf", "line 2: number .inf cannot be represented in JSON"),
             ("a: &a [*a]", "line 1: an anchor contains itself"),
             ("a:\n  b: {{ c }}", "line 2: a key is a list or a mapping"),
             ("a: 1\nb: c: d", "line 2: "),

@@ -54,7 +54,7 @@ impl JsonPath {
                 '.' if rest.peek() == Some(&'[') || (steps.is_empty() && rest.peek().is_none()) => {}
                 '.' => steps.push(Step::Member(name(&mut rest)?)),
                 '[' => steps.push(bracket(&bracketed(&mut rest)?)?),
-                other => return Err(format!("unexpected {other:?}: a path begins with a dot")),
+                other => return Err(format!("unexpected {other:?}: a path must begin with a dot")),
             }
         }
         Ok(Self(steps))
@@ -144,7 +144,7 @@ fn name(rest: &mut Peekable<Chars<'_>>) -> Result<Box<str>, String> {
             c => name.push(c),
         }
     }
-    if name.is_empty() { Err("a name is missing after a dot".to_owned()) } else { Ok(name.into()) }
+    if name.is_empty() { Err("expected a field name after a dot".to_owned()) } else { Ok(name.into()) }
 }
 
 /// What stands in brackets; quoted brackets do not end it.
@@ -179,7 +179,7 @@ fn bracket(inner: &str) -> Result<Step, String> {
     }
     if let Some(condition) = inner.strip_prefix("?(").and_then(|rest| rest.strip_suffix(')')) {
         let (path, condition) = filter(condition)?;
-        let path = path.trim().strip_prefix('@').ok_or("a filter begins with @")?;
+        let path = path.trim().strip_prefix('@').ok_or("a filter must begin with @")?;
         return Ok(Step::Where(JsonPath::parse(path)?, condition));
     }
     Err(format!("invalid array index {inner}"))

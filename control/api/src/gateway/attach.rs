@@ -40,9 +40,13 @@ impl<'a> Listener<'a> {
             ("HTTP" | "HTTPS", _) => Condition::no(
                 "Accepted",
                 "PortUnavailable",
-                "HTTP is served at port 80 and HTTPS at port 443, or where the nodes have these",
+                "listener port must be 80 for HTTP or 443 for HTTPS; these map to the nodes' HTTP and HTTPS ports",
             ),
-            _ => Condition::no("Accepted", "UnsupportedProtocol", "only HTTP and HTTPS are served"),
+            _ => Condition::no(
+                "Accepted",
+                "UnsupportedProtocol",
+                "only the HTTP and HTTPS protocols are supported",
+            ),
         };
         let mut listener = Self {
             spec,
@@ -64,19 +68,24 @@ impl<'a> Listener<'a> {
     fn read_certificates(&mut self, observed: &Observed<'_>) {
         let no = |reason, message: String| Condition::no("ResolvedRefs", reason, message);
         if text(self.spec, "/tls/mode") == "Passthrough" {
-            self.accepted = Condition::no("Accepted", "UnsupportedProtocol", "TLS ends at the nodes");
+            self.accepted = Condition::no(
+                "Accepted",
+                "UnsupportedProtocol",
+                "TLS passthrough is not supported: the nodes terminate TLS",
+            );
         }
         for named in list(self.spec, "/tls/certificateRefs") {
             let name = text(named, "/name");
             let namespace = Some(text(named, "/namespace")).filter(|given| !given.is_empty());
             let namespace = namespace.unwrap_or(self.namespace);
             if !matches!(text(named, "/kind"), "" | "Secret") || !text(named, "/group").is_empty() {
-                self.resolved = no("InvalidCertificateRef", "certificates are in secrets".to_owned());
+                self.resolved =
+                    no("InvalidCertificateRef", "certificateRefs must refer to secrets".to_owned());
             } else if !observed.grants((GROUP, "Gateway", self.namespace), ("", "Secret", namespace, name)) {
-                let why = format!("no ReferenceGrant lets it use secret {namespace}/{name}");
+                let why = format!("no ReferenceGrant permits the reference to secret {namespace}/{name}");
                 self.resolved = no("RefNotPermitted", why);
             } else if !(observed.has_secret)(namespace, name) {
-                let why = format!("there is no secret {namespace}/{name} with a certificate");
+                let why = format!("secret {namespace}/{name} not found or has no certificate");
                 self.resolved = no("InvalidCertificateRef", why);
             } else {
                 let (namespace, secret) = (namespace.to_owned(), name.to_owned());
@@ -84,7 +93,7 @@ impl<'a> Listener<'a> {
             }
         }
         if self.certificates.is_empty() && self.resolved.holds() {
-            self.resolved = no("InvalidCertificateRef", "it names no certificate".to_owned());
+            self.resolved = no("InvalidCertificateRef", "the listener has no certificateRefs".to_owned());
         }
     }
 

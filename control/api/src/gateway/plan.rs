@@ -183,7 +183,8 @@ impl Gateway<'_> {
         let (mut joined, mut is_attached) = (Vec::new(), false);
         for listener in meant {
             if !listener.takes(text(route, "/metadata/namespace"), observed) {
-                why = ("NotAllowedByListeners", "the listener takes no routes of this namespace or kind");
+                why =
+                    ("NotAllowedByListeners", "the listener does not allow routes of this namespace or kind");
                 continue;
             }
             let wanted = list(route, "/spec/hostnames").iter().filter_map(Value::as_str);
@@ -193,7 +194,7 @@ impl Gateway<'_> {
             let hosts: Vec<String> =
                 wanted.iter().filter_map(|host| hosts::common(&listener.host, host)).collect();
             if hosts.is_empty() {
-                why = ("NoMatchingListenerHostname", "the listener has none of its hosts");
+                why = ("NoMatchingListenerHostname", "no hostname of the route matches the listener");
                 continue;
             }
             is_attached = true;
@@ -238,7 +239,7 @@ impl Gateway<'_> {
         let all = if some {
             [Condition::yes("Accepted", "Accepted"), Condition::yes("Programmed", "Programmed")]
         } else {
-            let why = "none of its listeners can be served";
+            let why = "the gateway has no valid listener";
             [Condition::no("Accepted", "ListenersNotValid", why), Condition::no("Programmed", "Invalid", why)]
         };
         let addresses: Vec<Value> =

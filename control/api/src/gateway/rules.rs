@@ -47,11 +47,8 @@ pub(super) fn read(route: &Value, observed: &Observed<'_>) -> Rules {
                 }
             }
             if !list(spec, "/filters").is_empty() {
-                all.understood = Condition::no(
-                    "Accepted",
-                    "UnsupportedValue",
-                    "filters of single backends are not served",
-                );
+                all.understood =
+                    Condition::no("Accepted", "UnsupportedValue", "filters in backendRefs are not supported");
             }
         }
         rule.timeout = ["/timeouts/request", "/timeouts/backendRequest"]
@@ -118,7 +115,7 @@ fn take_filter(rule: &mut Rule, filter: &Value) -> Result<(), String> {
                 status: spec["statusCode"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(302),
             });
         }
-        other => return Err(format!("filters of type {other} are not served")),
+        other => return Err(format!("filters of type {other} are not supported")),
     }
     Ok(())
 }
@@ -152,15 +149,21 @@ fn weight(spec: &Value) -> u32 {
 fn backend(spec: &Value, own: &str, observed: &Observed<'_>) -> Result<Backend, (&'static str, String)> {
     let (kind, name) = (text(spec, "/kind"), text(spec, "/name"));
     if !matches!(kind, "" | "Service") || !text(spec, "/group").is_empty() {
-        return Err(("InvalidKind", format!("backends are services, and {name:?} is none")));
+        return Err((
+            "InvalidKind",
+            format!("backend {name:?} is not a service; only services are supported"),
+        ));
     }
     let namespace = Some(text(spec, "/namespace")).filter(|given| !given.is_empty()).unwrap_or(own);
     if !observed.grants((GROUP, "HTTPRoute", own), ("", "Service", namespace, name)) {
-        return Err(("RefNotPermitted", format!("no ReferenceGrant lets it use service {namespace}/{name}")));
+        return Err((
+            "RefNotPermitted",
+            format!("no ReferenceGrant permits the reference to service {namespace}/{name}"),
+        ));
     }
     let port = spec["port"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
     if !(observed.has_port)(namespace, name, port) {
-        return Err(("BackendNotFound", format!("there is no port {port} of service {namespace}/{name}")));
+        return Err(("BackendNotFound", format!("port {port} of service {namespace}/{name} not found")));
     }
     Ok(Backend { namespace: namespace.to_owned(), service: name.to_owned(), port, weight: weight(spec) })
 }

@@ -49,7 +49,7 @@ pub(super) fn log() -> Vec<Value> {
 
 /// The parameter that every operation has.
 pub(super) fn pretty() -> Value {
-    query("pretty", "string", "If true, the answer is indented.")
+    query("pretty", "string", "If true, the response is indented.")
 }
 
 /// The namespace in the path.

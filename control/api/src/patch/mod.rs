@@ -44,7 +44,9 @@ impl From<PatchError> for Status {
 /// Applies a merge patch: members replace members, `null` removes them, lists are replaced whole.
 pub fn merge_patch(object: &mut Value, patch: &Value) -> Result<(), PatchError> {
     if !patch.is_object() {
-        return Err(PatchError::Malformed("error decoding patch: a merge patch is a JSON object".to_owned()));
+        return Err(PatchError::Malformed(
+            "error decoding patch: a merge patch must be a JSON object".to_owned(),
+        ));
     }
     json_patch::merge(object, patch);
     Ok(())

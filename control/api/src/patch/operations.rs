@@ -13,7 +13,7 @@ const MISSING: &str = "the path does not exist";
 pub fn json_patch(object: &mut Value, operations: &Value) -> Result<(), PatchError> {
     let Some(operations) = operations.as_array().filter(|all| all.iter().all(Value::is_object)) else {
         return Err(PatchError::Malformed(
-            "error decoding patch: a JSON patch is a list of operations".to_owned(),
+            "error decoding patch: a JSON patch must be a list of operations".to_owned(),
         ));
     };
     if operations.len() > MAX_OPERATIONS {
@@ -46,8 +46,8 @@ struct Document {
 
 impl Document {
     fn apply(&mut self, operation: &Value) -> Result<(), &'static str> {
-        let path = steps(text(operation, "path").ok_or("it has no path")?)?;
-        let from = || steps(text(operation, "from").ok_or("it has no \"from\"")?);
+        let path = steps(text(operation, "path").ok_or("missing \"path\" field")?)?;
+        let from = || steps(text(operation, "from").ok_or("missing \"from\" field")?);
         let value = operation.get("value").unwrap_or(&Value::Null);
         match text(operation, "op") {
             Some("add") => self.add(&path, value.clone()),
@@ -62,7 +62,7 @@ impl Document {
                 let copy = self.find(&from()?).ok_or(MISSING)?.clone();
                 self.add_copy(&path, copy)
             }
-            _ => Err("there is no such operation"),
+            _ => Err("unknown operation"),
         }
     }
 
@@ -132,7 +132,7 @@ impl Document {
 /// The names and indexes of a JSON pointer.
 fn steps(pointer: &str) -> Result<Vec<String>, &'static str> {
     if !pointer.is_empty() && !pointer.starts_with('/') {
-        return Err("a path begins with a slash");
+        return Err("a path must begin with a slash");
     }
     Ok(pointer.split('/').skip(1).map(|step| step.replace("~1", "/").replace("~0", "~")).collect())
 }

@@ -129,7 +129,7 @@ fn read_field(rest: &'static str, draft: &mut Draft, names: &[&'static str]) -> 
     let (Some(name), Some(tag), Some(ty)) = (words.next(), words.next(), words.next()) else {
         return Err("a field needs name, tag and type");
     };
-    let tag = tag.parse().map_err(|_| "a tag that is no number")?;
+    let tag = tag.parse().map_err(|_| "a tag that is not a number")?;
     let (shape, kind) = read_type(ty, draft.name, names)?;
     if name == "+" {
         let Kind::Message(message) = kind else { return Err("only messages can be inlined") };
@@ -206,7 +206,7 @@ fn read_reference(reference: &str, within: &str, names: &[&'static str]) -> Resu
 
 /// Reads a rule; whether the word is one.
 fn read_rule(word: &'static str, rules: &mut Rules) -> Result<bool, &'static str> {
-    let wrong = |_| "a limit that is no number";
+    let wrong = |_| "a limit that is not a number";
     match word.split_once('=') {
         None if word == "filled" => rules.filled = true,
         None if word == "immutable" => rules.immutable = true,
@@ -299,10 +299,10 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_refused_with_its_line() {
         let cases = [
-            ("message a.B\n  name 1 int32 minimum=x\n", 2, "a limit that is no number"),
+            ("message a.B\n  name 1 int32 minimum=x\n", 2, "a limit that is not a number"),
             ("  name 1 string\n", 1, "a field before any message"),
             ("message a.B\n  name 1\n", 2, "a field needs name, tag and type"),
-            ("message a.B\n  name x string\n", 2, "a tag that is no number"),
+            ("message a.B\n  name x string\n", 2, "a tag that is not a number"),
             ("message a.B\n  name 1 .C\n", 2, "a type that is not in the table"),
             ("message a.B\n  name 1 string shiny\n", 2, "an unknown flag"),
             ("message a.B\n  + 1 string\n", 2, "only messages can be inlined"),

@@ -79,7 +79,7 @@ pub(super) fn changed(
 ) -> Result<Value, String> {
     let mut changed = shown(review, resource, object);
     let ty = if is_scale(review) { SCALE.2 } else { &resource.schema };
-    let message = schema::message(ty).ok_or("its type is gone")?;
+    let message = schema::message(ty).ok_or("the schema of the object's type was not found")?;
     change(&mut changed, message)?;
     if is_scale(review) {
         return Ok(scaled(resource, object, &changed));

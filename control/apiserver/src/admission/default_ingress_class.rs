@@ -58,14 +58,14 @@ fn warnings(ingress: &Value, old: Option<&Value>, classes: &[Class]) -> Vec<Stri
     let text = |name: &String| match effect(name) {
         Effect::Acts | Effect::Needless => None,
         Effect::Closes => Some(format!(
-            "metadata.annotations[{name}]: cannot be honoured; requests are refused as long as it is there"
+            "metadata.annotations[{name}]: is not supported; requests are refused while this annotation is set"
         )),
         Effect::Ignored => Some(format!("metadata.annotations[{name}]: has no effect")),
     };
     let mut out: Vec<String> =
         annotations(ingress).keys().filter(|name| is_new(name)).filter_map(text).collect();
     if has_objects(member(ingress, "spec")) && !old.is_some_and(|old| has_objects(member(old, "spec"))) {
-        out.push("spec: backends by `resource` are answered with 503; only services are served".to_owned());
+        out.push("spec: `resource` backends are not supported and respond with 503; only service backends are supported".to_owned());
     }
     out
 }
@@ -98,7 +98,9 @@ mod tests {
         assert_eq!(
             warnings(&new, None, &[]),
             [
-                format!("{prefix}auth-url]: cannot be honoured; requests are refused as long as it is there"),
+                format!(
+                    "{prefix}auth-url]: is not supported; requests are refused while this annotation is set"
+                ),
                 format!("{prefix}server-snippet]: has no effect"),
             ]
         );

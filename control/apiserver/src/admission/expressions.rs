@@ -80,7 +80,7 @@ impl Conditions {
                 Ok(Val::Bool(true)) => {}
                 // One false condition decides, even if others fail.
                 Ok(Val::Bool(false)) => return Ok(Ok(false)),
-                Ok(_) => failed = Some((name, "it is neither true nor false".to_owned())),
+                Ok(_) => failed = Some((name, "the expression must evaluate to bool".to_owned())),
                 Err(Fault::Unanswered(question)) => return Err(question),
                 Err(fault) => failed = Some((name, fault.to_string())),
             }
@@ -116,7 +116,7 @@ pub(super) async fn with_rights<T>(
         let answer = answer(authorizer, review.user, &question).await;
         rights.know(question, answer);
     }
-    Err("the expressions ask about too many rights".to_owned())
+    Err("the expressions make too many authorization checks".to_owned())
 }
 
 async fn answer(authorizer: &dyn Authorizer, user: &UserInfo, question: &Question) -> Answer {

@@ -71,7 +71,7 @@ impl NodeRestriction {
         if ObjectMeta::of(&pod).uid() == text("uid") {
             Ok(())
         } else {
-            Err(review.forbid("the pod that the token is to be bound to is another one by now"))
+            Err(review.forbid("the UID in the bound object reference does not match the UID of the pod"))
         }
     }
 }
@@ -81,9 +81,9 @@ impl Plugin for NodeRestriction {
     async fn admit(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
         if review.user.node_name().is_some() && is(review, "", "nodes") {
             for label in withhold_labels(object, review.old) {
-                tracing::warn!(node = review.name, label, "a node may not give itself this label");
+                tracing::warn!(node = review.name, label, "a node may not set this label on itself");
                 review.warnings.add(format!(
-                    "metadata.labels[{label}]: nodes may not give themselves this label; it is left as it was"
+                    "metadata.labels[{label}]: nodes may not set this label on themselves; it is left unchanged"
                 ));
             }
         }
@@ -149,7 +149,7 @@ fn check_node(node: &str, object: &Value, old: &Value) -> Result<(), String> {
         let nothing = value == false || value.as_array().is_some_and(Vec::is_empty);
         if nothing { Value::Null } else { value }
     };
-    for (field, what) in [("taints", "taints"), ("unschedulable", "whether pods are scheduled to it")] {
+    for (field, what) in [("taints", "taints"), ("unschedulable", "spec.unschedulable")] {
         if given(object, field) != given(old, field) {
             return Err(format!("node {} is not allowed to modify {what}", go_quote(node)));
         }

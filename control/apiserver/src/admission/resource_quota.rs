@@ -41,7 +41,7 @@ impl ResourceQuota {
     async fn replace(&self, quota: Value) -> Result<bool, Status> {
         let resource = scheme::by_gvr("", "v1", "resourcequotas").ok_or_else(Status::no_such_resource)?;
         let stored = stored::encode(resource, quota);
-        let stored = stored.ok_or_else(|| Status::internal("the resource quota cannot be written"))?;
+        let stored = stored.ok_or_else(|| Status::internal("failed to encode the resource quota"))?;
         let (key, revision) = (stored.key.clone(), Revision(stored.revision));
         let txn = Txn {
             compares: vec![Compare::ModRevision { key, revision }],
@@ -73,7 +73,7 @@ impl ResourceQuota {
         Err(Status::conflict(
             review.resource,
             review.name,
-            "its namespace's quota keeps changing; please try again",
+            "too many conflicts while updating the namespace's resource quota; please try again",
         ))
     }
 }

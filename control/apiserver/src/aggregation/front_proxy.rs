@@ -45,7 +45,7 @@ pub(crate) async fn publish(state: &Arc<ServerState>, pki: &Pki) {
 /// Writes the ConfigMap; tries again until the store accepts the writes.
 async fn tell_all(state: &ServerState, clients: &str) {
     while let Err(status) = write_config_map(state, clients).await {
-        tracing::debug!(%status, "the front proxy's authority is published later");
+        tracing::debug!(%status, "failed to publish the front proxy CA; retrying");
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -110,7 +110,7 @@ async fn look(state: &ServerState, leads: bool) -> Option<Duration> {
             if object.is_some_and(|object| next_status(object, finding, Timestamp::now()).is_some())
                 && let Err(status) = write(state, &remote.name, finding).await
             {
-                tracing::debug!(name = remote.name, %status, "the status is written later");
+                tracing::debug!(name = remote.name, %status, "failed to update APIService status; retrying");
                 return Some(SOON);
             }
         }
@@ -128,7 +128,7 @@ async fn ask(state: &ServerState, mut remote: Remote) -> (Remote, Finding) {
                 Finding { available: true, reason: "Passed", message: "all checks passed".to_owned() }
             }
             Ok(Err(why)) => Finding::bad("FailedDiscoveryCheck", failing(&remote, &why)),
-            Err(_) => Finding::bad("FailedDiscoveryCheck", failing(&remote, "it takes too long")),
+            Err(_) => Finding::bad("FailedDiscoveryCheck", failing(&remote, "the request timed out")),
         },
     };
     (remote, finding)

@@ -60,7 +60,7 @@ impl AuditLog {
         if let Err(TrySendError::Full(_)) = self.queue.try_send(entry) {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
             if dropped.is_power_of_two() {
-                tracing::warn!(dropped, "the audit log cannot keep up; entries are lost");
+                tracing::warn!(dropped, "the audit log cannot keep up; dropping entries");
             }
         }
     }
@@ -72,7 +72,7 @@ fn write_all(file: std::fs::File, entries: &Receiver<Value>) {
         let mut waiting = std::iter::once(first).chain(entries.try_iter());
         let written = waiting.try_for_each(|entry| writeln!(out, "{entry}"));
         if let Err(error) = written.and_then(|()| out.flush()) {
-            tracing::error!(error = &error as &dyn std::error::Error, "the audit log cannot be written");
+            tracing::error!(error = &error as &dyn std::error::Error, "failed to write the audit log");
         }
     }
 }

@@ -117,10 +117,10 @@ impl Policy {
         let policy: Self = from_str(text).map_err(|error| error.to_string())?;
         let (version, kind) = (policy.api_version.as_str(), policy.kind.as_str());
         if (version, kind) != ("audit.k8s.io/v1", "Policy") {
-            return Err(format!("it is a {kind:?} of {version:?}, and no Policy of audit.k8s.io/v1"));
+            return Err(format!("expected kind Policy of audit.k8s.io/v1, got {kind:?} of {version:?}"));
         }
         if policy.rules.is_empty() {
-            return Err("it has no rules, so that nothing would be recorded".to_owned());
+            return Err("the policy has no rules, so nothing would be recorded".to_owned());
         }
         Ok(policy)
     }

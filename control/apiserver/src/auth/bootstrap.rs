@@ -52,15 +52,13 @@ fn user(object: &Value, (id, secret): (&str, &str), now: Timestamp) -> Result<Us
         return Err(format!("the bootstrap token {id:?} has expired"));
     }
     if data("usage-bootstrap-authentication") != "true" {
-        return Err(format!("the bootstrap token {id:?} is not for authentication"));
+        return Err(format!("the bootstrap token {id:?} is not enabled for authentication"));
     }
     let more = data("auth-extra-groups");
     let more = more.split(',').map(str::trim).filter(|group| !group.is_empty());
     let groups: Vec<&str> = std::iter::once(GROUP).chain(more).collect();
     match groups.iter().find(|group| !is_group(group)) {
-        Some(group) => {
-            Err(format!("the bootstrap token {id:?} names a group that it cannot give: {group:?}"))
-        }
+        Some(group) => Err(format!("the bootstrap token {id:?} has an invalid extra group: {group:?}")),
         None => Ok(UserInfo::new(format!("system:bootstrap:{id}"), groups)),
     }
 }

@@ -14,15 +14,15 @@ use crate::validation::view::text;
 /// Why a token is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JwtError {
-    #[error("it is not a JSON Web Token")]
+    #[error("the token is not a JSON Web Token")]
     Malformed,
-    #[error("its signature does not match the key")]
+    #[error("the token's signature does not match the key")]
     Signature,
-    #[error("it is of another issuer")]
+    #[error("the token has a different issuer")]
     Issuer,
-    #[error("it has expired, or does not say when it will")]
+    #[error("the token has expired or has no expiration time")]
     Expired,
-    #[error("it is not valid yet")]
+    #[error("the token is not valid yet")]
     Early,
 }
 

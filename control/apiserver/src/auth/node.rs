@@ -184,7 +184,7 @@ impl NodeAuthorizer {
         let (holds, why) = match rule {
             Rule::Allowed => return Ok(()),
             Rule::Refused(why) => return Err(why),
-            Rule::Strange => return Err("nodes have no business there"),
+            Rule::Strange => return Err("nodes are not allowed to make this request"),
             Rule::Named { plural, namespace, name } => {
                 let found = |pods: &Cacher| {
                     pods.any_in(namespace, |pod| pod.refers_to(plural, name) && on_node(pods, pod))

@@ -43,7 +43,7 @@ async fn exists(
     match found {
         Some(object) if ObjectMeta::of(&object).uid() == bound.uid && !is_gone(&object) => Ok(()),
         Some(_) => {
-            Err(format!("the {plural} {:?} that the token is bound to is another one by now", bound.name))
+            Err(format!("the {plural} {:?} that the token is bound to has a different UID", bound.name))
         }
         None => Err(format!("the {plural} {:?} that the token is bound to does not exist", bound.name)),
     }

@@ -23,7 +23,7 @@ const LEEWAY: f64 = 10.0;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenError {
     /// The key cannot be read, or signing failed.
-    #[error("the service account key cannot be used")]
+    #[error("invalid service account key")]
     Key,
     /// The token is malformed, expired, of another issuer, or not signed by this cluster.
     #[error("the token is not valid")]

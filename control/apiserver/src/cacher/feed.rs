@@ -47,7 +47,10 @@ impl Feed {
                 Err(error @ (StorageError::Unavailable { .. } | StorageError::NoQuorum { .. }))
                     if begun.elapsed() < START_TIMEOUT =>
                 {
-                    tracing::info!(error = &error as &dyn std::error::Error, "the store cannot be read yet");
+                    tracing::info!(
+                        error = &error as &dyn std::error::Error,
+                        "failed to read the store for the watch cache; retrying"
+                    );
                     tokio::time::sleep(RETRY).await;
                 }
                 Err(error) => return Err(error),
@@ -90,7 +93,7 @@ impl Feed {
                 Some(Err(error)) => {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
-                        "the store's watch broke; loading anew"
+                        "the watch on the store failed; reloading the watch cache"
                     );
                     self.reopen(&shutdown).await;
                 }
@@ -107,7 +110,10 @@ impl Feed {
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(error = &error as &dyn std::error::Error, "the store cannot be read");
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "failed to reload the watch cache from the store"
+                    );
                     let _ = tokio::time::timeout(RETRY, shutdown.cancelled()).await;
                 }
             }
@@ -185,7 +191,7 @@ fn object(cacher: &Cacher, key: &str, value: &[u8], revision: u64) -> Option<Obj
             tracing::error!(
                 key,
                 error = &error as &dyn std::error::Error,
-                "an object in the store is damaged"
+                "failed to decode an object in the store"
             );
             None
         }

@@ -52,7 +52,9 @@ async fn run(state: &ServerState, name: &str, place: Option<&str>) {
         match done {
             Ok(true) => return,
             Ok(false) => {}
-            Err(status) => tracing::debug!(name, %status, "the definition's objects are deleted later"),
+            Err(status) => {
+                tracing::debug!(name, %status, "failed to delete the custom resources of a CustomResourceDefinition; retrying")
+            }
         }
         tokio::time::sleep(RECHECK).await;
     }

@@ -163,7 +163,10 @@ impl Keeper {
         let all: Vec<Definition> =
             self.known.values().filter_map(|known| Some(known.read.as_ref()?.1.clone())).collect();
         if let Err(error) = self.state.define(&all).await {
-            tracing::warn!(error = &error as &dyn std::error::Error, "custom resources cannot be served yet");
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to serve custom resources; retrying"
+            );
             return false;
         }
         self.state.defined.send_replace(newest);
@@ -244,7 +247,7 @@ async fn write_status(state: &ServerState, name: &str, verdict: &Verdict) -> boo
     match update(state, name, &change).await {
         Ok(()) => true,
         Err(status) => {
-            tracing::debug!(name, %status, "the definition's status is written later");
+            tracing::debug!(name, %status, "failed to update CustomResourceDefinition status; retrying");
             false
         }
     }

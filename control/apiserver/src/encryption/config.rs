@@ -22,7 +22,7 @@ pub(super) fn parse(file: &str) -> Result<Rules, String> {
     let config = config.map_err(|error| error.to_string())?;
     match (text(&config, "apiVersion"), text(&config, "kind")) {
         ("apiserver.config.k8s.io/v1", "EncryptionConfiguration") | ("v1", "EncryptionConfig") => {}
-        _ => return Err("it must be an EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned()),
+        _ => return Err("expected an EncryptionConfiguration of apiserver.config.k8s.io/v1".to_owned()),
     }
     let (mut named, mut plugins) = (Vec::new(), Vec::new());
     each(&config, "resources", |rule| {
@@ -91,7 +91,8 @@ fn provider(entry: &Value, plugins: &mut Vec<String>) -> Result<Vec<Key>, String
 }
 
 fn key(provider: &str, entry: &Value) -> Result<Key, String> {
-    let name = Some(text(entry, "name")).filter(|name| !name.is_empty()).ok_or("name: a text is required")?;
+    let name =
+        Some(text(entry, "name")).filter(|name| !name.is_empty()).ok_or("name: a string is required")?;
     let secret = STANDARD.decode(text(entry, "secret").trim()).map_err(|_| "secret: must be base64")?;
     let lengths = if provider == "secretbox" { "32" } else { "16, 24 or 32" };
     let cipher = cipher::new(provider, &secret)
@@ -108,7 +109,7 @@ fn kms(settings: &Value, earlier: &mut Vec<String>) -> Result<Key, String> {
     }
     let name = text(settings, "name").to_owned();
     if name.is_empty() || name.contains(':') || earlier.contains(&name) {
-        return Err("name: a text without ':' is required that no other kms provider has".to_owned());
+        return Err("name: must be a string without ':' that is unique among kms providers".to_owned());
     }
     let timeout = settings.get("timeout").map_or(Some(KMS_TIMEOUT), |given| {
         Duration::try_from(sampan_api::cel::duration(given.as_str()?)?).ok().filter(|time| !time.is_zero())

@@ -39,7 +39,7 @@ pub struct EncryptionSettings {
 
 /// Why an `EncryptionConfiguration` cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("the encryption configuration {} cannot be used: {why}", file.display())]
+#[error("failed to load the encryption configuration {}: {why}", file.display())]
 pub struct EncryptionError {
     file: PathBuf,
     why: String,
@@ -62,7 +62,7 @@ pub(crate) async fn start(
         if begun.elapsed() > PLUGIN_START {
             return Err(unusable(why));
         }
-        tracing::warn!("{why}; trying again");
+        tracing::warn!("{why}; retrying");
         tokio::time::sleep(PLUGIN_RETRY).await;
     }
     let storage = Arc::new(EncryptedStorage::new(inner, rules));
@@ -100,13 +100,13 @@ async fn follow(storage: Arc<EncryptedStorage>, file: PathBuf, mut in_use: Strin
         };
         let status = match loaded.await {
             Ok(text) => {
-                tracing::info!(file = %file.display(), "the changed encryption configuration is in use");
+                tracing::info!(file = %file.display(), "reloaded the encryption configuration");
                 (in_use, refused) = (text, None);
                 "success"
             }
             Err(why) => {
                 tracing::error!(
-                    "{}; the former one stays in use",
+                    "{}; the previous configuration stays in use",
                     EncryptionError { file: file.clone(), why }
                 );
                 refused = Some(text);

@@ -79,7 +79,7 @@ impl Rules {
         let Some((prefix, cipher)) = self.keys(place).first().and_then(Key::cipher) else {
             return Ok(plain.clone());
         };
-        let failed = || StorageError::Invalid { why: "the object cannot be encrypted".to_owned() };
+        let failed = || StorageError::Invalid { why: "failed to encrypt the object".to_owned() };
         Ok([prefix.as_bytes(), &cipher.encrypt(place, plain).ok_or_else(failed)?].concat().into())
     }
 

@@ -61,7 +61,11 @@ pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<B
             Ok(_) => return Ok(respond::done()),
         }
     }
-    Err(Status::conflict(target.resource, name, "the pod keeps changing; please try again"))
+    Err(Status::conflict(
+        target.resource,
+        name,
+        "too many conflicts while evicting the pod; please try again",
+    ))
 }
 
 /// The eviction of the body.

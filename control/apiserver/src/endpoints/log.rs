@@ -41,7 +41,7 @@ pub(super) async fn get(call: &Call) -> Result<Response<Body>, Status> {
         .body(Body::empty())
         .map_err(|e| Status::internal(e.to_string()))?;
     let answer = connector.request(node, request).await.map_err(|e| {
-        tracing::warn!(node, error = &e as &dyn std::error::Error, "a node did not answer");
+        tracing::warn!(node, error = &e as &dyn std::error::Error, "request to a node failed");
         Status::unavailable(e.to_string())
     })?;
     if answer.status() != StatusCode::OK {
@@ -67,7 +67,7 @@ pub(super) async fn refusal(answer: Response<Body>) -> Status {
         _ => Status::failure(
             502,
             "InternalError",
-            format!("an unexpected answer of the node ({code}): {text}"),
+            format!("unexpected response from the node ({code}): {text}"),
         ),
     }
 }

@@ -58,7 +58,7 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
             forward(connection, &agreed, pod, ports).await
         };
         if let Some(Err(error)) = shutdown.run_until_cancelled(forwarding).await {
-            tracing::debug!(%error, "a port-forward's connection broke");
+            tracing::debug!(%error, "port-forward connection failed");
         }
     });
     Ok(response)
@@ -92,7 +92,7 @@ fn ports(query: &Query) -> Result<Vec<u16>, Status> {
     match ports.len() {
         0 => Err(bad("query parameter \"ports\" is required".to_owned())),
         1..=MOST_PORTS => Ok(ports),
-        many => Err(bad(format!("{many} ports at once, where {MOST_PORTS} are the limit"))),
+        many => Err(bad(format!("too many ports: {many}, the limit is {MOST_PORTS}"))),
     }
 }
 
@@ -203,7 +203,7 @@ async fn carry(data: Substream, pod: Upgraded, mut errors: Substream) {
         Ok(())
     };
     if let Err(error) = futures::future::try_join(down, up).await {
-        tracing::debug!(%error, "a forwarded connection broke");
+        tracing::debug!(%error, "connection to a forwarded port failed");
     }
     drop(errors.shutdown().await);
 }

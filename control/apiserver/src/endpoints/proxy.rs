@@ -84,7 +84,7 @@ fn subject(text: &str) -> Result<(Scheme, &str, Option<&str>), Status> {
     match scheme {
         "" | "http" => Ok((Scheme::HTTP, name, port)),
         "https" => Ok((Scheme::HTTPS, name, port)),
-        _ => Err(Status::bad_request(format!("{scheme:?} cannot be passed on, only http and https"))),
+        _ => Err(Status::bad_request(format!("unsupported proxy scheme {scheme:?}: expected http or https"))),
     }
 }
 
@@ -204,7 +204,7 @@ mod tests {
             ("web:80", Ok((Scheme::HTTP, "web", Some("80")))),
             ("http:web:", Ok((Scheme::HTTP, "web", None))),
             ("https:web:443", Ok((Scheme::HTTPS, "web", Some("443")))),
-            ("ftp:web:21", Err("\"ftp\" cannot be passed on, only http and https")),
+            ("ftp:web:21", Err("unsupported proxy scheme \"ftp\": expected http or https")),
             ("a:b:c:d", Err("invalid name \"a:b:c:d\"")),
         ] {
             assert_eq!(subject(text).map_err(|s| s.message), expected.map_err(str::to_owned), "{text}");

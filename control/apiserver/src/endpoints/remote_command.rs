@@ -79,7 +79,7 @@ async fn connect(call: &Arc<Call>, what: &str, options: &str) -> Result<Response
     }
     let path = format!("/{what}/{namespace}/{name}/{container}?uid={uid}&{options}");
     let mut answer = pod_port::nodes(call)?.request(node, request(call, &path)?).await.map_err(|error| {
-        tracing::warn!(node, error = &error as &dyn std::error::Error, "a node did not answer");
+        tracing::warn!(node, error = &error as &dyn std::error::Error, "request to a node failed");
         Status::unavailable(error.to_string())
     })?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {

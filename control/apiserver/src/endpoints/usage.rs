@@ -109,7 +109,7 @@ async fn summaries(call: &Call, nodes: BTreeSet<String>) -> Result<BTreeMap<Stri
             };
             let summary = tokio::time::timeout(LIMIT, ask).await.ok().flatten();
             if summary.is_none() {
-                tracing::debug!(node, "a node did not report its usage");
+                tracing::debug!(node, "failed to get resource usage from a node");
             }
             summary.map(|summary| (node, summary))
         }

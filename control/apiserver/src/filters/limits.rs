@@ -22,7 +22,7 @@ pub(super) async fn read(body: Body) -> Result<Bytes, Status> {
         Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
             Err(Status::too_large(format!("limit is {MAX_BODY}")))
         }
-        Err(error) => Err(Status::bad_request(format!("the request's body cannot be read: {error}"))),
+        Err(error) => Err(Status::bad_request(format!("failed to read the request body: {error}"))),
     }
 }
 

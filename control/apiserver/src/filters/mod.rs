@@ -52,7 +52,7 @@ async fn measured(state: Arc<ServerState>, caller: Caller, request: Request<Body
     let mut response = match AssertUnwindSafe(work).catch_unwind().await {
         Ok(response) => response,
         Err(_) => {
-            tracing::error!(audit_id = id, "a request made the server panic; the request alone is lost");
+            tracing::error!(audit_id = id, "a request handler panicked; only that request failed");
             respond::status(&Status::internal("the server panicked while it served the request"))
         }
     };

@@ -32,7 +32,7 @@ pub(super) fn user(settings: &OidcSettings, claims: &Value) -> Result<UserInfo, 
         Some(Value::Array(groups)) if groups.iter().all(Value::is_string) => {
             groups.iter().filter_map(Value::as_str).collect()
         }
-        Some(_) => return Err("the token's groups are no list of names".to_owned()),
+        Some(_) => return Err("the token's groups claim is not a list of strings".to_owned()),
     };
     let groups: Vec<String> =
         groups.iter().map(|group| format!("{}{group}", settings.groups_prefix)).collect();

@@ -37,10 +37,10 @@ impl Keys {
     pub(super) fn new(issuer: &str, authorities: Option<&Path>) -> Result<Self, String> {
         let is_https = issuer.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
         if !is_https {
-            return Err(format!("the issuer {issuer:?} is no https URL"));
+            return Err(format!("the issuer {issuer:?} is not an https URL"));
         }
         let pem = authorities.map(sampan_util::text::read_pem).transpose();
-        let pem = pem.map_err(|error| format!("its authorities cannot be read: {error}"))?;
+        let pem = pem.map_err(|error| format!("failed to read the CA file: {error}"))?;
         Ok(Self { issuer: issuer.to_owned(), trust: trusting(pem.as_deref())?, known: Mutex::default() })
     }
 
@@ -59,8 +59,9 @@ impl Keys {
             }
         }
         let keys = tokio::time::timeout(TIMEOUT, self.fetch()).await;
-        let keys = keys.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        let keys = keys.map_err(|why| format!("the keys of {} are not known: {why}", self.issuer))?;
+        let keys = keys.unwrap_or_else(|_| Err("the request timed out".to_owned()));
+        let keys =
+            keys.map_err(|why| format!("failed to fetch the signing keys of {}: {why}", self.issuer))?;
         let found = pick(&keys);
         *known = Some((Instant::now(), keys));
         found.ok_or_else(|| format!("the issuer has no key {id:?}"))
@@ -71,19 +72,20 @@ impl Keys {
         let document = self.get(&format!("{root}/.well-known/openid-configuration")).await?;
         let text = |name: &str| document.get(name).and_then(Value::as_str).unwrap_or_default();
         if text("issuer") != self.issuer {
-            return Err(format!("the document there is of {:?}", text("issuer")));
+            return Err(format!("the discovery document names a different issuer: {:?}", text("issuer")));
         }
         let keys = self.get(text("jwks_uri")).await?;
         keys.get("keys")
             .and_then(Value::as_array)
             .cloned()
-            .ok_or_else(|| "the answer lists no keys".to_owned())
+            .ok_or_else(|| "the JWKS response lists no keys".to_owned())
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {
-        let url: Uri = url.parse().map_err(|_| format!("{url:?} is no URL"))?;
+        let url: Uri = url.parse().map_err(|_| format!("invalid URL {url:?}"))?;
         let host = url.host().filter(|_| url.scheme_str() == Some("https"));
-        let host = host.ok_or_else(|| format!("{url} is no https URL"))?.trim_matches(['[', ']']).to_owned();
+        let host =
+            host.ok_or_else(|| format!("{url} is not an https URL"))?.trim_matches(['[', ']']).to_owned();
         let port = url.port_u16().unwrap_or(443);
         let connection =
             TcpStream::connect((host.as_str(), port)).await.map_err(|error| error.to_string())?;
@@ -98,10 +100,11 @@ impl Keys {
         let answer = http1::send(connection, request).await.map_err(|error| error::chain(&error))?;
         let status = answer.status();
         if !status.is_success() {
-            return Err(format!("{url} answers {status}"));
+            return Err(format!("{url} responded with {status}"));
         }
         let body = Limited::new(answer.into_body(), LONGEST).collect().await;
-        let body = body.map_err(|error| format!("the answer breaks off: {error}"))?.to_bytes();
-        serde_json::from_slice(&body).map_err(|error| format!("{url} answers no JSON: {error}"))
+        let body = body.map_err(|error| format!("failed to read the response body: {error}"))?.to_bytes();
+        serde_json::from_slice(&body)
+            .map_err(|error| format!("the response from {url} is not valid JSON: {error}"))
     }
 }

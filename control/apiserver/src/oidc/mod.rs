@@ -65,7 +65,7 @@ impl Oidc {
     pub(crate) async fn user(&self, token: &str) -> Result<UserInfo, String> {
         let token = Unverified::parse(token).map_err(|error| error.to_string())?;
         if !self.settings.signing_algorithms.iter().any(|name| name == token.algorithm()) {
-            return Err(format!("the token is signed by {:?}", token.algorithm()));
+            return Err(format!("the token's signing algorithm {:?} is not allowed", token.algorithm()));
         }
         let key = self.keys.find(token.key_id()).await?;
         let claims =
@@ -75,7 +75,7 @@ impl Oidc {
             *audience == client || audience.as_array().is_some_and(|all| all.contains(&client))
         };
         if !claims.get("aud").is_some_and(is_for_us) {
-            return Err("the token is for another client".to_owned());
+            return Err("the token's audience does not include the client ID".to_owned());
         }
         claims::user(&self.settings, &claims)
     }

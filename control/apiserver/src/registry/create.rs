@@ -19,7 +19,8 @@ const NAME_ATTEMPTS: usize = 8;
 const DRAWS: usize = 32;
 
 /// The error for the client when that did not help.
-pub(super) const UNLUCKY: &str = "others keep taking what was drawn for the object; please try again";
+pub(super) const UNLUCKY: &str =
+    "failed to allocate a cluster IP or node port: too many conflicts; please try again";
 
 /// The result of inserting a new object.
 enum Inserted {

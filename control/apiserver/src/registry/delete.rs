@@ -69,7 +69,11 @@ impl Registry {
             }
             back_off(attempt).await;
         }
-        Err(Status::conflict(&write.cx.requested, name, "the object keeps changing; please try again"))
+        Err(Status::conflict(
+            &write.cx.requested,
+            name,
+            "too many conflicts while deleting the object; please try again",
+        ))
     }
 
     /// Deletes an object after a last change of it by rules of its own. The options' conditions are on the

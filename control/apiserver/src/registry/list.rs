@@ -86,7 +86,7 @@ impl Registry {
                     continue;
                 };
                 let object = Object::from_stored(&*self.strategy, key, &kv.value, kv.mod_revision.0)
-                    .map_err(|_| Status::internal(format!("the stored {key:?} cannot be read")))?;
+                    .map_err(|_| Status::internal(format!("failed to read the stored object {key:?}")))?;
                 if !request.selection.matches(&*self.strategy, &object) {
                     continue;
                 }

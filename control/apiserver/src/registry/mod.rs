@@ -115,7 +115,7 @@ impl Registry {
         let found = self.storage.range(request).await.map_err(|e| storage_status(&e))?;
         let Some(kv) = found.kvs.into_iter().next() else { return Ok(None) };
         let mut value: Value = serde_json::from_slice(&kv.value)
-            .map_err(|_| Status::internal(format!("the stored {name:?} cannot be read")))?;
+            .map_err(|_| Status::internal(format!("failed to read the stored object {name:?}")))?;
         let revision = kv.mod_revision.0;
         self.strategy.renew(&mut value);
         meta::set_resource_version(&mut value, revision);

@@ -221,7 +221,8 @@ impl Registry {
             }
             version => {
                 let path = FieldPath::new("metadata").child("resourceVersion");
-                let error = FieldError::invalid(&path, version, "must be the version that the server gave");
+                let error =
+                    FieldError::invalid(&path, version, "must be a resource version returned by the server");
                 Err(Status::invalid(&write.cx.requested, name, &[error]))
             }
         }

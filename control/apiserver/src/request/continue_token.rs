@@ -48,9 +48,7 @@ impl ContinueToken {
     pub(crate) fn expired(from: String, now: Timestamp) -> Status {
         let newest = Self { issued: now.as_second(), revision: None, from };
         Status::expired(
-            "The provided continue parameter is too old to display a consistent list result. Start a new list \
-             without it, or go on with the token in this answer: what was created, changed or deleted since \
-             the first part may then be missing or appear.",
+            "The provided continue parameter is too old to display a consistent list result. Start a new list without it, or continue with the token in this response: objects created, modified or deleted since the first page may then be missing or appear.",
         )
         .with_continue(newest.encode())
     }
@@ -69,7 +67,7 @@ impl ContinueToken {
             return Err(bad("incorrect encoded start resourceVersion (version meta.k8s.io/v1)"));
         }
         if wire.start.is_empty() || !wire.start.starts_with(prefix) {
-            return Err(bad("encoded start key is not of this list"));
+            return Err(bad("encoded start key does not belong to this list"));
         }
         let issued = wire.at.unwrap_or(now.as_second());
         if revision.is_some() && now.as_second().saturating_sub(issued) > LIFETIME {

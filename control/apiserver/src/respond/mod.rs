@@ -65,7 +65,7 @@ pub(crate) fn value_as(code: StatusCode, output: Output, value: &Value) -> Respo
     };
     match text {
         Some(text) => bytes(code, output.content_type(), text),
-        None => status(&Status::internal("the answer cannot be written")),
+        None => status(&Status::internal("failed to encode the response")),
     }
 }
 

@@ -71,7 +71,7 @@ async fn make(state: &ServerState, group: &str, plural: &str, objects: Vec<Value
                     && reconciled(&stored.to_value(None, stored.revision())).is_some()
                     && let Err(status) = registry.modify(write, &name, &change).await
                 {
-                    tracing::warn!(%status, "{plural}/{name} lacks defaults until the next start");
+                    tracing::warn!(%status, "failed to reconcile the defaults of {plural}/{name}; retrying at the next start");
                 }
                 return Ok(());
             }

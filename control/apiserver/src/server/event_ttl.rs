@@ -48,7 +48,7 @@ pub(super) async fn run(
             continue;
         }
         if let Err(error) = sweep(&*storage, Timestamp::now()).await {
-            tracing::debug!(%error, "old events could not be deleted yet");
+            tracing::debug!(%error, "failed to delete expired events; retrying");
         }
     }
 }

@@ -70,12 +70,15 @@ pub(super) async fn serve(
                 let (server, acceptor, shutdown) = (server.clone(), acceptor.clone(), shutdown.clone());
                 connections.spawn(async move {
                     if let Err(error) = connection(server, acceptor, (stream, peer), shutdown).await {
-                        tracing::debug!(%peer, error = &*error as &dyn std::error::Error, "a connection broke");
+                        tracing::debug!(%peer, error = &*error as &dyn std::error::Error, "API connection failed");
                     }
                 });
             }
             Err(error) => {
-                tracing::warn!(error = &error as &dyn std::error::Error, "cannot accept a connection");
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to accept an API connection"
+                );
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -84,7 +87,7 @@ pub(super) async fn serve(
     state.shutdown.cancel();
     connections.close();
     if timeout(DRAIN + ACCEPT_PAUSE, connections.wait()).await.is_err() {
-        tracing::warn!("some connections did not end in time");
+        tracing::warn!("timed out draining API connections");
     }
 }
 
@@ -95,7 +98,7 @@ async fn renew(pki: Arc<Pki>, shutdown: CancellationToken) {
             Ok(true) => tracing::info!("certificates were renewed"),
             Ok(false) => {}
             Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, "certificates cannot be renewed");
+                tracing::error!(error = &error as &dyn std::error::Error, "failed to renew certificates");
             }
         }
     }
@@ -129,8 +132,8 @@ async fn connection(
     tokio::select! {
         ended = settings(http2).serve(stream, service, Box::pin(shutdown.cancelled())) => return Ok(ended?),
         // Whatever is under way, watches too, ends with the connection.
-        why = revoked => tracing::info!(%remote, why, "a machine's connection is closed"),
-        () = drained => tracing::debug!(%remote, "a connection did not end in time"),
+        why = revoked => tracing::info!(%remote, why, "closing the connection of a machine whose certificate is no longer accepted"),
+        () = drained => tracing::debug!(%remote, "timed out draining an API connection"),
     }
     Ok(())
 }

@@ -52,16 +52,16 @@ pub const DEFAULT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The store cannot be read.
-    #[error("the store cannot be read")]
+    #[error("failed to reload the watch cache from the store")]
     Storage(#[from] StorageError),
     /// Keys or certificates cannot be used.
-    #[error("keys or certificates cannot be used")]
+    #[error("invalid keys or certificates")]
     Pki(#[from] PkiError),
     /// The key of service account tokens cannot be used.
-    #[error("the service account key cannot be used")]
+    #[error("invalid service account key")]
     TokenKey(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The audit log cannot be opened.
-    #[error("the audit log {path} cannot be opened")]
+    #[error("failed to open the audit log {path}")]
     Audit {
         /// The file.
         path: String,
@@ -70,7 +70,7 @@ pub enum ServerError {
         source: std::io::Error,
     },
     /// The audit policy cannot be used.
-    #[error("the audit policy {path} cannot be used: {why}")]
+    #[error("failed to load the audit policy {path}: {why}")]
     AuditPolicy {
         /// The file.
         path: String,
@@ -81,10 +81,10 @@ pub enum ServerError {
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
     /// The settings of the OpenID Connect issuer cannot be used.
-    #[error("the OIDC issuer cannot be used: {0}")]
+    #[error("invalid OIDC issuer configuration: {0}")]
     Oidc(String),
     /// What every cluster has could not be made.
-    #[error("the first objects cannot be made")]
+    #[error("failed to create the bootstrap objects")]
     Bootstrap(#[source] Box<Status>),
 }
 

@@ -66,7 +66,7 @@ fn converted(answer: &Value, uid: &str, wanted: &str, asked: &[Value]) -> Result
         let same = |names: &[&str]| walk(new, names) == walk(old, names);
         if text(new, "apiVersion") != wanted {
             let is = text(new, "apiVersion");
-            return Err(format!("invalid converted object at index {index}: it is of {is}, not of {wanted}"));
+            return Err(format!("invalid converted object at index {index}: expected {wanted}, got {is}"));
         }
         for names in [&["kind"][..], &["metadata", "name"], &["metadata", "namespace"], &["metadata", "uid"]]
         {

@@ -117,7 +117,7 @@ impl WebhookClient {
     }
 
     async fn post(&self, client: &Value, place: &Place, url: &str, review: &Value) -> Result<Value, String> {
-        let url: Uri = url.parse().map_err(|_| "the path is no part of a URL")?;
+        let url: Uri = url.parse().map_err(|_| "the webhook path is not a valid URL path")?;
         let request = Request::post(url.path_and_query().map_or("/", |path| path.as_str()))
             .header(HOST, format!("{}:{}", place.host, place.port))
             .header(CONTENT_TYPE, "application/json")
@@ -127,12 +127,12 @@ impl WebhookClient {
         let answer = self.send(client, &Proof::default(), request).await?;
         let status = answer.status();
         let body = Limited::new(answer.into_body(), LONGEST).collect().await;
-        let body = body.map_err(|error| format!("the answer breaks off: {error}"))?.to_bytes();
+        let body = body.map_err(|error| format!("failed to read the response body: {error}"))?.to_bytes();
         if !status.is_success() {
             let said: String = String::from_utf8_lossy(&body).trim().chars().take(200).collect();
-            return Err(format!("the webhook answered {status}: {said}"));
+            return Err(format!("the webhook responded with {status}: {said}"));
         }
-        serde_json::from_slice(&body).map_err(|error| format!("the answer is no JSON: {error}"))
+        serde_json::from_slice(&body).map_err(|error| format!("the response is not valid JSON: {error}"))
     }
 
     async fn connect(&self, place: &Place) -> Result<sampan_http::BoxedStream, String> {
@@ -154,7 +154,7 @@ impl WebhookClient {
         };
         let nodes = self.nodes.clone().ok_or("this server has no connection to nodes")?;
         let ports = get("pods", pod).await?.and_then(|pod| PodPorts::of(&pod, nodes));
-        let ports = ports.ok_or_else(|| format!("pod {pod:?} is gone"))?;
+        let ports = ports.ok_or_else(|| format!("pod {pod:?} not found"))?;
         Ok(Box::new(ports.connect(*port).await?))
     }
 }

@@ -46,7 +46,7 @@ fn verifier(
     trusts_anybody: bool,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<Bundle>, String> {
-    let unusable = |why: String| format!("the caBundle cannot be used: {why}");
+    let unusable = |why: String| format!("invalid caBundle: {why}");
     let mut roots = RootCertStore::empty();
     let mut own = Vec::new();
     match bundle.filter(|bundle| !bundle.is_empty()) {
@@ -58,7 +58,7 @@ fn verifier(
                 own.push(certificate);
             }
             if own.is_empty() {
-                return Err(unusable("there is no certificate in it".to_owned()));
+                return Err(unusable("no certificate found".to_owned()));
             }
         }
         None if trusts_anybody => {

@@ -109,7 +109,7 @@ pub(super) async fn mark(
         let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: value}}}));
         match api.patch(&name, &PatchParams::default(), &patch).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            marked => drop(marked.map_err(ControllerError::api(format!("marking service {name}")))?),
+            marked => drop(marked.map_err(ControllerError::api(format!("annotating service {name}")))?),
         }
     }
     Ok(())

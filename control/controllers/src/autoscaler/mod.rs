@@ -128,7 +128,7 @@ impl Target {
 fn rated(reading: Reading, is_empty: bool, history: &mut History) -> Result<Reading, String> {
     let Reading::Requests(pods) = reading else { return Ok(reading) };
     if pods.is_empty() && !is_empty {
-        return Err("no pod says how many requests it was given".to_owned());
+        return Err("no pod reported a request count".to_owned());
     }
     let now = Counted { at: Timestamp::now(), pods };
     let rate = requests::rate(history.counted.as_ref(), &now);
@@ -209,11 +209,11 @@ impl Controller {
             from_zero::mark(&self.client, &self.services, key, None).await?;
             return Ok(None);
         }
-        let pods = target.pod_labels().await.map_err(ControllerError::api("reading a target"))?;
+        let pods = target.pod_labels().await.map_err(ControllerError::api("reading the scale target"))?;
         from_zero::mark(&self.client, &self.services, key, Some(&pods)).await?;
         let service = from_zero::first_of(&waited_for, &self.services, &key.namespace, &pods);
         let Some(service) = service.filter(|_| target.size().wanted == 0) else { return Ok(None) };
-        let resize = Resize { replicas: 1, reason: format!("a request waits for service {service:?}") };
+        let resize = Resize { replicas: 1, reason: format!("a request is waiting for service {service:?}") };
         if self.resize(autoscaler, target, &resize).await.is_ok() {
             let (mut histories, now) = (self.histories.lock(), Timestamp::now());
             let history = histories.entry(key.clone()).or_default();
@@ -225,7 +225,7 @@ impl Controller {
 
     /// What an autoscaler is about; why it cannot be scaled.
     async fn target(&self, key: &ObjectKey, autoscaler: &HorizontalPodAutoscaler) -> Result<Target, String> {
-        let spec = autoscaler.spec.as_ref().ok_or("there is no spec")?;
+        let spec = autoscaler.spec.as_ref().ok_or("the HPA has no spec")?;
         let named = &spec.scale_target_ref;
         let api_version = named.api_version.as_deref().unwrap_or("v1");
         let kind = discovery::resource_of(&self.client, api_version, &named.kind).await;

@@ -90,7 +90,7 @@ impl Controller {
             }
             // Deleted: the informer will report it.
             Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
-            Err(error) => Err(ControllerError::api(format!("changing replica set {}", set.name))(error)),
+            Err(error) => Err(ControllerError::api(format!("updating replica set {}", set.name))(error)),
         }
     }
 

@@ -128,7 +128,7 @@ impl Controller {
         budget: &PodDisruptionBudget,
         status: &PodDisruptionBudgetStatus,
     ) -> Result<(), ControllerError> {
-        let doing = || ControllerError::api(format!("writing what budget {key} allows"));
+        let doing = || ControllerError::api(format!("writing the status of pod disruption budget {key}"));
         let api = Api::<PodDisruptionBudget>::namespaced(self.client.clone(), &key.namespace);
         let patch = Patch::Merge(patch(budget, status));
         match api.patch_status(&key.name, &PatchParams::default(), &patch).await {

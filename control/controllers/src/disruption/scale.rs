@@ -90,7 +90,7 @@ impl Scales {
         owner: &OwnerReference,
     ) -> Result<Result<Scale, String>, ControllerError> {
         let kind = discovery::resource_of(&self.client, &owner.api_version, &owner.kind).await;
-        let Some(kind) = kind.map_err(ControllerError::api("reading what is served"))? else {
+        let Some(kind) = kind.map_err(ControllerError::api("discovering API resources"))? else {
             return Ok(Err(format!(
                 "no matches for kind {:?} in version {:?}",
                 owner.kind, owner.api_version

@@ -53,9 +53,9 @@ pub(super) fn run(
             let api = Api::<CachedPod>::namespaced(client, &key.namespace);
             match api.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(Next::Wait),
-                result => result
-                    .map(|_| Next::Wait)
-                    .map_err(ControllerError::api(format!("removing the disruption mark of pod {key}"))),
+                result => result.map(|_| Next::Wait).map_err(ControllerError::api(format!(
+                    "clearing the DisruptionTarget condition of pod {key}"
+                ))),
             }
         }
     })

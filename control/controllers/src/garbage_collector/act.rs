@@ -103,7 +103,7 @@ impl Collector {
             .api(&kind, namespace)
             .get_metadata_opt(&owner.name)
             .await
-            .map_err(ControllerError::api(format!("looking for {} {}", owner.kind, owner.name)))?;
+            .map_err(ControllerError::api(format!("reading {} {}", owner.kind, owner.name)))?;
         match found.filter(|found| found.metadata.uid.as_deref() == Some(&*owner.uid)) {
             Some(found) => self.observe(&kind, &found.metadata),
             None => self.graph.lock().mark_absent(&object.uid, &owner.uid),
@@ -139,7 +139,7 @@ impl Collector {
     /// Changes owners or finalizers of an object as it is now.
     async fn edit(&self, object: &Object, change: impl Fn(&mut ObjectMeta)) -> Result<(), ControllerError> {
         let api = self.api(&object.kind, &object.namespace);
-        let doing = || format!("changing the metadata of {} {}", object.kind.kind, object.name);
+        let doing = || format!("updating the metadata of {} {}", object.kind.kind, object.name);
         for _ in 0..ATTEMPTS {
             let held = api.get_metadata_opt(&object.name).await.map_err(ControllerError::api(doing()))?;
             let Some(held) = held.filter(|held| held.metadata.uid.as_deref() == Some(&*object.uid)) else {

@@ -103,7 +103,7 @@ impl Collector {
         let served = match served(&self.client).await {
             Ok(served) => served,
             Err(error) => {
-                tracing::debug!(error = %chain(&error), "the API's kinds could not be read");
+                tracing::debug!(error = %chain(&error), "failed to discover API resources for garbage collection");
                 return;
             }
         };

@@ -213,7 +213,7 @@ impl Controller {
         {
             let api = Api::<Job>::namespaced(self.client.clone(), &job.namespace);
             let found = api.get_metadata_opt(&job.name).await;
-            let found = found.map_err(ControllerError::api(format!("looking for job {job}")))?;
+            let found = found.map_err(ControllerError::api(format!("reading job {job}")))?;
             if found.is_some_and(|found| found.metadata.uid.as_ref() == Some(&owner.uid)) {
                 return Ok(Next::Wait);
             }

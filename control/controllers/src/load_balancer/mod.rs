@@ -190,8 +190,9 @@ impl Readers {
         let key = ObjectKey::of(service);
         let patch = Patch::Merge(json!({"metadata": {"annotations": {BALANCER_NODE: node}}}));
         let patched = api.patch(&key.name, &PatchParams::default(), &patch).await;
-        settled(patched)
-            .map_err(ControllerError::api(format!("giving the address of service {key} to a node")))
+        settled(patched).map_err(ControllerError::api(format!(
+            "assigning the load balancer address of service {key} to a node"
+        )))
     }
 
     async fn ingress(&self, client: kube::Client, key: &ObjectKey) -> Result<(), ControllerError> {

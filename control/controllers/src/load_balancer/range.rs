@@ -65,7 +65,7 @@ impl FromStr for Addresses {
             bounds.filter(|(first, last)| first <= last && first.is_ipv4() == last.is_ipv4()).ok_or_else(
                 || {
                     format!(
-                        "{part:?} is no range of addresses such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28"
+                        "invalid address range {part:?}: expected a range such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28"
                     )
                 },
             )

@@ -133,7 +133,7 @@ impl Evictor {
         let mut outage = self.outage.lock();
         if lost_since(node).is_some_and(|since| is_outage(since, &nodes, window)) {
             if outage.is_none() {
-                tracing::warn!("so many nodes are lost at once that their pods are left where they are");
+                tracing::warn!("too many nodes are unreachable at once; their pods are not evicted");
             }
             *outage = Some(Instant::now());
         }

@@ -91,7 +91,7 @@ impl Judge {
         let left = self.heard.lock().time_left(name, self.grace, Instant::now());
         let changes = plan(&node, left.is_none(), Timestamp::now());
         if let Some(conditions) = &changes.conditions {
-            tracing::warn!(node = name, "a node has stopped reporting");
+            tracing::warn!(node = name, "a node has stopped sending heartbeats");
             self.write_conditions(name, &node, conditions).await?;
         }
         if let Some(taints) = &changes.taints {

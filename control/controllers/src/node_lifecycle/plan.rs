@@ -149,7 +149,7 @@ pub fn unready(pod: &CachedPod, now: Timestamp) -> Option<PodCondition> {
     Some(PodCondition {
         status: "False".to_owned(),
         reason: Some("NodeNotReady".to_owned()),
-        message: Some("the node does not say that it is ready".to_owned()),
+        message: Some("the node is not ready".to_owned()),
         last_transition_time: Some(Time(now)),
         ..ready.clone()
     })

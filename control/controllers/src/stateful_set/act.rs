@@ -147,7 +147,7 @@ fn found<K>(result: Result<K, kube::Error>, name: &str) -> Result<Option<K>, Con
     match result {
         Ok(object) => Ok(Some(object)),
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(None),
-        Err(error) => Err(ControllerError::api(format!("changing {name}"))(error)),
+        Err(error) => Err(ControllerError::api(format!("updating {name}"))(error)),
     }
 }
 

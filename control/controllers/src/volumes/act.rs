@@ -72,12 +72,12 @@ impl Actor {
                 let patch = json!({"spec": {"capacity": {"storage": to.to_string()}}});
                 let grown =
                     self.volumes().patch(&volume, &PatchParams::default(), &Patch::Merge(patch)).await;
-                unless_gone(grown).map_err(ControllerError::api(format!("growing volume {volume}")))?;
+                unless_gone(grown).map_err(ControllerError::api(format!("expanding volume {volume}")))?;
                 self.record_event(
                     claim,
                     EventType::Normal,
                     "VolumeResizeSuccessful",
-                    &format!("{volume} holds {to} now"),
+                    &format!("volume {volume} was expanded to {to}"),
                 );
                 Ok(())
             }
@@ -98,7 +98,7 @@ impl Actor {
         require(&mut patch, "uid", json!(claim.metadata.uid));
         let name = name(&claim.metadata);
         let changed = self.claims(claim).patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
-        unless_gone(changed).map(drop).map_err(ControllerError::api(format!("changing claim {name}")))
+        unless_gone(changed).map(drop).map_err(ControllerError::api(format!("updating claim {name}")))
     }
 
     async fn provision(
@@ -107,7 +107,7 @@ impl Actor {
         wanted: &PersistentVolume,
     ) -> Result<(), ControllerError> {
         let volume = name(&wanted.metadata);
-        let failed = || ControllerError::api(format!("making volume {volume}"));
+        let failed = || ControllerError::api(format!("creating volume {volume}"));
         let made = match self.volumes().create(&PostParams::default(), wanted).await {
             // It was made before, by this controller or by the one on another server.
             Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {
@@ -273,7 +273,7 @@ impl Actor {
         require(&mut patch, "resourceVersion", json!(volume.metadata.resource_version));
         let name = name(&volume.metadata);
         let changed = self.volumes().patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
-        unless_gone(changed).map(drop).map_err(ControllerError::api(format!("changing volume {name}")))
+        unless_gone(changed).map(drop).map_err(ControllerError::api(format!("updating volume {name}")))
     }
 
     async fn set_phase(&self, volume: &PersistentVolume, status: &Value) -> Result<(), ControllerError> {
@@ -319,7 +319,7 @@ impl Actor {
             tracing::info!(
                 node = folder.node,
                 path = folder.path,
-                "the node of a volume's folder is no longer in the cluster"
+                "the node of a volume's directory is no longer in the cluster"
             );
             return Ok(());
         }

@@ -152,7 +152,7 @@ fn of_class(seen: &Seen<'_>, class: &StorageClass, waits: bool) -> Vec<Action> {
             }
         },
         names::NO_PROVISIONER => {
-            let message = "no persistent volumes available for this claim, and its storage class makes none";
+            let message = "no persistent volumes available for this claim, and its storage class does not provision volumes";
             event(EventType::Normal, "FailedBinding", message)
         }
         other => {

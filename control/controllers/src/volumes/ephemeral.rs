@@ -63,7 +63,7 @@ pub(super) async fn work(actor: &Actor, readers: &Readers, queues: &Queues, shut
                     None => make(&actor, &pod, &claim).await?,
                     Some(found) if is_owned_by(&found, &pod.metadata) => {}
                     Some(_) => {
-                        let message = format!("claim \"{name}\" was not made for the pod");
+                        let message = format!("claim \"{name}\" was not created for the pod");
                         record_event(&actor, &pod, &message);
                     }
                 }
@@ -79,8 +79,8 @@ async fn make(actor: &Actor, pod: &CachedPod, claim: &PersistentVolumeClaim) -> 
     let api: Api<PersistentVolumeClaim> = Api::namespaced(actor.client.clone(), namespace);
     settled(api.create(&PostParams::default(), claim).await).map_err(|source| {
         let name = claim.metadata.name.as_deref().unwrap_or_default();
-        record_event(actor, pod, &format!("claim \"{name}\" was not made: {}", why(&source)));
-        ControllerError::Api { doing: format!("making claim {namespace}/{name}"), source }
+        record_event(actor, pod, &format!("failed to create claim \"{name}\": {}", why(&source)));
+        ControllerError::Api { doing: format!("creating claim {namespace}/{name}"), source }
     })
 }
 

@@ -58,11 +58,11 @@ pub(super) fn volume(
             found.ok_or_else(|| Refusal::Node(format!("node \"{name}\" not found")))?
         }
         None => least_used(class, nodes, volumes)
-            .ok_or_else(|| Refusal::Claim("no node is ready that has a place for folders".to_owned()))?,
+            .ok_or_else(|| Refusal::Claim("no ready node offers directories for claims".to_owned()))?,
     };
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let root =
-        place(node).ok_or_else(|| Refusal::Node(format!("node \"{name}\" offers no folders for claims")))?;
+    let root = place(node)
+        .ok_or_else(|| Refusal::Node(format!("node \"{name}\" offers no directories for claims")))?;
     Ok(build(claim, class, node, root))
 }
 
@@ -72,14 +72,14 @@ fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Refu
     let refuse = |why: &str| Err(Refusal::Claim(why.to_owned()));
     if access_modes(claim).iter().any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod")) {
         return refuse(
-            "a folder of a node is only there on that node: its access mode is ReadWriteOnce or ReadWriteOncePod",
+            "a node-local directory exists only on its node: the access mode must be ReadWriteOnce or ReadWriteOncePod",
         );
     }
     if spec.and_then(|spec| spec.volume_mode.as_deref()) == Some("Block") {
-        return refuse("a folder of a node is no raw device (volumeMode: Block)");
+        return refuse("a node-local directory cannot be a raw block device (volumeMode: Block)");
     }
     if spec.is_some_and(|spec| spec.selector.is_some()) {
-        return refuse("claim.spec.selector chooses among volumes that are there, and none fits");
+        return refuse("claim.spec.selector selects only among existing volumes, and none matches");
     }
     if let Some(name) = class.parameters.iter().flatten().next().map(|(name, _)| name) {
         return Err(Refusal::Claim(format!("the storage class has an unknown parameter \"{name}\"")));
@@ -209,7 +209,7 @@ mod tests {
         let class = class("local-path", names::LOCAL_PATH, "Immediate");
         for (spec, text) in [
             (json!({"accessModes": ["ReadWriteMany"]}), "ReadWriteOnce or ReadWriteOncePod"),
-            (json!({"volumeMode": "Block"}), "no raw device"),
+            (json!({"volumeMode": "Block"}), "cannot be a raw block device"),
             (json!({"selector": {}}), "claim.spec.selector"),
         ] {
             let refusal = volume(&claim(spec, json!({})), &class, None, &[node("n1")], &[]).unwrap_err();
@@ -219,6 +219,6 @@ mod tests {
         old.metadata.annotations = None;
         let refusal =
             volume(&claim(json!({}), json!({})), &class, Some("n1"), &[Arc::new(old)], &[]).unwrap_err();
-        assert_eq!(refusal, Refusal::Node("node \"n1\" offers no folders for claims".to_owned()));
+        assert_eq!(refusal, Refusal::Node("node \"n1\" offers no directories for claims".to_owned()));
     }
 }

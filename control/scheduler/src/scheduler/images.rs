@@ -51,7 +51,7 @@ impl Scheduler {
         sampan_util::spawn(async move {
             if let Err(error) = act::delete(client, &pod).await {
                 let (namespace, name) = names(&pod);
-                tracing::warn!(error = %chain(&error), "pod {namespace}/{name} stays where it cannot run");
+                tracing::warn!(error = %chain(&error), "failed to delete pod {namespace}/{name} from a node that cannot run its image");
             }
         });
     }

@@ -172,7 +172,7 @@ fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
                 precision.push(digit);
             }
         }
-        let item = items.next().ok_or_else(|| Fault::new("index out of range in a format"))?;
+        let item = items.next().ok_or_else(|| Fault::new("format argument index out of range"))?;
         let places = precision.parse().map_or(6, |places: u8| places.into());
         let shown = match (rest.next(), &item) {
             (Some('s'), item) => show(item),
@@ -185,7 +185,9 @@ fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
             (Some('o'), Val::Int(number)) => Some(format!("{number:o}")),
             _ => None,
         };
-        out.push_str(&shown.ok_or_else(|| Fault::new("a value does not fit its place in a format"))?);
+        out.push_str(
+            &shown.ok_or_else(|| Fault::new("format argument is not valid for its formatting clause"))?,
+        );
     }
     Ok(out)
 }

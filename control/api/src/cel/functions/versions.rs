@@ -13,7 +13,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
     };
     Ok(match (name, arguments) {
         ("semver", [Val::Text(text)]) => {
-            let parsed = parse(text).ok_or_else(|| Fault::new(format!("{text} is no semantic version")));
+            let parsed = parse(text).ok_or_else(|| Fault::new(format!("invalid semantic version: {text}")));
             Some(Val::Version(Rc::new(parsed?)))
         }
         ("isSemver", [Val::Text(text)]) => Some(Val::Bool(parse(text).is_some())),

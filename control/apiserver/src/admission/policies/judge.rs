@@ -136,7 +136,7 @@ pub(super) fn change(
         Mutation::Merge(_) => "an Object",
         Mutation::Patch(_) => "a list of JSONPatch",
     };
-    Ok(made.filter(fits).ok_or_else(|| format!("the expression does not make {wanted}")))
+    Ok(made.filter(fits).ok_or_else(|| format!("the expression must evaluate to {wanted}")))
 }
 
 #[cfg(test)]

@@ -64,9 +64,10 @@ pub(super) fn answer(webhook: &str, question: &Value, review: &Value) -> Result<
                 text(response, "patchType")
             ));
         }
-        let patch = STANDARD.decode(patch).map_err(|error| format!("the patch is not base64: {error}"))?;
-        let patch: Value =
-            serde_json::from_slice(&patch).map_err(|error| format!("the patch is no JSON: {error}"))?;
+        let patch =
+            STANDARD.decode(patch).map_err(|error| format!("the patch is not valid base64: {error}"))?;
+        let patch: Value = serde_json::from_slice(&patch)
+            .map_err(|error| format!("the patch is not valid JSON: {error}"))?;
         answer.patch =
             Some(patch).filter(|patch| patch.as_array().is_none_or(|operations| !operations.is_empty()));
     }

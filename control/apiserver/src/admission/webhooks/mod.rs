@@ -237,7 +237,7 @@ impl Webhooks {
                 answer.refusal.take().map_or(Ok(Some(answer)), Err)
             }
             Err(why) if text(webhook, "failurePolicy") == "Ignore" => {
-                tracing::warn!(webhook = name, why, "a webhook did not answer; the write goes on without it");
+                tracing::warn!(webhook = name, why, "failed to call admission webhook; failing open");
                 review.warnings.note(format!("failed-open.webhook.admission.k8s.io/{name}"), why);
                 Ok(None)
             }

@@ -92,11 +92,12 @@ impl Kms {
         let seed: [u8; SIZE] = rand::random();
         let encrypted = self.plugin.encrypt(&seed).await?;
         if encrypted.key_id != key_id {
-            return Err("it encrypts with another key than its status names".to_owned());
+            return Err("the key ID in the Encrypt response differs from the key ID in the Status response"
+                .to_owned());
         }
         // A plugin that may encrypt but not decrypt would otherwise be noticed only at the next start.
         if self.plugin.decrypt(encrypted.clone()).await? != seed {
-            return Err("it does not decrypt what it has encrypted".to_owned());
+            return Err("the Decrypt response does not match the data that was encrypted".to_owned());
         }
         self.seeds.write().insert(encrypted.clone(), seed.to_vec());
         *self.current.write() = Some(encrypted);

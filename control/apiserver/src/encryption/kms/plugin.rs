@@ -69,8 +69,8 @@ impl Plugin {
         let status: StatusResponse = self.call("/v2.KeyManagementService/Status", Payload::default()).await?;
         match (status.version.as_str(), status.healthz.as_str()) {
             ("v2" | "v2beta1", "ok") => Ok(status.key_id),
-            ("v2" | "v2beta1", health) => Err(format!("it reports {health:?}")),
-            (version, _) => Err(format!("it has the API version {version:?}, not v2")),
+            ("v2" | "v2beta1", health) => Err(format!("unhealthy status {health:?}")),
+            (version, _) => Err(format!("unsupported API version {version:?}: expected v2")),
         }
     }
 
@@ -78,7 +78,7 @@ impl Plugin {
         let request = Payload { data: seed.to_vec(), uid: uid(), ..Payload::default() };
         let seed: EncryptedSeed = self.call("/v2.KeyManagementService/Encrypt", request).await?;
         if [seed.ciphertext.len(), seed.key_id.len()].iter().any(|size| !(1..=MAX_FIELD).contains(size)) {
-            return Err(format!("its ciphertext and key ID must have 1 to {MAX_FIELD} bytes"));
+            return Err(format!("the ciphertext and key ID must have 1 to {MAX_FIELD} bytes"));
         }
         Ok(seed)
     }
@@ -105,7 +105,7 @@ impl Plugin {
                 .map(tonic::Response::into_inner)
                 .map_err(|status| format!("{:?}: {}", status.code(), status.message()))
         };
-        let late = |_| format!("it did not answer within {:?}", self.timeout);
+        let late = |_| format!("the request timed out after {:?}", self.timeout);
         tokio::time::timeout(self.timeout, Box::pin(call)).await.map_err(late)?
     }
 }

@@ -168,5 +168,5 @@ async fn a_silent_plugin_on_an_abstract_socket_times_out() {
     let _silent = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
     let kms = Kms::new(&format!("unix:///@{name}"), Duration::from_millis(50)).unwrap();
     let why = kms.refresh().await.unwrap_err();
-    assert!(why.ends_with("it did not answer within 50ms"), "{why}");
+    assert!(why.ends_with("the request timed out after 50ms"), "{why}");
 }

@@ -44,7 +44,7 @@ pub(super) const SERVICES: Plain = Plain {
         let asked = part(spec, "service").filter(|_| is_ours(object));
         let why = || {
             let (group, version) = (text(spec, "group"), text(spec, "version"));
-            format!("spec.service: is not asked; this server has {group}/{version} itself")
+            format!("spec.service: is ignored; this server serves {group}/{version} itself")
         };
         asked.map(|_| why()).into_iter().collect()
     },

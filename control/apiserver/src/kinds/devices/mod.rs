@@ -15,7 +15,9 @@ use crate::validation::view::{list, member, part, text};
 const STORED: Plain = Plain {
     warnings: |cx, _| {
         let kind = &cx.requested.kind;
-        vec![format!("{kind}: no driver for devices runs in this cluster; pods that claim devices wait")]
+        vec![format!(
+            "{kind}: no device driver (DRA) runs in this cluster; pods that claim devices stay pending"
+        )]
     },
     ..PLAIN
 };

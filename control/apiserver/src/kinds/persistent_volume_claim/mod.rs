@@ -60,7 +60,7 @@ fn warnings(object: &Value) -> Vec<String> {
     for field in ["dataSource", "dataSourceRef"] {
         if part(spec, field).is_some() {
             out.push(format!(
-                "spec.{field}: volumes are not filled from others; the claim gets an empty one"
+                "spec.{field}: populating a volume from a data source is not supported; the claim gets an empty volume"
             ));
         }
     }

@@ -25,7 +25,8 @@ pub struct LocalPod {
 /// # Errors
 /// What is wrong with it, each with its field.
 pub fn examine(mut written: Value) -> Result<LocalPod, Vec<String>> {
-    let resource = scheme::by_gvr("", "v1", "pods").ok_or_else(|| vec!["pods are not known".to_owned()])?;
+    let resource = scheme::by_gvr("", "v1", "pods")
+        .ok_or_else(|| vec!["the pods resource is not registered".to_owned()])?;
     if let Some(message) = schema::message(&resource.schema) {
         strict::conform(message, &mut written).map_err(|error| vec![error.to_string()])?;
     }

@@ -98,7 +98,7 @@ pub(super) const RANGES: Plain = Plain {
     warnings: |_, object| {
         let mut out = Vec::new();
         if ObjectMeta::of(object).name() != DEFAULT {
-            let why = "only WebAssembly pods reach services of further ranges; nodes route that of the cluster alone";
+            let why = "only WebAssembly pods can reach services in additional CIDRs; nodes route only the cluster's default service CIDR";
             out.push(format!("spec.cidrs: {why}"));
         }
         out

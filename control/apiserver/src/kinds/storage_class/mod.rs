@@ -47,11 +47,11 @@ impl Strategy for StorageClasses {
         let mut out = Vec::new();
         if !PROVISIONERS.contains(&provisioner) {
             out.push(format!(
-                "provisioner: {provisioner:?} is not part of sampan: its claims wait until a program of that name makes their volumes, and nodes mount hostPath and local volumes only"
+                "provisioner: {provisioner:?} is not part of sampan: its claims stay pending until an external provisioner of that name creates their volumes, and nodes mount hostPath and local volumes only"
             ));
         }
         if !list(object, "mountOptions").is_empty() {
-            out.push("mountOptions: have no effect on folders of nodes".to_owned());
+            out.push("mountOptions: have no effect on node-local directories".to_owned());
         }
         out
     }

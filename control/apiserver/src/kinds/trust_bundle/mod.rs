@@ -58,7 +58,7 @@ fn check_bundle(bundle: &str, path: &FieldPath, out: &mut Errors) {
     let mut refuse = |why: String| out.push(FieldError::invalid(path, "<value omitted>", why));
     let (mut seen, mut count) = (std::collections::BTreeSet::new(), 0);
     for (index, block) in Pem::iter_from_buffer(bundle.as_bytes()).enumerate() {
-        let Ok(block) = block else { return refuse(format!("entry {index} is no PEM block")) };
+        let Ok(block) = block else { return refuse(format!("entry {index} is not a PEM block")) };
         count += 1;
         if block.label != "CERTIFICATE" {
             refuse(format!("entry {index} has bad block type: {}", block.label));

@@ -86,7 +86,7 @@ pub(crate) fn warnings(spec: &Value) -> Vec<String> {
         })
         .collect();
     if !list(spec, "mountOptions").is_empty() {
-        out.push("spec.mountOptions: have no effect on folders of nodes".to_owned());
+        out.push("spec.mountOptions: have no effect on node-local directories".to_owned());
     }
     out
 }
