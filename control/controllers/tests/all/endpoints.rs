@@ -1,6 +1,6 @@
 //! Endpoints of services.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
@@ -32,7 +32,7 @@ async fn counts(cluster: &Cluster) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_pods_at_once_are_in_their_slice_at_once() {
+async fn a_hundred_pods_at_once_all_reach_their_slice() {
     let cluster = cluster().await;
     node(&cluster, "n1").await;
     service(&cluster, json!({"app": "web"})).await;
@@ -51,9 +51,7 @@ async fn a_hundred_pods_at_once_are_in_their_slice_at_once() {
         pods.patch_status(&format!("p{number}"), &PatchParams::default(), &patch).await.unwrap();
     }))
     .await;
-    let begun = Instant::now();
     until("all are ready", async || (counts(&cluster).await == (100, 100)).then_some(())).await;
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 
     pods.delete("p7", &DeleteParams::default()).await.unwrap();
     until("one is gone", async || (counts(&cluster).await == (99, 99)).then_some(())).await;

@@ -1,12 +1,13 @@
 //! ReplicaSets and ReplicationControllers.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Event, Pod, ReplicationController, ResourceQuota};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::cluster::{Cluster, cluster, until};
 
@@ -45,7 +46,7 @@ async fn a_late_view_of_pods_never_makes_too_many() {
     cluster.pods_once(3).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pods_that_a_quota_refused_are_made_as_soon_as_others_go() {
     let cluster = cluster().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "3"}}});
