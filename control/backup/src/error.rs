@@ -8,10 +8,10 @@ use sampan_store::{SnapshotFault, StorageError};
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The store gave no snapshot.
-    #[error("the store gave no snapshot")]
+    #[error("failed to get a snapshot from the store")]
     Store(#[source] StorageError),
     /// Where the snapshot came from, it ended with an error.
-    #[error("the snapshot could not be read")]
+    #[error("failed to read the snapshot")]
     Incoming(#[source] io::Error),
     /// A setting or a name cannot be used.
     #[error("{why}")]
@@ -20,7 +20,7 @@ pub enum BackupError {
         why: String,
     },
     /// There is a file or an object of that name, and it was not to be replaced.
-    #[error("{at} exists already")]
+    #[error("{at} already exists")]
     Exists {
         /// Path or address.
         at: String,
@@ -61,7 +61,7 @@ pub enum BackupError {
         why: String,
     },
     /// It is of a later program.
-    #[error("the backup has format {format}; this program knows up to {known}")]
+    #[error("the backup has format {format}; this program supports formats up to {known}")]
     Newer {
         /// Its format.
         format: u16,
@@ -69,16 +69,16 @@ pub enum BackupError {
         known: u16,
     },
     /// It is sealed, and no passphrase was given.
-    #[error("the backup is sealed; its passphrase is needed")]
+    #[error("the backup is encrypted; its passphrase is needed")]
     PassphraseNeeded,
     /// It is sealed with another passphrase.
     #[error("the passphrase is wrong")]
     PassphraseWrong,
     /// A passphrase was given, so that a sealed backup was expected, but this one is not.
-    #[error("the backup is not sealed, but a passphrase was given")]
+    #[error("the backup is not encrypted, but a passphrase was given")]
     NotSealed,
     /// The system lacks what sealing needs.
-    #[error("sealing failed: {why}")]
+    #[error("failed to encrypt the backup: {why}")]
     Sealing {
         /// What is lacking.
         why: String,

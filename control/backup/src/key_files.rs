@@ -40,7 +40,7 @@ impl KeyFiles {
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, BackupError> {
-        let strange = || BackupError::unsound("the keys within make no sense");
+        let strange = || BackupError::unsound("its key files are invalid");
         let map: BTreeMap<String, String> = serde_json::from_slice(bytes).map_err(|_| strange())?;
         if map.keys().all(|name| is_plain(name)) { Ok(Self::new(map)) } else { Err(strange()) }
     }

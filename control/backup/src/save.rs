@@ -151,7 +151,7 @@ fn private(options: &SaveOptions) -> Result<Option<Vec<u8>>, BackupError> {
         (None, _) => Ok(None),
         (Some(files), Some(_)) => files.to_bytes().map(Some),
         (Some(_), None) => Err(BackupError::setting(
-            "the cluster's keys are only carried by a sealed backup: give a passphrase",
+            "the cluster's keys are only included in an encrypted backup: give a passphrase",
         )),
     }
 }

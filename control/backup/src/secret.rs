@@ -116,7 +116,7 @@ impl Derivation {
 
     /// The key of the passphrase that this was begun with; refuses another one.
     pub(crate) async fn repeat(&self, passphrase: &Passphrase) -> Result<SealingKey, BackupError> {
-        let strange = || BackupError::unsound("it asks for a key derivation that this program does not do");
+        let strange = || BackupError::unsound("it uses an unsupported key derivation");
         let Cost { memory_kib, passes } = self.cost;
         if self.function != FUNCTION || memory_kib > Cost::MOST.memory_kib || passes > Cost::MOST.passes {
             return Err(strange());
@@ -153,9 +153,8 @@ async fn derive(passphrase: Secret, cost: Cost, salt: Vec<u8>) -> Result<(Sealin
 
 /// Fills `out` with random bytes of the system.
 pub(crate) fn random(out: &mut [u8]) -> Result<(), BackupError> {
-    getrandom::fill(out).map_err(|error| BackupError::Sealing {
-        why: format!("the system provides no random numbers: {error}"),
-    })
+    getrandom::fill(out)
+        .map_err(|error| BackupError::Sealing { why: format!("failed to read random bytes: {error}") })
 }
 
 #[cfg(test)]

@@ -116,9 +116,7 @@ impl S3Text {
     fn bucket(&self, environment: Environment<'_>) -> Result<Option<Bucket>, BackupError> {
         let Some(bucket) = &self.bucket else {
             return match self.given() {
-                Some(flag) => {
-                    Err(BackupError::setting(format!("{flag} means nothing without --snapshot-s3-bucket")))
-                }
+                Some(flag) => Err(BackupError::setting(format!("{flag} requires --snapshot-s3-bucket"))),
                 None => Ok(None),
             };
         };
@@ -258,10 +256,10 @@ mod tests {
         let with_s3 = |s3| SettingsText { s3, ..SettingsText::default() };
         let schedule = |text: &str| SettingsText { schedule: Some(text.into()), ..SettingsText::default() };
         let table = [
-            (schedule("often"), "--snapshot-schedule: \"often\" is not a schedule: "),
+            (schedule("often"), "--snapshot-schedule: invalid schedule \"often\": "),
             (
                 SettingsText { retention: Some("0".into()), ..SettingsText::default() },
-                "--snapshot-retention: \"0\" is not",
+                "--snapshot-retention: invalid number of backups to keep \"0\"",
             ),
             (
                 SettingsText { passphrase_file: Some("/nowhere/p".into()), ..SettingsText::default() },
@@ -269,7 +267,7 @@ mod tests {
             ),
             (
                 with_s3(S3Text { bucket: None, ..s3() }),
-                "--snapshot-s3-endpoint means nothing without --snapshot-s3-bucket",
+                "--snapshot-s3-endpoint requires --snapshot-s3-bucket",
             ),
             (
                 with_s3(S3Text { access_key: None, ..s3() }),

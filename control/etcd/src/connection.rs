@@ -58,7 +58,7 @@ pub(crate) async fn serve(stream: Stream, dispatch: Dispatch, stop: Cancellation
         Poll::Pending
     }));
     if let Err(error) = ended.await {
-        tracing::debug!(%error, "a connection of the etcd API broke");
+        tracing::debug!(%error, "an etcd API connection failed");
     }
 }
 

@@ -207,5 +207,5 @@ pub(crate) fn delete_answer(
 
 /// The error where the store's answer does not fit the request.
 pub(crate) fn unexpected() -> Status {
-    Status::internal("etcdserver: the store's answer does not fit the request")
+    Status::internal("etcdserver: the store's response does not match the request")
 }

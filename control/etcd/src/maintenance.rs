@@ -41,7 +41,7 @@ impl Maintenance for MaintenanceService {
     /// There are no alarms: on a full disk writers get an error, until there is space again.
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         if request.get_ref().action() == AlarmAction::Activate {
-            return Err(status::unsupported("raising an alarm", "there are none"));
+            return Err(status::unsupported("raising an alarm", "it has no alarms"));
         }
         let header = Some(self.context.header_now());
         Ok(Response::new(AlarmResponse { header, alarms: Vec::new() }))

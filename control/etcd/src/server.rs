@@ -166,7 +166,7 @@ async fn accept(
             match secured {
                 Ok(Ok(stream)) => connection::serve(stream, dispatch, stop).await,
                 Ok(Err(why)) => tracing::info!(%peer, %why, "a client of the etcd API was refused"),
-                Err(_) => tracing::info!(%peer, "a client of the etcd API took too long for its handshake"),
+                Err(_) => tracing::info!(%peer, "the TLS handshake of an etcd API client timed out"),
             }
         });
     }
@@ -181,7 +181,7 @@ async fn secure(tcp: TcpStream, security: Security) -> Result<Stream, String> {
             let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await;
             let tls = tls.map_err(|error| error.to_string())?;
             let (_, session) = tls.get_ref();
-            admit(session.peer_certificates().ok_or("it showed no certificate")?)?;
+            admit(session.peer_certificates().ok_or("the client presented no certificate")?)?;
             Ok(Stream::Tls(Box::new(tls)))
         }
     }

@@ -53,7 +53,7 @@ pub struct DbSize {
 #[derive(Debug, thiserror::Error)]
 pub enum ViewError {
     /// Only the leader can do this.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// There is no such voting member.
     #[error("no such member")]

@@ -240,7 +240,9 @@ impl Gateway {
             Purpose::Control => {
                 sampan_util::spawn(control::send_servers(stream, self.shared.servers.view()));
             }
-            purpose => tracing::debug!(%purpose, "a node opened a stream that is not for servers"),
+            purpose => {
+                tracing::debug!(%purpose, "a node opened a stream of a kind that servers do not accept")
+            }
         }
     }
 

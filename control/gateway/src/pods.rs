@@ -36,10 +36,10 @@ impl Gateway {
                     self.enter_line(&from);
                     Ok(())
                 }
-                None => Err(Fault::new(Kind::Unsupported, "a server does not do this")),
+                None => Err(Fault::new(Kind::Unsupported, "this request is not supported by a server")),
             },
             Ask::Kubelet { .. } if from.peer().role != Role::Server => {
-                Err(Fault::new(Kind::Forbidden, "kubelets are asked by servers only"))
+                Err(Fault::new(Kind::Forbidden, "only servers may send requests to kubelets"))
             }
             Ask::Server => match self.dial_api().await {
                 Ok(api) => {
@@ -50,9 +50,10 @@ impl Gateway {
                 }
                 Err(fault) => Err(fault),
             },
-            ask if !ask.may_come_from(from.peer()) => {
-                Err(Fault::new(Kind::Forbidden, format!("{} speaks for another node", from.peer())))
-            }
+            ask if !ask.may_come_from(from.peer()) => Err(Fault::new(
+                Kind::Forbidden,
+                format!("{} may not send requests for another node", from.peer()),
+            )),
             Ask::Tcp { node, .. }
             | Ask::Udp { node, .. }
             | Ask::Kubelet { node }

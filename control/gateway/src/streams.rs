@@ -203,9 +203,9 @@ pub async fn ask(connection: &Connection, ask: &Ask) -> Result<Stream, Fault> {
         let stream = connection.open(Purpose::Pod).await.map_err(|error| lost(&error))?;
         ask_on(stream, ask).await
     };
-    timeout(DIAL_TIMEOUT, opening)
-        .await
-        .unwrap_or_else(|_| Err(Fault::new(Kind::TimedOut, format!("{} does not answer", connection.peer()))))
+    timeout(DIAL_TIMEOUT, opening).await.unwrap_or_else(|_| {
+        Err(Fault::new(Kind::TimedOut, format!("{} does not respond", connection.peer())))
+    })
 }
 
 /// Asks on a stream that was just opened.
@@ -220,7 +220,7 @@ pub async fn ask_on(mut stream: Stream, ask: &Ask) -> Result<Stream, Fault> {
     match frame::read(&mut stream, LIMIT).await.map_err(lost)? {
         Some(Answer::Done) => Ok(stream),
         Some(Answer::Failed(fault)) => Err(fault),
-        None => Err(Fault::new(Kind::NotHere, "the stream ended before an answer")),
+        None => Err(Fault::new(Kind::NotHere, "the stream ended before a response")),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::TokenError;
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The server's address is invalid.
-    #[error("{0:?} is not the address of a server; it is https://HOST:6443")]
+    #[error("invalid server address {0:?}: expected https://HOST:6443")]
     Address(String),
     /// The token is invalid.
     #[error(transparent)]
@@ -40,7 +40,7 @@ pub enum JoinError {
     },
     /// The server showed a certificate that the cluster's authorities did not sign.
     #[error(
-        "{server} does not prove to be a server of this cluster; check the address, or what stands between"
+        "failed to verify that {server} is a server of this cluster; check the address, and any proxy in between"
     )]
     NotProven {
         /// The server.
@@ -58,7 +58,7 @@ pub enum JoinError {
         message: String,
     },
     /// The server's answer is not what it should be.
-    #[error("{server} answered what cannot be understood: {what}")]
+    #[error("invalid response from {server}: {what}")]
     Answer {
         /// The server.
         server: String,
@@ -95,13 +95,13 @@ pub enum JoinError {
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// TLS could not be set up.
-    #[error("TLS cannot be set up")]
+    #[error("failed to set up TLS")]
     Tls(#[from] rustls::Error),
     /// A kubeconfig lacks something.
     #[error("the kubeconfig {0}")]
     Kubeconfig(String),
     /// The store did not answer.
-    #[error("the store does not answer")]
+    #[error("the store does not respond")]
     Storage(#[from] sampan_store::StorageError),
 }
 

@@ -47,7 +47,7 @@ impl fmt::Debug for KeyId {
 
 /// A text is not 64 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key's id has 64 hexadecimal digits")]
+#[error("invalid key ID: expected 64 hexadecimal digits")]
 pub struct KeyIdError;
 
 impl FromStr for KeyId {

@@ -53,7 +53,7 @@ pub enum MembershipError {
     #[error("{0}")]
     TooOld(String),
     /// There is no leader now, or it cannot be reached.
-    #[error("the members cannot agree now: {0}")]
+    #[error("the members cannot reach consensus now: {0}")]
     Unavailable(String),
 }
 

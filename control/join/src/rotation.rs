@@ -52,21 +52,21 @@ pub enum Phase {
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Settled => f.write_str("no change of authorities is under way"),
+            Self::Settled => f.write_str("no CA rotation is in progress"),
             Self::HandingOut(missing) if missing.is_empty() => {
-                f.write_str("new authorities were handed out to everyone, and sign next")
+                f.write_str("the new CAs were distributed to all machines, and start signing next")
             }
             Self::HandingOut(missing) => {
                 write!(
                     f,
-                    "new authorities are handed out; machines fetch them within an hour, and these have not yet: {}; \
-                     start them, or remove those that are gone with 'sampan member remove NAME' (servers) or 'kubectl \
-                     delete node NAME'",
+                    "the new CAs are being distributed; machines fetch them within an hour, and these have \
+                     not yet: {}; start them, or remove those that are gone with 'sampan member remove \
+                     NAME' (servers) or 'kubectl delete node NAME'",
                     missing.join(", ")
                 )
             }
             Self::Renewing(until) => {
-                write!(f, "new authorities sign; the old ones are trusted until {until}")
+                write!(f, "the new CAs are signing; the old ones are trusted until {until}")
             }
         }
     }

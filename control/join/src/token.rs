@@ -60,10 +60,10 @@ pub enum TokenError {
     )]
     Form,
     /// The role is neither of the two.
-    #[error("{0:?} is no role of a token; there are server and agent")]
+    #[error("invalid role {0:?}: expected server or agent")]
     Role(String),
     /// The system gives no random numbers.
-    #[error("the system gives no random numbers")]
+    #[error("failed to read random bytes")]
     Random,
 }
 

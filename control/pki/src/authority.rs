@@ -81,7 +81,9 @@ impl Authority {
         let bad = |source| PkiError::Certificate { what: what.to_owned(), source };
         let key = KeyPair::from_pem(&identity.key_pem).map_err(bad)?;
         if !fits(&identity.certificate_pem, &key)? {
-            return Err(PkiError::Unusable { what: format!("{what}: the key does not fit the certificate") });
+            return Err(PkiError::Unusable {
+                what: format!("{what}: the key does not match the certificate"),
+            });
         }
         let issuer = Issuer::from_ca_cert_pem(&identity.certificate_pem, key).map_err(bad)?;
         Ok(Self { certificate_pem: identity.certificate_pem, key_pem: identity.key_pem, issuer })
@@ -187,13 +189,13 @@ fn validity(params: &mut CertificateParams, now: Timestamp, life: SignedDuration
 /// The first certificate of a PEM text.
 pub(crate) fn certificate_der(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
     CertificateDer::from_pem_slice(pem.as_bytes())
-        .map_err(|e| PkiError::Unusable { what: format!("a certificate does not parse: {e}") })
+        .map_err(|e| PkiError::Unusable { what: format!("failed to parse a certificate: {e}") })
 }
 
 /// A parsed certificate.
 pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, PkiError> {
     let (_, certificate) = X509Certificate::from_der(der)
-        .map_err(|e| PkiError::Unusable { what: format!("a certificate does not parse: {e}") })?;
+        .map_err(|e| PkiError::Unusable { what: format!("failed to parse a certificate: {e}") })?;
     Ok(certificate)
 }
 

@@ -20,7 +20,7 @@ impl FrontProxy {
 
     /// Loads an existing authority.
     pub fn open(identity: Identity) -> Result<Self, PkiError> {
-        Authority::from_identity("the front proxy's authority", identity).map(Self)
+        Authority::from_identity("the front proxy CA", identity).map(Self)
     }
 
     /// The authority's certificate and key.

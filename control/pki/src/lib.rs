@@ -254,8 +254,8 @@ impl Pki {
         let bad = |source| PkiError::Certificate { what: "the certificate request".to_owned(), source };
         let key = rcgen::CertificateSigningRequestParams::from_pem(request).map_err(bad)?.public_key;
         let refuse = |why: &str| PkiError::Unusable { what: why.to_owned() };
-        let (user, groups) =
-            subject::requested(request).ok_or_else(|| refuse("the request names no user (CN)"))?;
+        let (user, groups) = subject::requested(request)
+            .ok_or_else(|| refuse("the certificate request names no user (CN)"))?;
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         if groups.contains(&groups::MASTERS) {
             return Err(refuse("certificates of system:masters are not signed on request"));

@@ -68,7 +68,7 @@ pub struct Succession {
 
 impl Succession {
     fn sign(elder: &Root, younger_pem: &str) -> Result<Self, PkiError> {
-        let bad = |source| PkiError::Certificate { what: "an authority's key".to_owned(), source };
+        let bad = |source| PkiError::Certificate { what: "a CA key".to_owned(), source };
         let key = rcgen::KeyPair::from_pem(&elder.key_pem).map_err(bad)?;
         let signature = key.sign(&message(&certificate_der(younger_pem)?)).map_err(bad)?;
         Ok(Self {
@@ -239,9 +239,7 @@ fn signing<'a>(roots: &'a [Root], kind: &str) -> Result<&'a Root, PkiError> {
     let mut signers = roots.iter().filter(|root| root.stage == Stage::Signing);
     match (signers.next(), signers.next()) {
         (Some(signer), None) => Ok(signer),
-        _ => {
-            Err(PkiError::Unusable { what: format!("there is not exactly one {kind} authority that signs") })
-        }
+        _ => Err(PkiError::Unusable { what: format!("expected exactly one signing {kind} CA") }),
     }
 }
 

@@ -145,7 +145,7 @@ impl ResolvesServerCert for ReloadableCertificate {
 fn certified(identity: &Identity) -> Result<Arc<CertifiedKey>, PkiError> {
     let certificate = authority::certificate_der(&identity.certificate_pem)?;
     let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
-        .map_err(|e| PkiError::Unusable { what: format!("the serving key does not parse: {e}") })?;
+        .map_err(|e| PkiError::Unusable { what: format!("failed to parse the serving key: {e}") })?;
     let key = rustls::crypto::ring::sign::any_ecdsa_type(&key)?;
     Ok(Arc::new(CertifiedKey::new(vec![certificate], key)))
 }

@@ -169,7 +169,7 @@ fn second(time: i64) -> UnixTime {
 fn verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(roots_pem.as_bytes()) {
-        let root = root.map_err(|e| PkiError::Unusable { what: format!("a client authority: {e}") })?;
+        let root = root.map_err(|e| PkiError::Unusable { what: format!("invalid client CA: {e}") })?;
         roots.add(root)?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -177,7 +177,7 @@ fn verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
         .allow_unauthenticated()
         .build()
         .map(|verifier| verifier as Arc<dyn ClientCertVerifier>)
-        .map_err(|e| PkiError::Unusable { what: format!("the client authority: {e}") })
+        .map_err(|e| PkiError::Unusable { what: format!("invalid client CA: {e}") })
 }
 
 #[cfg(test)]

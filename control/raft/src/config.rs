@@ -61,7 +61,7 @@ pub enum OpenError {
     Store(#[from] sampan_store::OpenError),
     /// The data directory belongs to another member.
     #[error(
-        "data directory {dir} is that of member {found:016x} of cluster {cluster}; this is member {id:016x}"
+        "data directory {dir} belongs to member {found:016x} of cluster {cluster}; this is member {id:016x}"
     )]
     Foreign {
         /// The directory.
@@ -82,7 +82,7 @@ pub enum OpenError {
         why: String,
     },
     /// Consensus could not start.
-    #[error("consensus could not start: {why}")]
+    #[error("failed to start Raft: {why}")]
     Start {
         /// Why.
         why: String,

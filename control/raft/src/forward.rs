@@ -136,7 +136,7 @@ impl Forwarder {
             Lost::Unsent(error.to_string())
         };
         let member = self.directory.member(leader);
-        let member = member.ok_or_else(|| Lost::Unsent("the leader's record is not known".into()))?;
+        let member = member.ok_or_else(|| Lost::Unsent("the leader's member record is not known".into()))?;
         let within = OPEN_WITHIN.min(deadline.saturating_duration_since(Instant::now()));
         let link = tokio::select! {
             biased;
@@ -215,7 +215,7 @@ pub(crate) async fn txn(core: &Core, txn: Txn) -> Result<TxnResponse, StorageErr
         Ok(done) => done,
         Err(lost) => {
             let in_doubt = sent.load(Ordering::Relaxed);
-            let doubt = if in_doubt { "; this write may take place still" } else { "" };
+            let doubt = if in_doubt { "; this write may still take effect" } else { "" };
             Err(StorageError::NoQuorum { why: format!("{lost}{doubt}"), in_doubt })
         }
     }
@@ -313,7 +313,7 @@ pub(crate) async fn admin(core: &Core, admin: Admin, deadline: Instant) -> Resul
     let (ask, sent) = (Ask::Admin(admin), AtomicBool::new(false));
     let answer = quorum::needed(core, ask_leader(core, &ask, deadline, &sent)).await;
     let answer = answer.map_err(|lost| {
-        let doubt = if sent.load(Ordering::Relaxed) { "; it may take place still" } else { "" };
+        let doubt = if sent.load(Ordering::Relaxed) { "; the change may still take effect" } else { "" };
         unavailable(format!("{lost}{doubt}"))
     })?;
     match answer.map_err(|error| unavailable(error.to_string()))? {
@@ -385,5 +385,5 @@ fn unknown(why: &str) -> StorageError {
 }
 
 fn unexpected() -> StorageError {
-    StorageError::Unavailable { why: "the leader's answer does not match the request".into() }
+    StorageError::Unavailable { why: "the leader's response does not match the request".into() }
 }

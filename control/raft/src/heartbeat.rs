@@ -83,7 +83,7 @@ async fn exchange(
         None => None,
     };
     let link = sent.0.take();
-    let answer = answer.ok_or_else(|| PeerError::broken(ends.target, "it ended without an answer"))?;
+    let answer = answer.ok_or_else(|| PeerError::broken(ends.target, "it ended without a response"))?;
     *idle = link;
     Ok(answer)
 }

@@ -97,8 +97,8 @@ fn decide(group: Level, own: Level, others: &[Asked]) -> Decision {
 
 fn behind(asked: &Asked) -> String {
     match asked.understands {
-        Some(level) => format!("{} understands {level}", asked.member.name),
-        None => format!("{} does not answer", asked.member.name),
+        Some(level) => format!("{} supports {level}", asked.member.name),
+        None => format!("{} does not respond", asked.member.name),
     }
 }
 
@@ -165,16 +165,16 @@ async fn look(core: &Core, said: &mut Option<String>) {
         Decision::Raise(level) => {
             match core.write(Command::Level { level: level.number() }).await {
                 Ok(_) => {
-                    tracing::info!(%level, "the group is at this level now; no older member can be part of it")
+                    tracing::info!(%level, "the cluster's level was raised; older members can no longer join")
                 }
                 // It is tried again, here or by the next leader.
                 Err(LocalError::NotLeader { .. }) => {}
-                Err(error) => tracing::debug!(?error, "the group's level did not go up"),
+                Err(error) => tracing::debug!(?error, "failed to raise the cluster's level"),
             }
         }
         Decision::Held(by) => {
             if said.as_ref() != Some(&by) {
-                tracing::info!(level = %group, by, "the group stays at this level");
+                tracing::info!(level = %group, by, "the cluster's level cannot be raised yet");
                 *said = Some(by);
             }
         }
@@ -203,7 +203,7 @@ pub(crate) async fn check_newcomer(core: &Core, member: &Member) -> Result<(), M
 /// The message about a member that is too old.
 pub(crate) fn too_old(name: &str, understands: Level, group: Level) -> String {
     format!(
-        "{name} is too old for this cluster: it understands level {understands}, and the cluster is at level {group}"
+        "{name} is too old for this cluster: it supports level {understands}, and the cluster is at level {group}"
     )
 }
 
@@ -231,11 +231,11 @@ mod tests {
             (1, 4, &[level(2), level(3)], raise(2)),
             (1, 4, &[level(4), level(3)], raise(3)),
             (2, 4, &[level(4), level(3)], raise(3)),
-            (1, 2, &[level(1), level(2)], held("s2 understands 1 (0.2)")),
-            (1, 2, &[level(2), None], held("s3 does not answer")),
-            (2, 3, &[level(1), level(3)], held("s2 understands 1 (0.2)")),
+            (1, 2, &[level(1), level(2)], held("s2 supports 1 (0.2)")),
+            (1, 2, &[level(2), None], held("s3 does not respond")),
+            (2, 3, &[level(1), level(3)], held("s2 supports 1 (0.2)")),
             (1, 1, &[level(2), level(2)], held("")),
-            (2, 2, &[level(2)], held("s2 understands 2 (0.3)")),
+            (2, 2, &[level(2)], held("s2 supports 2 (0.3)")),
         ];
         for (group, own, others, expected) in table {
             let (group, own) = (Level::of_number(group), Level::of_number(own));

@@ -187,7 +187,7 @@ impl Log {
         }
         let thread = self.shared.thread.lock().take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the log's thread panicked");
+            tracing::error!("the Raft log's thread panicked");
         }
     }
 
@@ -247,7 +247,7 @@ struct Durability {
 
 impl DurableLog for Durability {
     fn make_durable(&self, _upto: LogId) -> Result<(), StorageError> {
-        let closed = || StorageError::Unavailable { why: "the log was closed".into() };
+        let closed = || StorageError::Unavailable { why: "the Raft log was closed".into() };
         let log = self.log.upgrade().ok_or_else(closed)?;
         let (done, written) = std::sync::mpsc::channel();
         log.send(Job::Flush { done: Done::Thread(done) });
@@ -265,7 +265,7 @@ pub(crate) fn no_space(error: &io::Error) -> bool {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("the log was closed")
+    io::Error::other("the Raft log was closed")
 }
 
 fn vote_from(vote: wal::Vote) -> Vote {

@@ -141,7 +141,7 @@ pub(crate) async fn finish(core: Arc<Core>) {
     let unfinished = async {
         while forward::leader(&core) == Some(core.id) && View::of(&core).joint {
             if let Err(error) = settle(&core).await {
-                tracing::debug!(?error, "a change of the members is not finished yet");
+                tracing::debug!(?error, "a membership change is not finished yet");
             }
             tokio::time::sleep(SILENT / 20).await;
         }
@@ -211,7 +211,7 @@ async fn decide(
 }
 
 async fn propose(core: &Core, step: Step, leaving: Leaving) -> Result<(), Trouble> {
-    tracing::info!(%step, "the members change");
+    tracing::info!(%step, "changing the membership");
     let stay = matches!(leaving, Leaving::None);
     let raft = core.raft.clone();
     // openraft takes two steps, the second of which must not be left out because the caller has stopped waiting:
@@ -227,7 +227,10 @@ async fn propose(core: &Core, step: Step, leaving: Leaving) -> Result<(), Troubl
             return Err(MembershipError::Unavailable { why: "this member is stopping".into() }.into());
         }
         Err(_) => {
-            let why = format!("not decided in {} s; it may still be", DECIDE_WITHIN.as_secs());
+            let why = format!(
+                "the membership change was not committed in {} s; it may still be",
+                DECIDE_WITHIN.as_secs()
+            );
             return Err(MembershipError::Unavailable { why }.into());
         }
     };
@@ -279,7 +282,7 @@ async fn wait_caught_up(core: &Core, id: MemberId) -> Result<(), Trouble> {
             Ok(()) if id == view.me || matched >= goal => return Ok(()),
             Ok(()) => MembershipError::NotCaughtUp {
                 name: view.name(id),
-                lag: format!("{} entries of the log", goal - matched),
+                lag: format!("{} log entries", goal - matched),
             },
             Err(behind) => behind,
         };
@@ -292,7 +295,7 @@ async fn wait_caught_up(core: &Core, id: MemberId) -> Result<(), Trouble> {
         // Metrics do not change while time passes without an answer: look again anyway.
         let until = deadline.min(Instant::now() + SILENT / 2);
         if let Ok(Err(_)) = timeout_at(until, metrics.changed()).await {
-            return Err(MembershipError::Unavailable { why: "this member has ended".into() }.into());
+            return Err(MembershipError::Unavailable { why: "this member has stopped".into() }.into());
         }
     }
 }
@@ -311,9 +314,9 @@ async fn transfer(core: &Core, to: Option<MemberId>) -> Result<(), Trouble> {
         }
     };
     let name = View::of(core).name(to);
-    timeout(TRANSFER_WITHIN, taken_over)
-        .await
-        .map_err(|_| unavailable(format!("{name} has not taken over in {} s", TRANSFER_WITHIN.as_secs())))
+    timeout(TRANSFER_WITHIN, taken_over).await.map_err(|_| {
+        unavailable(format!("{name} did not take over leadership in {} s", TRANSFER_WITHIN.as_secs()))
+    })
 }
 
 /// Before this member stops: hands leadership to another member, if there is one.
@@ -322,9 +325,9 @@ pub(crate) async fn hand_over(core: &Core) {
         return;
     }
     match transfer(core, None).await {
-        Ok(()) => tracing::info!("another member leads now"),
+        Ok(()) => tracing::info!("transferred leadership to another member"),
         Err(Trouble::NotLeader) => {}
-        Err(Trouble::Refused(error)) => tracing::warn!(%error, "leadership is not handed over"),
+        Err(Trouble::Refused(error)) => tracing::warn!(%error, "failed to transfer leadership"),
     }
 }
 
@@ -340,10 +343,12 @@ pub(crate) async fn announce(core: Arc<Core>) {
         }
         if let Some(known) = known {
             match change(&core, Admin::Update(Member { addresses: now.clone(), ..known })).await {
-                Ok(_) => tracing::info!(addresses = ?now, "the other members have this member's addresses"),
+                Ok(_) => {
+                    tracing::info!(addresses = ?now, "published this member's addresses to the other members")
+                }
                 Err(MembershipError::Invalid { .. } | MembershipError::NotMember { .. }) => return,
                 Err(error) => {
-                    tracing::debug!(%error, "the other members do not have this member's addresses yet")
+                    tracing::debug!(%error, "failed to publish this member's addresses to the other members")
                 }
             }
         }

@@ -337,6 +337,6 @@ pub(crate) fn failed(member: MemberId, why: &str) -> Rpc {
 }
 
 pub(crate) fn out_of_place(member: MemberId, message: &Message) -> Rpc {
-    tracing::debug!(?message, "an unexpected answer");
-    rpc_error(PeerError::invalid_answer(member, "an unexpected answer"))
+    tracing::debug!(?message, "unexpected response");
+    rpc_error(PeerError::invalid_answer(member, "unexpected response"))
 }

@@ -31,7 +31,7 @@ pub enum PeerError {
         why: String,
     },
     /// No answer came in time. What was sent may have arrived.
-    #[error("the member {member:016x} did not answer in {within:?}")]
+    #[error("the member {member:016x} did not respond in {within:?}")]
     Timeout {
         /// The member.
         member: MemberId,
@@ -47,7 +47,7 @@ pub enum PeerError {
         refusal: Refusal,
     },
     /// The member does not understand what the group uses.
-    #[error("the member {member:016x} understands level {understands} only, and the group is at {group}")]
+    #[error("the member {member:016x} supports only level {understands}, and the cluster is at {group}")]
     TooOld {
         /// The member.
         member: MemberId,
@@ -128,7 +128,7 @@ pub(crate) async fn exchange<P: Peers + ?Sized>(
     link.outgoing.finish().await;
     link.admitted().await?;
     let answer = link.incoming.next().await?;
-    answer.ok_or_else(|| PeerError::broken(to.id, "it ended without an answer"))
+    answer.ok_or_else(|| PeerError::broken(to.id, "it ended without a response"))
 }
 
 /// A stream of messages to a member, or from one.
@@ -262,7 +262,7 @@ struct Sending {
 impl Sending {
     async fn put(&mut self, bytes: Result<Vec<u8>, WireError>) -> Result<(), PeerError> {
         let bytes = bytes.map_err(|error| PeerError::invalid_answer(self.member, error.to_string()))?;
-        let closed = || PeerError::broken(self.member, "the member does not read it any more");
+        let closed = || PeerError::broken(self.member, "the member no longer reads it");
         self.sender.as_ref().ok_or_else(closed)?.send(bytes).await.map_err(|_| closed())
     }
 }
@@ -297,7 +297,8 @@ impl Receiving {
 impl Incoming for Receiving {
     async fn admit(&mut self) -> Result<Admit, PeerError> {
         let bytes = self.receiver.recv().await;
-        let bytes = bytes.ok_or_else(|| PeerError::broken(self.member, "it was closed unanswered"))?;
+        let bytes =
+            bytes.ok_or_else(|| PeerError::broken(self.member, "it was closed without a response"))?;
         self.decode(&bytes)
     }
 

@@ -111,7 +111,7 @@ impl Peers for QuicPeers {
         });
         match timeout(within, exchange).await {
             Ok(Ok(Ok(answer))) => answer,
-            Ok(Err(_)) => Err(PeerError::broken(member, "the call was given up")),
+            Ok(Err(_)) => Err(PeerError::broken(member, "the call was cancelled")),
             Ok(Ok(Err(_))) | Err(_) => Err(PeerError::Timeout { member, within }),
         }
     }
@@ -212,7 +212,7 @@ impl<R: AsyncRead + Unpin + Send> Deframed<R> {
 #[async_trait]
 impl<R: AsyncRead + Unpin + Send> Incoming for Deframed<R> {
     async fn admit(&mut self) -> Result<Admit, PeerError> {
-        self.get().await?.ok_or_else(|| PeerError::broken(self.member, "it was closed unanswered"))
+        self.get().await?.ok_or_else(|| PeerError::broken(self.member, "it was closed without a response"))
     }
 
     async fn next(&mut self) -> Result<Option<Message>, PeerError> {

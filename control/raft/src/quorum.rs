@@ -24,8 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// No server leads, or the leader has no quorum.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "no server leads: of {servers} servers with a vote {needed} must run and reach each other ({names}); if the others \
-     are lost for good, go on from this one with 'sampan server --force-new-cluster'"
+    "no leader: of {servers} servers with a vote {needed} must run and reach each other ({names}); if the \
+     others are permanently lost, recover from this one with 'sampan server --force-new-cluster'"
 )]
 pub(crate) struct NoQuorum {
     servers: usize,
@@ -128,8 +128,8 @@ mod tests {
     fn it_is_said_who_must_run() {
         let names = ["a", "b", "c"].map(str::to_owned);
         let text = NoQuorum::of(&names).to_string();
-        assert!(text.starts_with(
-            "no server leads: of 3 servers with a vote 2 must run and reach each other (a, b, c)"
-        ));
+        assert!(
+            text.starts_with("no leader: of 3 servers with a vote 2 must run and reach each other (a, b, c)")
+        );
     }
 }

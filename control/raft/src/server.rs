@@ -103,7 +103,7 @@ fn serve_link<'a>(core: &'a Arc<Core>, from: MemberId, open: &'a Open, mut link:
     Box::pin(async move {
         if let Err(refusal) = admit(core, from, open) {
             // A refused member tries again and again: too often for a warning.
-            tracing::debug!(from = format_args!("{from:016x}"), %refusal, "a stream is refused");
+            tracing::debug!(from = format_args!("{from:016x}"), %refusal, "refused a Raft stream");
             if link.outgoing.admit(Admit::Refused(refusal)).await.is_ok() {
                 link.outgoing.finish().await;
             }
@@ -125,7 +125,7 @@ fn serve_link<'a>(core: &'a Arc<Core>, from: MemberId, open: &'a Open, mut link:
             served = served => served,
         };
         if let Err(error) = served {
-            tracing::debug!(from = format_args!("{from:016x}"), kind = ?open.kind, %error, "a stream ended");
+            tracing::debug!(from = format_args!("{from:016x}"), kind = ?open.kind, %error, "a Raft stream ended");
         }
     })
 }

@@ -66,7 +66,7 @@ async fn transmit(ends: &Ends, begin: SnapshotBegin, cut: &Arc<Cut>) -> Result<t
         other => return Err(unexpected_message(&link, &other)),
     };
     if !cursor.is_empty() {
-        tracing::info!(to = format_args!("{member:016x}"), "a snapshot goes on where it broke off");
+        tracing::info!(to = format_args!("{member:016x}"), "resuming an interrupted snapshot transfer");
     }
     loop {
         let frame =
@@ -94,9 +94,10 @@ async fn read(ends: &Ends, cut: &Arc<Cut>, cursor: &Bytes) -> Result<Option<(Byt
 fn unexpected_message(link: &Link, message: &Message) -> PeerError {
     match message {
         // Reported as unreachable, so that openraft waits before it tries again.
-        Message::SnapshotFailed { why } => {
-            PeerError::Unreachable { member: link.member, why: format!("it cannot take the snapshot: {why}") }
-        }
+        Message::SnapshotFailed { why } => PeerError::Unreachable {
+            member: link.member,
+            why: format!("it failed to install the snapshot: {why}"),
+        },
         _ => PeerError::invalid_answer(link.member, "an unexpected message"),
     }
 }
@@ -131,7 +132,7 @@ pub(crate) async fn receive(core: &Arc<Core>, mut link: Link) -> Result<(), Peer
     };
     let result = accept(core, &mut link, begin).await;
     if let Err(Trouble::Storage(error)) = &result {
-        tracing::warn!(%error, "a snapshot cannot be taken");
+        tracing::warn!(%error, "failed to install a snapshot");
         link.send(Message::SnapshotFailed { why: error.to_string() }, STALL).await?;
         link.outgoing.finish().await;
     }
@@ -181,9 +182,8 @@ async fn accept(core: &Arc<Core>, link: &mut Link, begin: SnapshotBegin) -> Resu
         }
         Err(trouble) => return Err(trouble),
     }
-    let build = build.ok_or_else(|| {
-        PeerError::broken(link.member, "the snapshot that was being built is not there any more")
-    })?;
+    let build = build
+        .ok_or_else(|| PeerError::broken(link.member, "the partially received snapshot no longer exists"))?;
     let snapshot = Snapshot { meta, snapshot: SnapshotData::Built(Box::new(build)) };
     install(core, link, vote, snapshot).await
 }
@@ -203,7 +203,7 @@ async fn frames(
         // Never given up while a frame is being written: what was built so far would be lost.
         let message = tokio::select! {
             biased;
-            _ = superseded.changed() => Err(PeerError::broken(link.member, "another snapshot began")),
+            _ = superseded.changed() => Err(PeerError::broken(link.member, "another snapshot transfer began")),
             message = link.expect(STALL) => message,
         };
         match message {

@@ -212,7 +212,7 @@ impl Core {
     /// level does not allow yet is refused, except the one that raises the level.
     pub(crate) async fn write(&self, command: Command) -> Result<Reply, LocalError> {
         if command.level() > self.level() && !matches!(command, Command::Level { .. }) {
-            let why = format!("the group does not know a {} yet", command.name());
+            let why = format!("the cluster's level does not support the command \"{}\" yet", command.name());
             return Err(StorageError::Unavailable { why }.into());
         }
         self.outcome(self.raft.client_write(Proposal::new(command)).await)
@@ -277,7 +277,7 @@ impl Core {
 }
 
 fn unexpected(reply: &Reply) -> LocalError {
-    LocalError::Unknown { why: format!("an answer of another kind: {reply:?}") }
+    LocalError::Unknown { why: format!("unexpected response: {reply:?}") }
 }
 
 impl RaftStore {
@@ -347,7 +347,7 @@ impl RaftStore {
         self.core.machine.finish().await;
         // Consensus may have stopped by itself before.
         if let Err(error) = self.core.raft.shutdown().await {
-            tracing::debug!(%error, "consensus had stopped already");
+            tracing::debug!(%error, "Raft had already stopped");
         }
         let core = Arc::clone(&self.core);
         self.core

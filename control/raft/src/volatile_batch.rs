@@ -163,7 +163,7 @@ async fn propose(core: &Core, mut transactions: Vec<Vec<Effect>>) -> Result<u64,
     };
     let revision = match core.write(command).await? {
         Reply::Revision(revision) => revision,
-        other => return Err(LocalError::Unknown { why: format!("an answer of another kind: {other:?}") }),
+        other => return Err(LocalError::Unknown { why: format!("unexpected response: {other:?}") }),
     };
     if core.log.is_alone() && revision > core.machine.status().reserved {
         // No client may learn of a revision that a crash could make this member give out again.

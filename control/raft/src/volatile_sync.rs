@@ -121,7 +121,7 @@ async fn reset(core: &Core, asked: Asked) {
     }
     if let Err(error) = core.write(Command::Lost).await {
         // It is tried again, here or by the next leader.
-        tracing::debug!(?error, "the leases and events could not be reset yet");
+        tracing::debug!(?error, "failed to reset the leases and events");
     }
 }
 
@@ -150,7 +150,7 @@ async fn ask_others(core: &Core) -> Asked {
                 if let SyncError::Peer(error) = &error {
                     core.directory.heard(error);
                 }
-                tracing::debug!(from = %member, %error, "did not get the keys that are in memory only");
+                tracing::debug!(from = %member, %error, "failed to fetch the in-memory keys from a member");
             }
         }
     }
@@ -175,7 +175,7 @@ async fn fetch(core: &Core, from: &Member) -> Result<Given, SyncError> {
     };
     let lacks = *core.machine.lacks().borrow();
     if lacks.is_some_and(|lacks| copy.applied < lacks) {
-        return Err(PeerError::broken(from.id, "its copy is older than what is lacking here").into());
+        return Err(PeerError::broken(from.id, "its copy of the in-memory keys is too old").into());
     }
     let mut frames = Vec::new();
     loop {
@@ -218,7 +218,7 @@ pub(crate) async fn serve(core: &Arc<Core>, mut link: Link) -> Result<(), PeerEr
             link.outgoing.finish().await;
             return Ok(());
         }
-        return Err(PeerError::broken(link.member, "this member has not got its own copy yet"));
+        return Err(PeerError::broken(link.member, "this member has no copy of the in-memory keys yet"));
     };
     let begin = match copy {
         CopyOf { applied, revision: Some(revision) } if with_revision => {
@@ -237,7 +237,10 @@ pub(crate) async fn serve(core: &Arc<Core>, mut link: Link) -> Result<(), PeerEr
         cursor = after;
     }
     if !core.machine.is_still(copy) {
-        return Err(PeerError::broken(link.member, "this member lost its own copy meanwhile"));
+        return Err(PeerError::broken(
+            link.member,
+            "this member lost its copy of the in-memory keys during the transfer",
+        ));
     }
     link.send(Message::VolatileEnd, STALL).await?;
     link.outgoing.finish().await;

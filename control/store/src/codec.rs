@@ -80,7 +80,9 @@ impl Codec {
             Some((&ZSTD, packed)) => unpack(packed),
             Some((&SEALED, sealed)) => {
                 let Some(keys) = &self.keys else {
-                    return Err(StorageError::Corrupt { what: "a sealed value, but no keys".into() });
+                    return Err(StorageError::Corrupt {
+                        what: "found a sealed value, but the store has no encryption keys".into(),
+                    });
                 };
                 let opened = Bytes::from(keys.read().open(key, sealed)?);
                 if opened.first() == Some(&SEALED) {
@@ -158,7 +160,7 @@ fn compress(value: &[u8]) -> Option<Bytes> {
 fn unpack(frame: &[u8]) -> Result<Bytes, StorageError> {
     let size = match zstd::zstd_safe::get_frame_content_size(frame) {
         Ok(Some(size)) if size <= MAX_TXN_BYTES as u64 => size as usize,
-        _ => return Err(StorageError::Corrupt { what: "a compressed value has no sound length".into() }),
+        _ => return Err(StorageError::Corrupt { what: "a compressed value has an invalid length".into() }),
     };
     DECOMPRESSOR
         .with_borrow_mut(|decompressor| decompressor.decompress(frame, size))

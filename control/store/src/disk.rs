@@ -115,7 +115,7 @@ impl Disk {
         // After a sync that failed the page cache may show what the device does not have, and
         // never will: what is read from here on is read from the device.
         if let Err(error) = rustix::fs::fadvise(&file.file, 0, None, Advice::DontNeed) {
-            tracing::debug!(%error, path = %path.display(), "the page cache of a file could not be dropped");
+            tracing::debug!(%error, path = %path.display(), "failed to drop the page cache of a file");
         }
         Ok(file)
     }

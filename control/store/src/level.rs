@@ -70,7 +70,7 @@ impl fmt::Display for Level {
 
 /// A version that this build cannot behave as.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is none of the versions that this build can behave as: {}", VERSIONS.join(", "))]
+#[error("invalid version {given:?}: this build can emulate {}", VERSIONS.join(", "))]
 pub struct UnknownVersion {
     given: String,
 }
@@ -102,6 +102,6 @@ mod tests {
         assert_eq!(Level::of_number(0), Level::OLDEST);
         assert_eq!(Level::of_number(9).version(), None);
         let error = "0.1".parse::<Level>().unwrap_err().to_string();
-        assert_eq!(error, "\"0.1\" is none of the versions that this build can behave as: 0.2, 0.3, 0.4");
+        assert_eq!(error, "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4");
     }
 }

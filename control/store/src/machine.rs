@@ -402,5 +402,5 @@ impl Core {
 }
 
 fn mixed() -> StorageError {
-    StorageError::Invalid { why: "it mixes keyspaces that live in memory only with others".into() }
+    StorageError::Invalid { why: "it mixes in-memory and persistent keyspaces".into() }
 }

@@ -91,13 +91,13 @@ impl Keyring {
         out: &mut BytesMut,
     ) -> Result<(), StorageError> {
         let Some((_, cipher)) = self.keys.get(&id) else {
-            return Err(StorageError::Unavailable { why: format!("there is no key {id}") });
+            return Err(StorageError::Unavailable { why: format!("there is no encryption key {id}") });
         };
         let mut nonce = [0; NONCE];
         random(&mut nonce)?;
         let sealed = cipher
             .encrypt(XNonce::from_slice(&nonce), Payload { msg: plain, aad })
-            .map_err(|_| StorageError::Unavailable { why: "a value could not be sealed".into() })?;
+            .map_err(|_| StorageError::Unavailable { why: "failed to encrypt a value".into() })?;
         out.put_u32(id);
         out.put_slice(&nonce);
         out.put_slice(&sealed);
@@ -118,7 +118,7 @@ impl Keyring {
             });
         };
         cipher.decrypt(XNonce::from_slice(nonce), Payload { msg: text, aad }).map_err(|_| {
-            StorageError::Corrupt { what: format!("a value sealed with key {id} does not open") }
+            StorageError::Corrupt { what: format!("failed to decrypt a value sealed with key {id}") }
         })
     }
 
@@ -133,9 +133,8 @@ fn cipher(secret: &Secret) -> XChaCha20Poly1305 {
 }
 
 fn random(out: &mut [u8]) -> Result<(), StorageError> {
-    getrandom::fill(out).map_err(|error| StorageError::Unavailable {
-        why: format!("the system provides no random numbers: {error}"),
-    })
+    getrandom::fill(out)
+        .map_err(|error| StorageError::Unavailable { why: format!("failed to read random bytes: {error}") })
 }
 
 #[cfg(test)]

@@ -201,7 +201,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
         let format = u16::from_le_bytes(format);
         if format > FORMAT {
-            return Err(unsound(&format!("it has format {format}; this program knows up to {FORMAT}")));
+            return Err(unsound(&format!(
+                "it has format {format}; this program supports formats up to {FORMAT}"
+            )));
         }
         let header = Header { revision: 0, changed: 0 };
         let mut reader = Self { from, codec, header, chain: 0, last_key: None, rows: 0 };
@@ -293,5 +295,5 @@ fn unsound(why: &str) -> StorageError {
 }
 
 fn cut_off() -> StorageError {
-    unsound("it is cut off")
+    unsound("it is truncated")
 }

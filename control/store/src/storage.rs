@@ -65,7 +65,7 @@ pub enum StorageError {
         why: String,
     },
     /// Reading or writing a snapshot stream, or the data directory, failed.
-    #[error("input or output failed")]
+    #[error("I/O error")]
     Io(#[from] std::io::Error),
 }
 

@@ -39,7 +39,7 @@ impl Writes {
     /// its own branch or of a transaction that stands before it; a deletion after a put is sound.
     fn of(ops: &[Op], depth: usize) -> Result<Self, String> {
         let Some(depth) = depth.checked_sub(1) else {
-            return Err(format!("transactions within transactions go deeper than {MAX_DEPTH}"));
+            return Err(format!("transactions are nested deeper than {MAX_DEPTH}"));
         };
         let mut all = Self { deletes: ops.iter().filter_map(deleted).collect(), ..Self::default() };
         for op in ops {

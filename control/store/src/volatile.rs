@@ -241,7 +241,7 @@ impl Core {
             let mut state = self.state.write();
             let Some(lacks) = state.known.lacks else { return Ok(()) };
             if copy.applied < lacks {
-                let why = "a copy of the keys in memory is older than what is lacking here";
+                let why = "the received copy of the in-memory keys is too old";
                 return Err(StorageError::Unavailable { why: why.into() });
             }
             let current = state.position.revision;
@@ -290,7 +290,7 @@ impl Core {
 }
 
 fn unknown() -> StorageError {
-    StorageError::Unavailable { why: "this member does not have the keys yet that are in memory only".into() }
+    StorageError::Unavailable { why: "this member does not have the in-memory keys yet".into() }
 }
 
 /// What a change that was evaluated after `revision` does to its key, whenever it is applied.

@@ -21,19 +21,19 @@ const MAX_NAME: usize = 253;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateFault {
     /// None of our authorities signed it.
-    #[error("none of the known authorities signed it")]
+    #[error("it is not signed by a known CA")]
     UnknownAuthority,
     /// It is not a well-formed certificate.
     #[error("it cannot be read: {0}")]
     Malformed(String),
     /// It is not made for connections between machines in this direction.
-    #[error("it is not made for {0} authentication")]
+    #[error("it is not valid for {0} authentication")]
     Usage(&'static str),
     /// Its subject is not that of a machine.
     #[error("its subject ({0}) is not that of a machine")]
     NotAMachine(String),
     /// Its signatures are not right.
-    #[error("it does not verify: {0}")]
+    #[error("verification failed: {0}")]
     Invalid(String),
 }
 
@@ -107,7 +107,7 @@ impl Window {
 fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateFault> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
-        Ok(_) => Err(CertificateFault::Malformed("more follows it".to_owned())),
+        Ok(_) => Err(CertificateFault::Malformed("trailing data".to_owned())),
         Err(error) => Err(CertificateFault::Malformed(error.to_string())),
     }
 }

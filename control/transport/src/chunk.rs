@@ -36,7 +36,7 @@ impl<R> ChunkReader<R> {
 }
 
 fn aborted() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionReset, "the stream broke off")
+    io::Error::new(io::ErrorKind::ConnectionReset, "the stream ended unexpectedly")
 }
 
 impl<R: AsyncRead + Unpin> ChunkReader<R> {

@@ -131,7 +131,7 @@ impl Connection {
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                         tracing::warn!(peer = %peer, %error, "a stream was refused");
                     }
-                    Err(error) => tracing::debug!(peer = %peer, %error, "a stream broke at its beginning"),
+                    Err(error) => tracing::debug!(peer = %peer, %error, "failed to read the header of a stream"),
                 },
             }
         }

@@ -114,7 +114,7 @@ async fn resolve(name: &str) -> Resolved {
     match timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
         Ok(Ok(addresses)) => Ok((name.to_owned(), addresses.collect())),
         Ok(Err(error)) => Err(TransportError::Unreachable(format!("{name} ({error})"))),
-        Err(_) => Err(TransportError::Unreachable(format!("{name} (no answer from DNS)"))),
+        Err(_) => Err(TransportError::Unreachable(format!("{name} (DNS lookup timed out)"))),
     }
 }
 
@@ -256,7 +256,7 @@ async fn dial_tcp(
         .map_err(|error| better(&verdict, name, hello::broken_io(name, &error)))?;
     let (_, session) = stream.get_ref();
     if session.alpn_protocol() != Some(ALPN) {
-        let reason = "it does not speak our protocol".to_owned();
+        let reason = "the peer does not support sampan's protocol (ALPN)".to_owned();
         return Err(TransportError::Handshake { address: name.to_owned(), reason });
     }
     let chain = session.peer_certificates().unwrap_or_default().to_vec();
@@ -335,7 +335,7 @@ mod tests {
     async fn a_failure_lets_the_next_attempt_start_at_once() {
         let (started, ended) = trace(10, |_| false).await;
         assert_eq!(started, [(0, Kind::Quic), (10, Kind::Quic), (20, Kind::Tcp), (30, Kind::Tcp)]);
-        assert_eq!(ended.unwrap_err().to_string(), "no answer from 10.0.0.1:1, 10.0.0.2:1");
+        assert_eq!(ended.unwrap_err().to_string(), "no response from 10.0.0.1:1, 10.0.0.2:1");
     }
 
     #[tokio::test(start_paused = true)]

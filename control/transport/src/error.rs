@@ -74,13 +74,13 @@ pub enum TransportError {
         source: io::Error,
     },
     /// None of the addresses answered. Trying again later may help.
-    #[error("no answer from {0}")]
+    #[error("no response from {0}")]
     Unreachable(String),
     /// The peer's certificate was not signed by any of our authorities: another cluster.
-    #[error("{0} belongs to another cluster: its certificate is not signed by one of our authorities")]
+    #[error("{0} belongs to another cluster: its certificate is not signed by one of this cluster's CAs")]
     UnknownAuthority(String),
     /// The peer does not know the authority that signed our certificate: another cluster, seen by it.
-    #[error("{0} belongs to another cluster: it does not know the authority of our certificate")]
+    #[error("{0} belongs to another cluster: it does not trust the CA of this machine's certificate")]
     UnknownToPeer(String),
     /// The peer's certificate is no machine's certificate.
     #[error("the certificate of {address} cannot be accepted")]

@@ -112,7 +112,7 @@ impl Clock for FloorFile {
                 Err(error) => tracing::warn!(
                     path = %self.path.display(),
                     error = &error as &dyn std::error::Error,
-                    "the time floor cannot be written"
+                    "failed to write the time floor"
                 ),
             }
         }
@@ -129,7 +129,7 @@ fn read(path: &Path) -> io::Result<Option<SystemTime>> {
     match seconds.filter(|seconds| *seconds <= LAST) {
         Some(seconds) => Ok(Some(UNIX_EPOCH + Duration::from_secs(seconds))),
         None => {
-            tracing::warn!(path = %path.display(), "the time floor is not a time; it starts anew");
+            tracing::warn!(path = %path.display(), "the time floor is not a valid timestamp; resetting it");
             Ok(None)
         }
     }

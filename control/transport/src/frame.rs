@@ -21,7 +21,7 @@ const KEEP: usize = 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The message is larger than the limit, in bytes.
-    #[error("a message of {length} bytes where {limit} are the limit")]
+    #[error("a message of {length} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// Its length.
         length: usize,
@@ -32,7 +32,7 @@ pub enum FrameError {
     #[error("the stream ended inside a message")]
     Truncated,
     /// The bytes are not such a message.
-    #[error("a message does not decode")]
+    #[error("failed to decode a message")]
     Malformed(#[source] postcard::Error),
     /// The stream broke.
     #[error("the stream broke")]

@@ -52,7 +52,7 @@ impl fmt::Debug for KeyId {
 
 /// A text that is no key id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key id is 64 hexadecimal digits")]
+#[error("invalid key ID: expected 64 hexadecimal digits")]
 pub struct NotAKeyId;
 
 impl FromStr for KeyId {
@@ -150,7 +150,7 @@ impl Credentials {
             let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
             let found = found.map_err(|e| TransportError::Credentials(format!("{what}: {e}")))?;
             if found.is_empty() {
-                return Err(TransportError::Credentials(format!("{what}: no certificate in it")));
+                return Err(TransportError::Credentials(format!("{what}: no certificate found")));
             }
             Ok(found)
         };
@@ -158,7 +158,7 @@ impl Credentials {
             chain: certificates("the machine's certificate", chain)?,
             key: PrivateKeyDer::from_pem_slice(key.as_bytes())
                 .map_err(|e| TransportError::Credentials(format!("the machine's key: {e}")))?,
-            roots: certificates("the authorities", roots)?,
+            roots: certificates("the CA certificates", roots)?,
         })
     }
 }
@@ -208,7 +208,7 @@ impl Identity {
         let mut live = self.0.write();
         if new.own.key != live.own.key || new.own.role != live.own.role {
             return Err(TransportError::Credentials(format!(
-                "{} with key {} cannot take the place of {} with key {}",
+                "{} with key {} cannot replace {} with key {}",
                 new.own, new.own.key, live.own, live.own.key
             )));
         }
@@ -245,14 +245,15 @@ impl Live {
         let Credentials { chain, key, roots } = credentials;
         let mut store = RootCertStore::empty();
         for root in roots {
-            store.add(root).map_err(|e| bad("an authority", &e))?;
+            store.add(root).map_err(|e| bad("a CA certificate", &e))?;
         }
         let roots = Arc::new(store);
         let clients =
             rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
                 .build()
-                .map_err(|e| bad("the authorities", &e))?;
-        let (leaf, intermediates) = chain.split_first().ok_or_else(|| bad("the chain", &"it is empty"))?;
+                .map_err(|e| bad("the CA certificates", &e))?;
+        let (leaf, intermediates) =
+            chain.split_first().ok_or_else(|| bad("the certificate chain", &"it is empty"))?;
         let checked = certificate::check_chain(&roots, clients.as_ref(), leaf, intermediates, Usage::Both)
             .map_err(|fault| bad("the machine's certificate", &fault))?;
         let signing =

@@ -52,7 +52,7 @@ fn take(core: &Arc<Core>, incoming: quinn::Incoming) {
     };
     if free < core.many_handshakes && !incoming.remote_address_validated() && incoming.may_retry() {
         if let Err(error) = incoming.retry() {
-            tracing::debug!(%address, %error, "a QUIC retry could not be sent");
+            tracing::debug!(%address, %error, "failed to send a QUIC retry");
         }
         return;
     }
@@ -96,10 +96,7 @@ async fn within(
     welcome: impl Future<Output = Result<Connection, TransportError>>,
 ) -> Result<Connection, TransportError> {
     timeout(core.config.handshake_timeout, welcome).await.unwrap_or_else(|_| {
-        Err(TransportError::Handshake {
-            address: address.to_string(),
-            reason: "it takes too long".to_owned(),
-        })
+        Err(TransportError::Handshake { address: address.to_string(), reason: "timed out".to_owned() })
     })
 }
 
@@ -113,7 +110,7 @@ async fn deliver(core: &Core, address: SocketAddr, arrived: Result<Connection, T
         }
         Err(error) if hello::was_answered(&error) => tracing::warn!(%error, "a connection was refused"),
         Err(error) => {
-            tracing::debug!(%address, error = &error as &dyn std::error::Error, "a connection could not be accepted");
+            tracing::debug!(%address, error = &error as &dyn std::error::Error, "failed to accept a connection");
         }
     }
 }

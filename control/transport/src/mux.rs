@@ -39,7 +39,7 @@ const LIMIT: usize = 16 * 1024;
 /// The number of the first stream that a dialler opens.
 const FIRST: u32 = 1;
 const CLOSED_HERE: &str = "closed on this side";
-const NO_ANSWER: &str = "the peer does not answer";
+const NO_ANSWER: &str = "the peer does not respond";
 const PEER_CLOSED: &str = "the peer closed it";
 /// How long it may take to tell the peer why the connection closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -345,7 +345,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             || self.arrivals.try_send(stream).is_err()
         {
             // It is dropped, which resets it.
-            tracing::debug!("a stream beyond those allowed was refused");
+            tracing::debug!("refused a stream: too many open streams");
         }
     }
 }

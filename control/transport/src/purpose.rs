@@ -28,7 +28,7 @@ pub enum Purpose {
 
 /// A number that is no purpose of this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("streams of kind {0} are not known")]
+#[error("unknown stream kind {0}")]
 pub struct UnknownPurpose(pub u16);
 
 impl Purpose {

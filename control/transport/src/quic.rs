@@ -83,7 +83,7 @@ pub(crate) fn transport_config(config: &EndpointConfig) -> Result<Arc<TransportC
         .map_err(|_| TransportError::Settings("the idle timeout is too long".to_owned()))?;
     if config.keep_alive.is_zero() || config.keep_alive >= config.idle_timeout {
         return Err(TransportError::Settings(
-            "connections must be kept alive more often than they time out".to_owned(),
+            "the keep-alive interval must be above zero and shorter than the idle timeout".to_owned(),
         ));
     }
     let mut transport = TransportConfig::default();
@@ -132,7 +132,7 @@ pub(crate) fn widen_socket(socket: &std::net::UdpSocket) {
         .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, DATAGRAMS))
         .and_then(|()| sockopt::set_socket_send_buffer_size(socket, DATAGRAMS));
     if let Err(error) = widened {
-        tracing::debug!(%error, "the socket keeps its default buffers");
+        tracing::debug!(%error, "failed to enlarge the UDP socket's buffers");
     }
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn ending(error: &ConnectionError) -> String {
         }
         ConnectionError::ApplicationClosed(close) => String::from_utf8_lossy(&close.reason).into_owned(),
         ConnectionError::Reset => "the peer restarted".to_owned(),
-        ConnectionError::TimedOut => "the peer does not answer".to_owned(),
+        ConnectionError::TimedOut => "the peer does not respond".to_owned(),
         ConnectionError::LocallyClosed => "closed on this side".to_owned(),
         other => other.to_string(),
     }
@@ -196,9 +196,11 @@ pub(crate) fn alerted(address: String, alert: AlertDescription) -> TransportErro
         AlertDescription::CertificateExpired => TransportError::Refused {
             address,
             code: RefusalCode::Expired,
-            reason: "our certificate has expired".to_owned(),
+            reason: "this machine's certificate has expired".to_owned(),
         },
-        other => TransportError::Handshake { address, reason: format!("the peer answered {other:?}") },
+        other => {
+            TransportError::Handshake { address, reason: format!("the peer sent the TLS alert {other:?}") }
+        }
     }
 }
 

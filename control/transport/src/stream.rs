@@ -132,11 +132,11 @@ impl ReadHalf {
                 self.answer_due = None;
                 Poll::Ready(Ok(()))
             }
-            Some(UNKNOWN) => refused(format!("the peer does not know {purpose} streams")),
-            Some(_) => refused(format!("the peer does not permit us {purpose} streams")),
+            Some(UNKNOWN) => refused(format!("the peer does not support {purpose} streams")),
+            Some(_) => refused(format!("the peer does not permit {purpose} streams from this machine")),
             None => Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::ConnectionReset,
-                format!("the peer did not take the {purpose} stream"),
+                format!("the peer did not accept the {purpose} stream"),
             ))),
         }
     }

@@ -56,8 +56,9 @@ pub(crate) fn check(
     usage: Usage,
 ) -> Result<Checked, CertificateFault> {
     let live = identity.live();
-    let (leaf, intermediates) =
-        chain.split_first().ok_or_else(|| CertificateFault::Malformed("there is none".to_owned()))?;
+    let (leaf, intermediates) = chain
+        .split_first()
+        .ok_or_else(|| CertificateFault::Malformed("no certificate was presented".to_owned()))?;
     check_chain(&live.roots, live.clients.as_ref(), leaf, intermediates, usage)
 }
 
@@ -93,7 +94,7 @@ fn verify_signature(
 }
 
 fn no_tls12() -> Error {
-    Error::General("TLS 1.2 is not spoken here".to_owned())
+    Error::General("TLS 1.2 is not supported".to_owned())
 }
 
 fn schemes() -> Vec<SignatureScheme> {

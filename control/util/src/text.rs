@@ -42,7 +42,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let text = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>();
     match text {
         Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("not UTF-16, though it begins like that".to_owned()),
+        _ => Err("invalid UTF-16 after a UTF-16 byte order mark".to_owned()),
     }
 }
 

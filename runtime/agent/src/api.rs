@@ -31,16 +31,16 @@ pub enum ApiError {
     #[error("no server can be reached")]
     NotConnected,
     /// The connection took no new stream: it is ending.
-    #[error("the connection to the server takes no request")]
+    #[error("failed to open a stream on the connection to the server")]
     Open(#[source] TransportError),
     /// Too many watches are open: another one would leave no streams for other requests.
     #[error("too many watches at once on this connection")]
     TooManyWatches,
     /// All streams that the server allows are in use.
-    #[error("the server takes no more requests of this node at once")]
+    #[error("too many concurrent requests from this node to the server")]
     Busy,
     /// The connection broke, or the response was no valid HTTP.
-    #[error("the request to the server failed on its way")]
+    #[error("the request to the server failed in transit")]
     Broken(#[source] hyper::Error),
 }
 

@@ -15,10 +15,10 @@ pub enum AgentError {
         source: std::io::Error,
     },
     /// The system provides no random numbers.
-    #[error("no random numbers can be had")]
+    #[error("failed to read random bytes")]
     Random(#[source] getrandom::Error),
     /// The read-only API for local clients cannot start.
-    #[error("the read-only API for local clients cannot start")]
+    #[error("failed to start the read-only API for local clients")]
     LocalApi(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The port for local clients cannot be opened.
     #[error(

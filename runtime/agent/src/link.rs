@@ -353,7 +353,10 @@ impl LinkManager {
                 return (held, self.begin_move(why));
             }
             Step::Dialled(Err(error)) => {
-                tracing::debug!(error = &error as &dyn std::error::Error, "the connection stays as it is");
+                tracing::debug!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to open a better connection to a server; keeping the current one"
+                );
                 let again = match why {
                     BetterConnection::Quic => self.begin_move(why),
                     BetterConnection::Leader => {
@@ -410,10 +413,7 @@ impl LinkManager {
 
     fn update_servers(&mut self, view: ServersView, held: &Held) {
         if let Err(error) = self.known.update(view) {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "the list of servers could not be stored"
-            );
+            tracing::warn!(error = &error as &dyn std::error::Error, "failed to store the list of servers");
         }
         let view = self.known.view().clone();
         let name = self.known.name_of(held.connection.peer().key);

@@ -20,8 +20,7 @@ use crate::mirror::Mirror;
 use crate::router::NodeRouter;
 
 /// The message for refused writes.
-const READ_ONLY: &str =
-    "this is the node's own copy, which can only be read; changes are made at a server of the cluster";
+const READ_ONLY: &str = "the node's local API is read-only; make changes at a server of the cluster";
 
 /// Allows authenticated users to read, and no user to write.
 #[derive(Clone, Copy, Debug, Default)]

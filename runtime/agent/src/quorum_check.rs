@@ -22,7 +22,7 @@ pub(crate) enum UnusableServer {
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// It closed the connection immediately.
-    #[error("the server {server:?} turns this node away: {why}")]
+    #[error("the server {server:?} refuses this node: {why}")]
     TurnedAway {
         /// The server's name.
         server: String,
@@ -58,7 +58,7 @@ impl UnusableServer {
                 "if the cluster was set up anew, or restored without its keys, join it again: with an empty --data-dir \
                  and a new token"
             }
-            Self::Alone(_) => "its group needs more than half of its servers: start the others",
+            Self::Alone(_) => "a quorum needs more than half of the cluster's servers: start the others",
             _ => {
                 "if the cluster's servers are elsewhere now, start this agent with --server https://HOST:6443 of one of \
                  them; it needs no token for that"

@@ -136,7 +136,10 @@ impl NodeRouter {
     /// Opens a stream to a pod of another node.
     pub(crate) async fn open(&self, ask: &Ask) -> io::Result<Stream> {
         if ask.node() == Some(&self.node) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a node dials its own pods itself"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "cannot open a remote stream to a pod of this node",
+            ));
         }
         // The cluster has only one machine, or the server is still starting.
         let none = || io::Error::new(io::ErrorKind::HostUnreachable, "there is no connection to other nodes");

@@ -55,7 +55,7 @@ impl Known {
             },
             Err(error) => {
                 if error.kind() != std::io::ErrorKind::NotFound {
-                    tracing::warn!(path = %path.display(), %error, "the list of servers cannot be read");
+                    tracing::warn!(path = %path.display(), %error, "failed to read the list of servers");
                 }
                 Vec::new()
             }

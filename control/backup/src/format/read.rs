@@ -196,7 +196,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
             return Err(damaged());
         }
         if !self.from.at_most(1).await?.is_empty() {
-            return Err(BackupError::unsound("something follows its end"));
+            return Err(BackupError::unsound("it has trailing data"));
         }
         let (header, last) = match &mut self.content {
             Content::Sealed { header, bound, opener } => {
@@ -211,7 +211,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
         if let Some(last) = last {
             self.take(last)?;
             if self.private_left > 0 {
-                return Err(BackupError::unsound("the keys within are cut off"));
+                return Err(BackupError::unsound("its key files are truncated"));
             }
             if let Some(fault) = self.fault.take() {
                 return Err(fault.into());
@@ -271,7 +271,7 @@ async fn read_begin(from: &mut Hashing<impl AsyncRead + Unpin>) -> Result<Begin,
     }
     if magic != MAGIC[..] {
         let cut = MAGIC.starts_with(&magic) || BARE_MAGIC.starts_with(&magic);
-        return Err(if cut { cut_off() } else { BackupError::unsound("it is not a backup of sampan") });
+        return Err(if cut { cut_off() } else { BackupError::unsound("it is not a sampan backup") });
     }
     let mut rest = from.exactly(BEGIN - MAGIC.len()).await?;
     let (format, length) = (rest.get_u16_le(), rest.get_u32_le());
@@ -287,10 +287,10 @@ async fn read_begin(from: &mut Hashing<impl AsyncRead + Unpin>) -> Result<Begin,
         return Err(damaged());
     }
     let header: Box<Header> = serde_json::from_slice(&text)
-        .map_err(|error| BackupError::unsound(format!("its header makes no sense: {error}")))?;
+        .map_err(|error| BackupError::unsound(format!("its header is invalid: {error}")))?;
     let strange = header.private.is_some_and(|length| length > key_files::MAX_BYTES);
     if strange || header.format() != format || (header.private.is_some() && header.seal.is_none()) {
-        return Err(BackupError::unsound("its header makes no sense: private files where there are none"));
+        return Err(BackupError::unsound("its header is invalid: inconsistent format or key files"));
     }
     Ok(Begin::Backup { header, bound })
 }
@@ -332,5 +332,5 @@ fn damaged() -> BackupError {
 }
 
 fn cut_off() -> BackupError {
-    BackupError::unsound("it is cut off")
+    BackupError::unsound("it is truncated")
 }

@@ -55,8 +55,7 @@ impl Opener {
     pub(super) async fn begin(header: &SealHeader, passphrase: &Passphrase) -> Result<Self, BackupError> {
         let nonce =
             hex::decode(&header.nonce).filter(|nonce| nonce.len() == NONCE && header.cipher == CIPHER);
-        let nonce = nonce
-            .ok_or_else(|| BackupError::unsound("it is sealed in a way that this program does not know"))?;
+        let nonce = nonce.ok_or_else(|| BackupError::unsound("it uses an unsupported encryption scheme"))?;
         let key = header.key.repeat(passphrase).await?;
         Ok(Self { stream: DecryptorBE32::from_aead(cipher(&key), nonce.as_slice().into()) })
     }
@@ -89,5 +88,5 @@ fn changed() -> BackupError {
 }
 
 fn too_long() -> BackupError {
-    BackupError::Sealing { why: "the snapshot is too large to be sealed".into() }
+    BackupError::Sealing { why: "the snapshot is too large to be encrypted".into() }
 }

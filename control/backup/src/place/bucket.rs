@@ -112,11 +112,10 @@ impl Bucket {
     pub fn new(settings: &BucketSettings) -> Result<Self, BackupError> {
         let BucketSettings { endpoint, bucket, region, folder, .. } = settings;
         if bucket.is_empty() || bucket.contains('/') {
-            return Err(BackupError::setting(format!("\"{bucket}\" is not the name of a bucket")));
+            return Err(BackupError::setting(format!("invalid bucket name \"{bucket}\"")));
         }
-        let folder = Path::parse(folder).map_err(|error| {
-            BackupError::setting(format!("the folder \"{folder}\" cannot be used: {error}"))
-        })?;
+        let folder = Path::parse(folder)
+            .map_err(|error| BackupError::setting(format!("invalid S3 prefix \"{folder}\": {error}")))?;
         if let Some(url) = endpoint {
             check_endpoint(url, settings.plain_http)?;
         }
@@ -165,7 +164,7 @@ impl Bucket {
         let (bucket, name) = (self.clone(), name.to_owned());
         let silent = move |_| BackupError::Bucket {
             doing: READING.to_owned(),
-            why: "nothing came for a minute".to_owned(),
+            why: "timed out: no data received from the bucket for a minute".to_owned(),
         };
         let stream = futures::stream::unfold(Some(found.into_stream()), move |stream| {
             let (bucket, name) = (bucket.clone(), name.clone());
@@ -267,7 +266,7 @@ impl Drop for Begun {
 /// Where this fails, the bucket's own rules for unfinished uploads are what is left.
 async fn abort(store: Arc<AmazonS3>, path: Path, id: MultipartId) {
     if let Err(error) = within(store.abort_multipart(&path, &id)).await {
-        tracing::warn!(%path, why = explain(&error), "an unfinished upload could not be removed");
+        tracing::warn!(%path, why = explain(&error), "failed to abort an unfinished S3 upload");
     }
 }
 
@@ -376,7 +375,9 @@ fn hosted(endpoint: &Url, bucket: &str) -> Result<Url, BackupError> {
         return Ok(hosted);
     }
     let host = endpoint.host_str().unwrap_or_default();
-    Err(BackupError::setting(format!("the bucket \"{bucket}\" cannot stand before the host {host}")))
+    Err(BackupError::setting(format!(
+        "the bucket \"{bucket}\" cannot be used as a subdomain of the host {host}"
+    )))
 }
 
 fn check_endpoint(url: &Url, plain_http: PlainHttp) -> Result<(), BackupError> {
@@ -388,7 +389,7 @@ fn check_endpoint(url: &Url, plain_http: PlainHttp) -> Result<(), BackupError> {
     };
     let why = why.or_else(|| {
         let bare = url.username().is_empty() && url.password().is_none() && url.query().is_none();
-        if !bare { Some("keys and queries do not belong into it") } else { None }
+        if !bare { Some("it must not contain credentials or a query") } else { None }
     });
     match why {
         // Without what may be a secret in it.
@@ -461,7 +462,7 @@ mod tests {
         let said = refused("ftp://h", PlainHttp::Allow).unwrap();
         assert!(said.contains("must begin with https"), "{said}");
         let said = refused("https://user:pass@h", PlainHttp::Allow).unwrap();
-        assert!(said.contains("do not belong") && !said.contains("pass@"), "{said}");
+        assert!(said.contains("must not contain credentials") && !said.contains("pass@"), "{said}");
     }
 
     #[test]
@@ -471,7 +472,7 @@ mod tests {
         for (endpoint, bucket) in [("https://127.0.0.1", "b"), ("https://[::1]:1", "b"), ("https://h", "a b")]
         {
             let refusal = hosted(endpoint, bucket).unwrap_err().to_string();
-            assert!(refusal.contains("cannot stand before the host"), "{refusal}");
+            assert!(refusal.contains("cannot be used as a subdomain of the host"), "{refusal}");
         }
         let settings = BucketSettings { lookup: BucketLookup::Host, ..settings("http://s3.example") };
         assert_eq!(Bucket::new(&settings).unwrap().to_string(), "s3://backups/site/a");

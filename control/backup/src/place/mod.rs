@@ -57,7 +57,7 @@ impl Location {
     pub fn file(path: &Path) -> Result<Self, BackupError> {
         let name = path.file_name().and_then(|name| name.to_str());
         let Some(name) = name else {
-            return Err(BackupError::setting(format!("{} is not the name of a file", path.display())));
+            return Err(BackupError::setting(format!("{} is not a file name", path.display())));
         };
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let place = Place::Directory(parent.unwrap_or(Path::new(".")).to_owned());

@@ -27,7 +27,7 @@ pub(super) fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, Back
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| BackupError::setting(format!("TLS cannot be set up: {error}")))?;
+        .map_err(|error| BackupError::setting(format!("failed to set up TLS: {error}")))?;
     Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
@@ -41,5 +41,5 @@ fn add_file(roots: &mut RootCertStore, path: &Path) -> Result<(), BackupError> {
         roots.add(certificate).map_err(|error| unusable(error.to_string()))?;
         found += 1;
     }
-    if found == 0 { Err(unusable("there is no certificate in it".into())) } else { Ok(()) }
+    if found == 0 { Err(unusable("the file contains no certificate".into())) } else { Ok(()) }
 }

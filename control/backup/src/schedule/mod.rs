@@ -54,16 +54,14 @@ impl FromStr for Schedule {
     fn from_str(text: &str) -> Result<Self, BackupError> {
         let refuse = |why: String| {
             let why = why.trim_end_matches('.');
-            BackupError::setting(format!("\"{text}\" is not a schedule: {why}"))
+            BackupError::setting(format!("invalid schedule \"{text}\": {why}"))
         };
         let trimmed = text.trim();
         if let Some(nickname) = trimmed.strip_prefix('@')
             && !["hourly", "daily", "weekly", "monthly", "yearly", "annually"]
                 .contains(&nickname.to_ascii_lowercase().as_str())
         {
-            return Err(refuse(
-                "of the names there are @hourly, @daily, @weekly, @monthly and @yearly".into(),
-            ));
+            return Err(refuse("expected @hourly, @daily, @weekly, @monthly or @yearly".into()));
         }
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let cron = parser.parse(trimmed).map_err(|error| refuse(error.to_string()))?;
@@ -72,7 +70,7 @@ impl FromStr for Schedule {
         let times: Vec<_> =
             std::iter::successors(next(&cron, begin), |time| next(&cron, *time)).take(LOOKED_AT).collect();
         if times.is_empty() {
-            return Err(refuse("such a time never comes".into()));
+            return Err(refuse("it never matches a date".into()));
         }
         let gaps = times.iter().zip(times.iter().skip(1));
         let closest = gaps.filter_map(|(a, b)| Duration::try_from(b.duration_since(*a)).ok()).min();
@@ -127,7 +125,7 @@ mod tests {
             "a b c d e",
         ] {
             let refusal = text.parse::<Schedule>().unwrap_err().to_string();
-            assert!(refusal.starts_with(&format!("\"{text}\" is not a schedule: ")), "{refusal}");
+            assert!(refusal.starts_with(&format!("invalid schedule \"{text}\": ")), "{refusal}");
             assert!(!refusal.contains('\n'), "{refusal}");
         }
     }

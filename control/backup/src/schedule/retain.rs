@@ -24,7 +24,7 @@ impl FromStr for Retention {
 
     fn from_str(text: &str) -> Result<Self, BackupError> {
         let count = text.trim().parse().map_err(|_| {
-            BackupError::setting(format!("\"{text}\" is not a number of backups to keep: at least 1 is kept"))
+            BackupError::setting(format!("invalid number of backups to keep \"{text}\": expected at least 1"))
         })?;
         Ok(Self { count })
     }

@@ -132,7 +132,7 @@ impl<'a> Pace<'a> {
                 self.failed_looks = 0;
             }
             Err(error) => {
-                self.fail("the backups could not be listed", &error);
+                self.fail("failed to list backups", &error);
                 self.failed_looks += 1;
                 if self.failed_looks >= LOOKS {
                     self.progress.looked(None, self.now());
@@ -148,7 +148,7 @@ impl<'a> Pace<'a> {
             Ok(()) => {
                 self.progress.succeed(begun, self.origin.elapsed());
                 if let Err(error) = self.prune().await {
-                    tracing::warn!(place = %self.place, error = chain(&error), "old backups could not be deleted");
+                    tracing::warn!(place = %self.place, error = chain(&error), "failed to delete old backups");
                 }
             }
             Err(error) => self.fail("the backup failed", &error),
@@ -156,7 +156,7 @@ impl<'a> Pace<'a> {
     }
 
     fn fail(&mut self, what: &str, error: &BackupError) {
-        tracing::warn!(place = %self.place, error = chain(error), "{what}; it is tried again");
+        tracing::warn!(place = %self.place, error = chain(error), "{what}; retrying");
         self.progress.fail(self.origin.elapsed());
     }
 
@@ -179,7 +179,7 @@ impl<'a> Pace<'a> {
         let name = |revision| BackupName::new(&origin.node, begun, revision).to_string();
         let (location, summary) = save_named(&**storage, self.place, name, &options).await?;
         let (revision, keys, bytes) = (summary.revision.0, summary.keys, summary.size);
-        tracing::info!(%location, revision, keys, bytes, "backed up");
+        tracing::info!(%location, revision, keys, bytes, "saved a backup");
         Ok(())
     }
 
@@ -216,12 +216,12 @@ impl<'a> Pace<'a> {
             // It was deleted meanwhile.
             Err(BackupError::Missing { .. }) => return Ok(None),
             Err(error @ (BackupError::Unsound { .. } | BackupError::Newer { .. })) => {
-                tracing::warn!(%location, error = chain(&error), "not counted as a backup");
+                tracing::warn!(%location, error = chain(&error), "ignoring a file that is not a usable backup");
                 None
             }
             // An archived object, or one that these keys may not read. The next listing tries it again.
             Err(error) => {
-                tracing::warn!(%location, error = chain(&error), "neither counted nor deleted: it cannot be read");
+                tracing::warn!(%location, error = chain(&error), "failed to read a backup; it is neither counted nor deleted");
                 return Ok(None);
             }
         };

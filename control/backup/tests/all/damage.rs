@@ -56,12 +56,12 @@ async fn a_flipped_bit_anywhere_is_noticed() {
                 let what = format!("bit {bit:#x} of byte {at} of {length}, sealed: {sealed_one}");
                 let why = refused(&location, sealed_one, &what).await;
                 let expected = match at {
-                    0..16 => "the backup cannot be used: it is not a backup of sampan",
+                    0..16 => "the backup cannot be used: it is not a sampan backup",
                     16..18 => "the backup ",
                     _ => "the backup cannot be used: ",
                 };
                 assert!(why.starts_with(expected), "{what}: {why}");
-                if sealed_one && at >= 18 && !why.ends_with("it is cut off") {
+                if sealed_one && at >= 18 && !why.ends_with("it is truncated") {
                     assert_eq!(why, "the backup cannot be used: it is damaged", "{what}");
                 }
             }
@@ -78,14 +78,14 @@ async fn a_backup_that_is_cut_off_or_longer_is_noticed() {
         for keep in [1, 15, 17, 21, 100, 400, 70_000, bytes.len() - 60, bytes.len() - 33, bytes.len() - 1] {
             std::fs::write(location.to_string(), &bytes[..keep]).unwrap();
             let why = refused(&location, sealed_one, &format!("{keep} bytes")).await;
-            assert_eq!(why, "the backup cannot be used: it is cut off", "{keep} bytes");
+            assert_eq!(why, "the backup cannot be used: it is truncated", "{keep} bytes");
         }
         std::fs::write(location.to_string(), b"").unwrap();
         let why = refused(&location, sealed_one, "nothing").await;
         assert_eq!(why, "the backup cannot be used: it is empty");
         std::fs::write(location.to_string(), [&bytes[..], b"\n"].concat()).unwrap();
         let why = refused(&location, sealed_one, "longer").await;
-        assert_eq!(why, "the backup cannot be used: something follows its end");
+        assert_eq!(why, "the backup cannot be used: it has trailing data");
         std::fs::remove_file(location.to_string()).unwrap();
     }
 }
@@ -135,10 +135,10 @@ async fn newer_and_foreign_files_are_refused_by_name() {
     std::fs::write(location.to_string(), &newer).unwrap();
     let refusal = status(&location, None).await.unwrap_err();
     assert!(matches!(refusal, BackupError::Newer { format: 9_999, known: 2 }));
-    assert_eq!(refusal.to_string(), "the backup has format 9999; this program knows up to 2");
+    assert_eq!(refusal.to_string(), "the backup has format 9999; this program supports formats up to 2");
     for foreign in ["PK\x03\x04 a zip archive, for all we know", "SQLite format 3\0", "x"] {
         std::fs::write(location.to_string(), foreign).unwrap();
         let refusal = status(&location, None).await.unwrap_err().to_string();
-        assert_eq!(refusal, "the backup cannot be used: it is not a backup of sampan", "{foreign}");
+        assert_eq!(refusal, "the backup cannot be used: it is not a sampan backup", "{foreign}");
     }
 }

@@ -64,7 +64,7 @@ async fn a_sealed_backup_carries_private_files_and_an_open_one_never_does() {
     let store = store(3, 100).await;
     let open = SaveOptions { private: Some(files), ..options() };
     let refusal = save(&store, &at("open"), &open).await.unwrap_err().to_string();
-    assert!(refusal.contains("only carried by a sealed backup"), "{refusal}");
+    assert!(refusal.contains("only included in an encrypted backup"), "{refusal}");
     assert!(!std::fs::exists(dir.path().join("open")).unwrap());
     // Without them the format is that of older programs.
     let saved = save(&store, &at("plain"), &sealed()).await.unwrap();
@@ -84,11 +84,11 @@ async fn snapshots_from_elsewhere_are_backed_up_if_they_are_whole() {
     let mut flipped = bytes.clone();
     flipped[500_000] ^= 4;
     let bad: [(&[u8], &str); 5] = [
-        (&bytes[..bytes.len() - 1], "it is cut off"),
-        (&bytes[..300_000], "it is cut off"),
+        (&bytes[..bytes.len() - 1], "it is truncated"),
+        (&bytes[..300_000], "it is truncated"),
         (&flipped, "it is damaged"),
         (b"{\"kind\":\"Status\"}", "it is not a snapshot of a sampan store"),
-        (b"", "it is cut off"),
+        (b"", "it is truncated"),
     ];
     for (snapshot, why) in bad {
         let refusal = save_stream(snapshot, &at("bad"), &options()).await.unwrap_err();
@@ -119,7 +119,7 @@ async fn a_backup_is_private_and_replaces_another_only_on_request() {
     assert_eq!(mode & 0o777, 0o600);
     put(&store, "/more", b"x").await;
     let refusal = save(&store, &location, &options()).await.unwrap_err();
-    assert_eq!(refusal.to_string(), format!("{location} exists already"));
+    assert_eq!(refusal.to_string(), format!("{location} already exists"));
     assert_eq!(status(&location, None).await.unwrap(), first);
     let replace = SaveOptions { existing: Existing::Replace, ..options() };
     assert_eq!(save(&store, &location, &replace).await.unwrap().keys, 11);
@@ -202,7 +202,7 @@ async fn a_sealed_backup_says_what_it_is_without_its_passphrase_but_gives_nothin
     assert!(matches!(refused(status(&location, Some(&wrong)).await), BackupError::PassphraseWrong));
     assert_eq!(read_out(&location, Some(&wrong)).await.unwrap_err(), "the passphrase is wrong");
     let refusal = read_out(&location, None).await.unwrap_err();
-    assert_eq!(refusal, "the backup is sealed; its passphrase is needed");
+    assert_eq!(refusal, "the backup is encrypted; its passphrase is needed");
     // With a passphrase, an unsealed backup that was put in the sealed one's place is refused.
     let plain = Location::file(&dir.path().join("plain")).unwrap();
     save(&store, &plain, &options()).await.unwrap();
@@ -224,7 +224,7 @@ async fn a_bare_snapshot_of_the_store_is_taken_too() {
     for cut in [10, 16, 1_000, bytes.len() - 1] {
         std::fs::write(dir.path().join("last-good"), &bytes[..cut]).unwrap();
         let refusal = read_out(&location, None).await.unwrap_err();
-        assert_eq!(refusal, "the backup cannot be used: it is cut off", "{cut} bytes");
+        assert_eq!(refusal, "the backup cannot be used: it is truncated", "{cut} bytes");
     }
     let missing = Location::file(&dir.path().join("none")).unwrap();
     let refusal = status(&missing, None).await.unwrap_err().to_string();

@@ -77,7 +77,7 @@ pub(crate) async fn round_trips(place: &Place) {
     let store = store(5, 5).await;
     let taken = at(place, "small-false");
     let refusal = save(&store, &taken, &options()).await.unwrap_err();
-    assert_eq!(refusal.to_string(), format!("{taken} exists already"));
+    assert_eq!(refusal.to_string(), format!("{taken} already exists"));
     assert_eq!(status(&taken, None).await.unwrap().keys, 50);
     let replace = SaveOptions { existing: Existing::Replace, ..options() };
     save(&store, &taken, &replace).await.unwrap();
@@ -188,7 +188,7 @@ async fn a_damaged_object_is_refused() {
     let good = server.objects()["site/a/b"].to_vec();
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
-    for (bytes, why) in [(flipped, "it is damaged"), (good[..good.len() / 2].to_vec(), "it is cut off")] {
+    for (bytes, why) in [(flipped, "it is damaged"), (good[..good.len() / 2].to_vec(), "it is truncated")] {
         server.replace("site/a/b", bytes);
         let refusal = read_out(&location, Some(&passphrase())).await.unwrap_err();
         assert_eq!(refusal, format!("the backup cannot be used: {why}"));

@@ -72,7 +72,7 @@ impl<F: Read + Seek> File<F> {
         let meta = newest.ok_or(ReadError::Foreign)?;
         let page_size = u64::from(meta.page_size);
         if page_size < 512 || meta.pages > end / page_size || meta.root >= meta.pages {
-            return Err(ReadError::Damaged("it is shorter than it says"));
+            return Err(ReadError::Damaged("it is truncated"));
         }
         Ok(Self { file, page_size, root: meta.root, pages: meta.pages, seen: 0 })
     }
@@ -128,7 +128,7 @@ impl<F: Read + Seek> File<F> {
             BRANCH => {
                 for index in 0..page.count {
                     let at = PAGE_HEADER + index * ELEMENT + 8;
-                    let child = u64_at(&page.bytes, at).ok_or(ReadError::Damaged("a page is cut off"))?;
+                    let child = u64_at(&page.bytes, at).ok_or(ReadError::Damaged("a page is truncated"))?;
                     self.walk(child, depth + 1, visit)?;
                 }
                 Ok(())
@@ -139,7 +139,7 @@ impl<F: Read + Seek> File<F> {
 
     fn page(&mut self, id: u64) -> Result<Page, ReadError> {
         if id < 2 || id >= self.pages {
-            return Err(ReadError::Damaged("a page lies outside of it"));
+            return Err(ReadError::Damaged("a page is out of bounds"));
         }
         let offset = id * self.page_size;
         let mut head = [0; PAGE_HEADER];
@@ -148,7 +148,7 @@ impl<F: Read + Seek> File<F> {
         let overflow = u64::from(u32_at(&head, 12).unwrap_or(0));
         let len = (overflow + 1) * self.page_size;
         if u64_at(&head, 0) != Some(id) || id + overflow >= self.pages || len > LONGEST {
-            return Err(ReadError::Damaged("a page has a wrong header"));
+            return Err(ReadError::Damaged("a page has an invalid header"));
         }
         let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
         self.file.seek(SeekFrom::Start(offset))?;
@@ -159,7 +159,7 @@ impl<F: Read + Seek> File<F> {
 
 impl Page {
     fn of(bytes: Vec<u8>, offset: u64) -> Result<Self, ReadError> {
-        let cut = ReadError::Damaged("a page is cut off");
+        let cut = ReadError::Damaged("a page is truncated");
         match (u16_at(&bytes, 8), u16_at(&bytes, 10)) {
             (Some(flags), Some(count)) if bytes.len() >= PAGE_HEADER + usize::from(count) * ELEMENT => {
                 Ok(Self { offset, flags, count: usize::from(count), bytes })
@@ -175,7 +175,7 @@ impl Page {
             let (Some(flags), Some(pos), Some(key), Some(len)) =
                 (number(0), number(4), number(8), number(12))
             else {
-                return Err(ReadError::Damaged("a page is cut off"));
+                return Err(ReadError::Damaged("a page is truncated"));
             };
             let from = element + pos;
             let bytes = self.bytes.get(from..from.saturating_add(key));

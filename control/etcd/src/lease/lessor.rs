@@ -71,7 +71,7 @@ impl Lessor {
                     Err(error) => error,
                 },
             };
-            tracing::debug!(%error, "leases are listed anew");
+            tracing::debug!(%error, "relisting leases");
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -192,11 +192,11 @@ impl Lessor {
         for lease in expired {
             match self.revoke(lease).await {
                 Ok(_) => {
-                    tracing::debug!(lease = format_args!("{:x}", lease.0), "a lease is over");
+                    tracing::debug!(lease = format_args!("{:x}", lease.0), "a lease expired");
                     self.table.lock().end(lease);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a lease that is over could not be ended yet");
+                    tracing::debug!(%error, "failed to revoke an expired lease; retrying");
                     self.table.lock().postpone(lease, Instant::now() + RETRY);
                 }
             }

@@ -153,7 +153,7 @@ async fn value(storage: &dyn Storage, at: Revision, row: &Row) -> Result<Vec<u8>
 
 /// A revision never changes.
 fn changed() -> StorageError {
-    StorageError::Corrupt { what: "a key is not what it was at the same revision".to_owned() }
+    StorageError::Corrupt { what: "a key changed between two reads at the same revision".to_owned() }
 }
 
 /// A lease's key and value in the file, where `kv` says that it exists.

@@ -19,13 +19,13 @@ const TOMBSTONE: u8 = b't';
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdSnapshotError {
     /// The file is no snapshot of etcd.
-    #[error("it is not a snapshot of etcd")]
+    #[error("it is not an etcd snapshot")]
     Foreign,
     /// There is no digest at its end: it is the database of a member, which may have been running.
     #[error("it has no checksum at its end; save it with 'etcdctl snapshot save'")]
     NoChecksum,
     /// The file was changed after it was saved.
-    #[error("it is damaged: its checksum is another")]
+    #[error("it is damaged: checksum mismatch")]
     Checksum,
     /// Something in it is invalid.
     #[error("it is damaged: {0}")]
@@ -216,7 +216,7 @@ fn check_digest(file: &mut (impl Read + Seek)) -> Result<[u8; DIGEST], EtcdSnaps
     if len % BLOCK != DIGEST as u64 {
         return Err(match len % BLOCK {
             0 if len > 0 => EtcdSnapshotError::NoChecksum,
-            _ => EtcdSnapshotError::Damaged("it is cut off".to_owned()),
+            _ => EtcdSnapshotError::Damaged("it is truncated".to_owned()),
         });
     }
     let mut hasher = Sha256::new();

@@ -106,9 +106,9 @@ async fn what_is_not_whole_is_refused() {
     let without_digest = good[..good.len() - DIGEST].to_vec();
     let half = good[..good.len() / 2 + 1].to_vec();
     for (bytes, said) in [
-        (flipped, "it is damaged: its checksum is another"),
+        (flipped, "it is damaged: checksum mismatch"),
         (without_digest, "it has no checksum at its end; save it with 'etcdctl snapshot save'"),
-        (half, "it is damaged: it is cut off"),
+        (half, "it is damaged: it is truncated"),
     ] {
         assert_eq!(open(bytes).unwrap_err().to_string(), said);
     }

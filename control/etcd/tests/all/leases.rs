@@ -219,5 +219,5 @@ async fn leases_take_keys_in_memory_with_them_too() {
     assert_eq!(refused.unwrap_err().message(), "etcdserver: requested lease not found");
     let both = pb::DeleteRangeRequest { key: key("k"), range_end: key("l"), ..Default::default() };
     let refused = clients.delete(both).await.unwrap_err();
-    assert!(refused.message().contains("mixes keyspaces"), "{refused:?}");
+    assert!(refused.message().contains("mixes in-memory and persistent keyspaces"), "{refused:?}");
 }

@@ -55,8 +55,8 @@ impl AdminClient {
             let text =
                 from.get(field).and_then(Value::as_str).ok_or_else(|| bad(&format!("has no {field}")))?;
             let bytes =
-                STANDARD.decode(text).map_err(|_| bad(&format!("holds a {field} that is not base64")))?;
-            String::from_utf8(bytes).map_err(|_| bad(&format!("holds a {field} that is not PEM")))
+                STANDARD.decode(text).map_err(|_| bad(&format!("has a {field} that is not base64")))?;
+            String::from_utf8(bytes).map_err(|_| bad(&format!("has a {field} that is not PEM")))
         };
         let server = cluster.get("server").and_then(Value::as_str).ok_or_else(|| bad("names no server"))?;
         let identity = Identity {
@@ -118,7 +118,7 @@ impl AdminClient {
         let response = self.https.send(Method::GET, "/sampan/v1/snapshot", Bytes::new()).await?;
         let ended = |_| {
             std::io::Error::other(
-                "the server, or the way to it, failed before all of it had come; its log says more",
+                "the snapshot download is incomplete: the server or the connection failed; see the server's log",
             )
         };
         let pieces = response.into_body().into_data_stream().map_err(ended);

@@ -63,7 +63,7 @@ pub async fn enroll(wanted: &Enrollment) -> Result<Joined, JoinError> {
     let server = Https::new(&wanted.server, Proof::Authority(&trusted), None)?;
     let answer: Membership = server.json(Method::POST, "/sampan/v1/enroll", Some(&request)).await?;
     if wanted.roles.contains(&MachineRole::Server) && answer.shared.is_none() {
-        return Err(server.answered("it lacks what servers share".to_owned()));
+        return Err(server.answered("it lacks the keys that servers share".to_owned()));
     }
     layout::settle(&wanted.dir, key, (&wanted.name, &wanted.roles), answer)
 }
@@ -209,6 +209,6 @@ pub async fn measure_skew(server: &str, server_pem: &str) -> Result<SignedDurati
     let time: Time = server.json(Method::GET, "/sampan/v1/time", NO_BODY).await?;
     let half = SignedDuration::try_from(before.elapsed() / 2).unwrap_or_default();
     let there = Timestamp::from_millisecond(time.unix_millis)
-        .map_err(|_| server.answered("an invalid time".to_owned()))?;
+        .map_err(|_| server.answered("invalid timestamp".to_owned()))?;
     Ok(Timestamp::now().duration_since(there).saturating_sub(half))
 }

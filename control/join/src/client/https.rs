@@ -108,7 +108,7 @@ impl Https {
             .map_err(|_| self.unreachable(format!("no connection within {} s", CONNECT.as_secs())))??;
         let response = timeout(ANSWER, sender.send_request(request))
             .await
-            .map_err(|_| self.unreachable(format!("no answer within {} s", ANSWER.as_secs())))?
+            .map_err(|_| self.unreachable(format!("no response within {} s", ANSWER.as_secs())))?
             .map_err(|error| self.unreachable(error))?;
         if response.status().is_success() {
             return Ok(response);
@@ -128,7 +128,7 @@ impl Https {
             Ok(addresses) => addresses.collect(),
             Err(error) => {
                 return Err(self.unreachable(format!(
-                    "this machine does not find the name {:?} ({error}); correct it, or name the server by its address",
+                    "failed to resolve the host name {:?} ({error}); correct it, or name the server by its address",
                     self.host
                 )));
             }
@@ -152,7 +152,7 @@ impl Https {
         match body {
             Ok(Ok(body)) => Ok(body.to_bytes()),
             Ok(Err(source)) => Err(JoinError::Unreachable { server: self.url.clone(), source }),
-            Err(_) => Err(self.unreachable("the answer did not come in time".to_owned())),
+            Err(_) => Err(self.unreachable("timed out reading the response".to_owned())),
         }
     }
 
@@ -199,7 +199,7 @@ fn tls(proof: Proof<'_>, identity: Option<&Identity>) -> Result<ClientConfig, Jo
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let bad = |what: &str| JoinError::Kubeconfig(format!("holds a {what} that does not parse"));
+            let bad = |what: &str| JoinError::Kubeconfig(format!("has an invalid {what}"));
             let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes())
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(|_| bad("client certificate"))?;
@@ -215,9 +215,8 @@ fn tls(proof: Proof<'_>, identity: Option<&Identity>) -> Result<ClientConfig, Jo
 fn roots(pem: &str) -> Result<RootCertStore, JoinError> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        let root = root.map_err(|error| {
-            JoinError::Kubeconfig(format!("holds an authority that does not parse: {error}"))
-        })?;
+        let root =
+            root.map_err(|error| JoinError::Kubeconfig(format!("has an invalid CA certificate: {error}")))?;
         roots.add(root)?;
     }
     Ok(roots)
@@ -320,7 +319,7 @@ mod tests {
         {
             assert_eq!(
                 parse(bad),
-                Err(format!("{bad:?} is not the address of a server; it is https://HOST:6443"))
+                Err(format!("invalid server address {bad:?}: expected https://HOST:6443"))
             );
         }
     }

@@ -294,7 +294,7 @@ pub(crate) fn settle(
         for (name, text) in &shared.files {
             // A server is trusted with the names, but a path is refused.
             if name.contains('/') || name.starts_with('.') {
-                return Err(damaged(format!("the server named a file {name:?}")));
+                return Err(damaged(format!("the server sent an invalid file name {name:?}")));
             }
             files::write(&staging.join(name), text)?;
         }
@@ -333,7 +333,10 @@ fn check(
     for role in roles {
         let found = certificates.iter().find(|certificate| certificate.role == *role);
         if !found.is_some_and(|certificate| fits(&certificate.pem, &role.user(name), key)) {
-            return Err(format!("there is no certificate for {} over this machine's key", role.user(name)));
+            return Err(format!(
+                "there is no certificate for {} that matches this machine's key",
+                role.user(name)
+            ));
         }
     }
     Ok(())

@@ -77,9 +77,9 @@ impl Renewer {
             if let Err(error) = self.look().await {
                 let why = chain(&error);
                 if error.may_pass() {
-                    tracing::debug!(why, "certificates could not be checked; this is tried again later");
+                    tracing::debug!(why, "failed to check certificates; retrying later");
                 } else {
-                    tracing::warn!(why, "certificates could not be renewed; this is tried again later");
+                    tracing::warn!(why, "failed to renew certificates; retrying later");
                 }
             }
             tokio::select! {
@@ -158,7 +158,7 @@ impl Renewer {
     }
 
     fn hand_over(&self) {
-        tracing::info!(name = self.joined.name, "new certificates or authorities are in use");
+        tracing::info!(name = self.joined.name, "new certificates or CAs are in use");
         let identity = |role: &sampan_pki::MachineRole| Some((*role, self.joined.identity(*role)?));
         (self.install)(Renewal {
             identities: self.joined.roles.iter().filter_map(identity).collect(),

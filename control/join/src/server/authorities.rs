@@ -82,7 +82,7 @@ pub(super) async fn reconcile(inner: &Inner) -> Result<Revision, Status> {
                 let newer = compare(&ours, &stored);
                 if newer == Newer::Stored {
                     inner.config.pki.adopt(stored).map_err(internal)?;
-                    tracing::info!("the cluster's authorities have changed; this server uses the new ones");
+                    tracing::info!("the cluster's CAs have changed; this server uses the new ones");
                 }
                 newer
             }
@@ -105,7 +105,7 @@ pub(super) async fn follow(inner: &Inner, shutdown: CancellationToken) {
         loop {
             let outcome = follow_once(inner).await;
             if let Err(status) = outcome {
-                tracing::debug!(why = status.message, "the cluster's authorities cannot be followed now");
+                tracing::debug!(why = status.message, "failed to watch the cluster's CAs");
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -132,19 +132,17 @@ async fn follow_once(inner: &Inner) -> Result<(), Status> {
 pub(super) async fn rotate(inner: &Inner) -> Result<RotationStatus, Status> {
     reconcile(inner).await?;
     let record = inner.records.read_one(&key()).await?;
-    let current = record.get::<Authorities>()?.ok_or_else(|| Status::internal("there are no authorities"))?;
+    let current = record
+        .get::<Authorities>()?
+        .ok_or_else(|| Status::internal("the store has no record of the cluster's CAs"))?;
     let Some(next) = current.staged(inner.now()).map_err(internal)? else {
-        let message = "a change of authorities is under way; 'sampan certificate status' shows how far it is";
+        let message = "a CA rotation is in progress; 'sampan certificate status' shows its state";
         return Err(Status::failure(409, "Conflict", message));
     };
     if !write(inner, &record, &next).await? {
-        return Err(Status::failure(
-            409,
-            "Conflict",
-            "the authorities have just been changed by another request",
-        ));
+        return Err(Status::failure(409, "Conflict", "the CAs have just been changed by another request"));
     }
-    tracing::info!(generation = next.generation, "new authorities are handed out");
+    tracing::info!(generation = next.generation, "CA rotation started: distributing the new CAs");
     reconcile(inner).await?;
     status(inner).await
 }
@@ -207,7 +205,7 @@ async fn decide(inner: &Inner, authorities: &Authorities) -> Result<(Phase, Step
 pub(super) async fn step_by_step(inner: &Inner, shutdown: CancellationToken) {
     while tokio::time::timeout(inner.config.step_every, shutdown.cancelled()).await.is_err() {
         if let Err(status) = step(inner).await {
-            tracing::debug!(why = status.message, "the change of authorities waits");
+            tracing::debug!(why = status.message, "failed to advance the CA rotation");
         }
     }
 }
@@ -227,7 +225,7 @@ async fn step(inner: &Inner) -> Result<(), Status> {
         (_, Step::Retire) => current.retired(),
     };
     if write(inner, &record, &next).await? {
-        tracing::info!(generation = next.generation, "a step of the change of authorities is taken");
+        tracing::info!(generation = next.generation, "the CA rotation advanced by one step");
         reconcile(inner).await?;
     }
     Ok(())

@@ -61,17 +61,17 @@ pub(super) async fn renew(inner: &Inner, wanted: RenewRequest) -> Result<Members
 fn check(name: &str, roles: &[MachineRole], addresses: &[String], request: &str) -> Result<KeyId, Status> {
     if let Some(problem) = is_dns1123_subdomain(name).first() {
         return Err(Status::bad_request(format!(
-            "{name:?} cannot be a machine's name: {problem}; choose another --node-name"
+            "invalid machine name {name:?}: {problem}; choose another --node-name"
         )));
     }
     match roles {
         [_] => {}
         [first, second] if first != second => {}
-        _ => return Err(Status::bad_request("a machine is a server, a node, or both")),
+        _ => return Err(Status::bad_request("invalid roles: a machine must be a server, a node, or both")),
     }
     members::check_addresses(addresses)?;
     key::proven(request)
-        .ok_or_else(|| Status::bad_request("the certificate request does not prove an ECDSA P-256 key"))
+        .ok_or_else(|| Status::bad_request("the certificate request is not signed with an ECDSA P-256 key"))
 }
 
 /// Whether a machine shows, for each role, a certificate of ours over its key and with its name.
@@ -98,7 +98,7 @@ fn shared(inner: &Inner) -> Result<Shared, Status> {
     let pki = &inner.config.pki;
     let files = sampan_pki::shared_files(&pki.authorities(), &pki.token_key_pem()).map_err(internal)?;
     let read = |keys: &super::SealingKeys| {
-        keys().map_err(|error| Status::internal(format!("the store's keys cannot be read: {error}")))
+        keys().map_err(|error| Status::internal(format!("failed to read the store's keys: {error}")))
     };
     Ok(Shared { files, sealing_keys: inner.config.sealing_keys.as_ref().map(read).transpose()? })
 }

@@ -153,7 +153,7 @@ impl Identities {
                 return Ok(());
             }
         }
-        Err(Status::unavailable("the machine's names could not be written down; try again"))
+        Err(Status::unavailable("failed to store the machine's names; try again"))
     }
 
     async fn observe(&self, machine: &Applicant<'_>) -> Result<Vec<Record>, Status> {
@@ -208,7 +208,7 @@ impl Identities {
                 return Ok(());
             }
         }
-        Err(Status::unavailable("the machine's key could not be written down as removed; try again"))
+        Err(Status::unavailable("failed to record the removal of the machine's key; try again"))
     }
 
     /// Records which authorities a machine trusts.

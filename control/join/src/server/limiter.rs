@@ -30,7 +30,7 @@ impl Limiter {
             return Ok(());
         }
         Err(Status::too_many_requests(
-            "too many machines that are not known here ask to join; try again in a moment",
+            "too many join requests from unknown machines; try again in a moment",
             1,
         ))
     }

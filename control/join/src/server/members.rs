@@ -20,7 +20,7 @@ pub(super) async fn list(inner: &Inner) -> Result<Vec<MemberState>, Status> {
 pub(super) async fn add(inner: &Inner, user: &UserInfo, wanted: Addresses) -> Result<Member, Status> {
     let Some(name) = server_name(user) else {
         return Err(forbidden(
-            "only a server that has enrolled becomes a member: 'sampan server --server URL --token TOKEN' on it",
+            "only an enrolled server can become a member: run 'sampan server --server URL --token TOKEN' on it",
         ));
     };
     if let Some(shown) = presented(user).and_then(|shown| shown.parse().ok()) {
@@ -38,7 +38,7 @@ pub(super) async fn add(inner: &Inner, user: &UserInfo, wanted: Addresses) -> Re
         return Err(Status::failure(
             409,
             "Conflict",
-            "another member has the same number; make a new key: delete the data directory of this machine",
+            "another member has the same ID; make a new key: delete the data directory of this machine",
         ));
     }
     inner.config.membership.add_learner(member.clone()).await.map_err(status)?;
@@ -69,7 +69,7 @@ pub(super) async fn promote(inner: &Inner, user: &UserInfo, wanted: &str) -> Res
 /// left half done (the member is removed, its key is not refused yet).
 pub(super) async fn remove(inner: &Inner, user: &UserInfo, wanted: &str) -> Result<Member, Status> {
     if !user.in_group(MASTERS) {
-        return Err(forbidden("only an administrator removes a member"));
+        return Err(forbidden("only an administrator may remove a member"));
     }
     let members = list(inner).await?;
     let found = match find(&members, wanted) {
@@ -102,7 +102,7 @@ pub(super) async fn remove(inner: &Inner, user: &UserInfo, wanted: &str) -> Resu
 /// API.
 pub(super) async fn remove_node(inner: &Inner, user: &UserInfo, name: &str) -> Result<RemovedNode, Status> {
     if !user.in_group(MASTERS) {
-        return Err(forbidden("only an administrator removes a node"));
+        return Err(forbidden("only an administrator may remove a node"));
     }
     let Some(owner) = inner.identities.owner(MachineRole::Node, name).await? else {
         let message = format!("no machine has joined as the node {name:?}; 'kubectl get nodes' shows them");
@@ -130,7 +130,7 @@ fn find(members: &[MemberState], wanted: &str) -> Result<Member, Status> {
             Err(Status::failure(404, "NotFound", message))
         }
         (Some(_), Some(_)) => {
-            let message = format!("several members are called {wanted:?}; name one by its number");
+            let message = format!("several members are called {wanted:?}; name one by its ID");
             Err(Status::failure(409, "Conflict", message))
         }
     }
@@ -142,7 +142,7 @@ async fn own(inner: &Inner, user: &UserInfo, member: &Member) -> Result<(), Stat
         return Ok(());
     }
     if server_name(user) != Some(member.name.as_str()) {
-        return Err(forbidden("a server may change no other member than itself"));
+        return Err(forbidden("a server may only change its own member record"));
     }
     check_presented(user, member.key)?;
     inner.identities.check_not_removed(member.key).await
@@ -168,7 +168,7 @@ fn check_presented(user: &UserInfo, owner: KeyId) -> Result<(), Status> {
 }
 
 fn not_its_name(name: &str) -> Status {
-    forbidden(&format!("the server name {name:?} is not this machine's any more; join with a new token"))
+    forbidden(&format!("the server name {name:?} no longer belongs to this machine; join with a new token"))
 }
 
 /// Every address is `host:port`.
@@ -180,8 +180,8 @@ pub(super) fn check_addresses(addresses: &[String]) -> Result<(), Status> {
             })
     };
     match addresses.iter().find(|address| !good(address)) {
-        Some(bad) => Err(Status::bad_request(format!("{bad:?} is no address of the form host:port"))),
-        None if addresses.len() > 32 => Err(Status::bad_request("a machine has 32 addresses at most")),
+        Some(bad) => Err(Status::bad_request(format!("invalid address {bad:?}: expected host:port"))),
+        None if addresses.len() > 32 => Err(Status::bad_request("a machine may have at most 32 addresses")),
         None => Ok(()),
     }
 }
@@ -212,7 +212,7 @@ mod tests {
             assert_eq!(check(good), Ok(()));
         }
         for bad in ["", "host", ":6443", "host:0", "host:65536", "host:x"] {
-            assert_eq!(check(bad), Err(format!("{bad:?} is no address of the form host:port")));
+            assert_eq!(check(bad), Err(format!("invalid address {bad:?}: expected host:port")));
         }
     }
 }

@@ -232,7 +232,7 @@ impl Inner {
         if members::list(self).await?.iter().any(|state| state.member.key == old) {
             return Ok(());
         }
-        tracing::warn!(name, key = %old, "the machine that had this server's name is no member any more");
+        tracing::warn!(name, key = %old, "the machine that had this server's name is no longer a member");
         let now = self.now();
         if self.identities.owner(MachineRole::Node, name).await?.is_some_and(|node| node.key == old) {
             self.identities.remove(MachineRole::Node, name, old, now).await?;
@@ -274,7 +274,7 @@ async fn sweep(inner: &Inner, shutdown: CancellationToken) {
             Ok(0) => {}
             Ok(swept) => tracing::info!(swept, "expired join tokens were deleted"),
             Err(status) => {
-                tracing::debug!(why = status.message, "expired join tokens could not be deleted yet")
+                tracing::debug!(why = status.message, "failed to delete expired join tokens")
             }
         }
     }

@@ -71,7 +71,8 @@ pub(super) async fn claim(records: &Records, name: &str, parts: u32, now: Timest
             Choice::Free(index) | Choice::Inherit(index) => index,
             Choice::None => {
                 let why = format!(
-                    "all {parts} parts of the range of pod addresses are given to nodes; delete nodes that are not in use any more"
+                    "failed to allocate a pod CIDR: all {parts} subnets of the pod address range are \
+                     allocated to nodes; delete nodes that are no longer in use"
                 );
                 return Err(Status::failure(409, "Conflict", why));
             }
@@ -87,9 +88,7 @@ pub(super) async fn claim(records: &Records, name: &str, parts: u32, now: Timest
             return Ok(index);
         }
     }
-    Err(Status::unavailable(
-        "the node's part of the range of pod addresses could not be written down; try again",
-    ))
+    Err(Status::unavailable("failed to store the node's pod CIDR; try again"))
 }
 
 async fn observe(records: &Records) -> Result<Vec<Held>, Status> {

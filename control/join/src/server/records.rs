@@ -67,7 +67,7 @@ impl Records {
     /// One record.
     pub(crate) async fn read_one(&self, key: &str) -> Result<Record, Status> {
         let found = self.read(&[key.to_owned()]).await?.pop();
-        found.ok_or_else(|| Status::internal("the store did not answer what was asked"))
+        found.ok_or_else(|| Status::internal("the store's response does not match the request"))
     }
 
     /// A record as this server knows it, which may be behind the others: costs nothing.

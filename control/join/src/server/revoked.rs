@@ -60,7 +60,7 @@ impl Known {
             return Some(format!("this machine's key was removed from the cluster on {at} (as {name:?})"));
         }
         let owner = self.owners.get(user).filter(|owner| owner.to_string() != key)?;
-        Some(format!("{user:?} belongs to another machine's key by now ({owner})"))
+        Some(format!("{user:?} now belongs to another machine's key ({owner})"))
     }
 }
 
@@ -108,7 +108,7 @@ impl Revoked {
         let followed = async {
             loop {
                 if let Err(status) = self.follow_once().await {
-                    tracing::debug!(why = status.message, "removed machines cannot be followed now");
+                    tracing::debug!(why = status.message, "failed to watch for removed machines");
                 }
                 tokio::time::sleep(PAUSE).await;
             }

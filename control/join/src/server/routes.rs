@@ -51,8 +51,9 @@ async fn ca(State(inner): Shared, Extension(user): User, request: Request<Body>)
     let holds = query.split('&').find_map(|pair| pair.strip_prefix("holds="));
     let work = async {
         if let Some(holds) = holds {
-            let generation =
-                holds.parse().map_err(|_| Status::bad_request("holds= is a number: a generation"))?;
+            let generation = holds
+                .parse()
+                .map_err(|_| Status::bad_request("invalid holds= parameter: expected a generation number"))?;
             authorities::acknowledge(&inner, &user, generation).await?;
         }
         Ok(authorities::public(&inner))
@@ -153,19 +154,20 @@ async fn read<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> 
     let body = axum::body::to_bytes(request.into_body(), MAX_BODY);
     let body = tokio::time::timeout(BODY_TIMEOUT, body)
         .await
-        .map_err(|_| Status::timeout("Timeout: the request's body did not come in time"))?
+        .map_err(|_| Status::timeout("Timeout: the request body was not received in time"))?
         .map_err(|error| {
             Status::bad_request(format!(
-                "the request's body cannot be read, or has more than {MAX_BODY} bytes: {error}"
+                "the request body cannot be read, or has more than {MAX_BODY} bytes: {error}"
             ))
         })?;
-    serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("the request's body: {error}")))
+    serde_json::from_slice(&body)
+        .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))
 }
 
 fn answer<T: Serialize>(code: StatusCode, outcome: Result<T, Status>) -> Response<Body> {
     let text = outcome.and_then(|value| {
         serde_json::to_vec(&value)
-            .map_err(|error| Status::internal(format!("the answer cannot be written: {error}")))
+            .map_err(|error| Status::internal(format!("failed to encode the response: {error}")))
     });
     match text {
         Ok(text) => json(code, text),

@@ -103,11 +103,13 @@ impl Tokens {
         let ttl = wanted.ttl_seconds.unwrap_or(DEFAULT_TTL);
         if ttl > MAX_TTL {
             return Err(Status::bad_request(
-                "a token holds for a hundred years at most, or for ever with --ttl 0",
+                "a token's TTL is at most a hundred years, or unlimited with --ttl 0",
             ));
         }
         if wanted.description.len() > MAX_DESCRIPTION {
-            return Err(Status::bad_request(format!("a description has {MAX_DESCRIPTION} bytes at most")));
+            return Err(Status::bad_request(format!(
+                "a token's description may have at most {MAX_DESCRIPTION} bytes"
+            )));
         }
         let internal = |error: crate::TokenError| Status::internal(error.to_string());
         loop {

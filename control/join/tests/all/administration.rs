@@ -30,7 +30,7 @@ async fn tokens_are_made_listed_and_revoked() {
         admin.revoke_token("../members/s1").await.unwrap_err().to_string().contains("is not a valid name")
     );
     let error = admin.create_token(&new_token(TokenRole::Agent, Some(u64::MAX))).await.unwrap_err();
-    assert!(error.to_string().starts_with("a token holds for a hundred years at most"), "{error}");
+    assert!(error.to_string().starts_with("a token's TTL is at most a hundred years"), "{error}");
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn a_kubeconfig_that_does_not_do_is_refused_with_one_line() {
             good.replace("client-key-data: ", "client-key-data: ?"),
             "the kubeconfig holds a client-key-data that is not base64",
         ),
-        (good.replace("https:", "http:"), "is not the address of a server; it is https://HOST:6443"),
+        (good.replace("https:", "http:"), ": expected https://HOST:6443"),
     ] {
         let error = AdminClient::from_kubeconfig(&text).err().unwrap().to_string();
         assert!(error.contains(line), "{error}");
@@ -111,7 +111,7 @@ async fn a_kubeconfig_that_does_not_do_is_refused_with_one_line() {
     let stranger = AdminClient::from_kubeconfig(&other.pki.admin_kubeconfig(&cluster.url())).unwrap();
     let error = stranger.tokens().await.unwrap_err().to_string();
     assert!(
-        error.starts_with(&format!("{} does not prove to be a server of this cluster", cluster.url())),
+        error.starts_with(&format!("failed to verify that {} is a server of this cluster", cluster.url())),
         "{error}"
     );
 }

@@ -112,7 +112,7 @@ async fn requests_of_unknown_machines_are_limited() {
             break;
         }
     }
-    assert_eq!(last, "too many machines that are not known here ask to join; try again in a moment");
+    assert_eq!(last, "too many join requests from unknown machines; try again in a moment");
     // A machine with a valid token is not limited.
     cluster.node("n2").await;
 }
@@ -139,7 +139,7 @@ async fn a_server_of_another_cluster_is_detected() {
     let stop = CancellationToken::new();
     let _guard = stop.clone().drop_guard();
     tokio::spawn(async move { api.serve(listener, stop).await });
-    let line = format!("{} does not prove to be a server of this cluster; ", machine.wanted.server);
+    let line = format!("failed to verify that {} is a server of this cluster; ", machine.wanted.server);
     let refusal = machine.refusal().await;
     assert!(refusal.starts_with(&line), "{refusal}");
 }
@@ -150,18 +150,15 @@ async fn bad_requests_are_refused_with_one_line() {
     let token = cluster.token(TokenRole::Server).await;
     let mut machine = cluster.machine("Not_A_Name", NODE, &token);
     let refusal = machine.refusal().await;
-    assert!(refusal.starts_with("\"Not_A_Name\" cannot be a machine's name: "), "{refusal}");
+    assert!(refusal.starts_with("invalid machine name \"Not_A_Name\": "), "{refusal}");
     machine.wanted.name = "m1".into();
     machine.wanted.roles = Vec::new();
-    assert_eq!(machine.refusal().await, "a machine is a server, a node, or both");
+    assert_eq!(machine.refusal().await, "invalid roles: a machine must be a server, a node, or both");
     machine.wanted.roles = SERVER.to_vec();
     machine.wanted.addresses = vec!["nowhere".into()];
-    assert_eq!(machine.refusal().await, "\"nowhere\" is no address of the form host:port");
+    assert_eq!(machine.refusal().await, "invalid address \"nowhere\": expected host:port");
     machine.wanted.server = "10.0.0.1".into();
-    assert_eq!(
-        machine.refusal().await,
-        "\"10.0.0.1\" is not the address of a server; it is https://HOST:6443"
-    );
+    assert_eq!(machine.refusal().await, "invalid server address \"10.0.0.1\": expected https://HOST:6443");
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     machine.wanted.server = format!("https://{closed}");
     let error = machine.enroll().await.unwrap_err();

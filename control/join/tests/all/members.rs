@@ -24,7 +24,7 @@ async fn a_server_becomes_a_member_once_it_has_caught_up() {
     assert_eq!(cluster.admin().members().await.unwrap()[1].member.addresses, moved);
     let bad = ["nowhere".to_owned()];
     let error = sampan_join::update_addresses(&joined, &[cluster.url()], &bad).await.unwrap_err();
-    assert_eq!(error.to_string(), "\"nowhere\" is no address of the form host:port");
+    assert_eq!(error.to_string(), "invalid address \"nowhere\": expected host:port");
 }
 
 #[tokio::test]
@@ -34,9 +34,9 @@ async fn a_server_may_change_only_itself() {
     let identity = joined.identity(MachineRole::Server).unwrap();
     let as_server = sampan_join::AdminClient::new(&cluster.url(), &cluster.pki.ca_pem(), &identity).unwrap();
     let error = as_server.promote_member("s1").await.unwrap_err().to_string();
-    assert_eq!(error, "a server may change no other member than itself");
+    assert_eq!(error, "a server may only change its own member record");
     let error = as_server.remove_member("s1").await.unwrap_err().to_string();
-    assert_eq!(error, "only an administrator removes a member");
+    assert_eq!(error, "only an administrator may remove a member");
     let error = as_server.tokens().await.unwrap_err().to_string();
     assert!(error.starts_with("forbidden: "), "{error}");
     // A node is no server.

@@ -53,7 +53,7 @@ async fn authorities_change_while_everyone_is_served() {
     let status = cluster.admin().rotate_authorities().await.unwrap();
     assert_eq!((status.generation, status.settled, status.server_authorities.len()), (1, false, 2));
     let refused = cluster.admin().rotate_authorities().await.unwrap_err().to_string();
-    assert!(refused.starts_with("a change of authorities is under way"), "{refused}");
+    assert!(refused.starts_with("a CA rotation is in progress"), "{refused}");
     // Both the old and the new kubeconfig do, on the way.
     until(&cluster, |status| status.phase.contains("not yet: system:node:sleeping;")).await;
     sleeper_tells(&cluster).await;

@@ -107,7 +107,7 @@ impl Lane {
             biased;
             answer = answer => answer.map_err(|_| Lost::Unknown("the stream to the leader broke".into())),
             () = given_up(core, self.leader, repeatable) => Err(Lost::Unknown("the leader changed".into())),
-            () = tokio::time::sleep_until(deadline) => Err(Lost::Unknown("the leader did not answer in time".into())),
+            () = tokio::time::sleep_until(deadline) => Err(Lost::Unknown("the leader did not respond in time".into())),
         }
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn is_volatile(entry: &Entry) -> bool {
 /// An entry from its name and the bytes of its content.
 pub fn entry(id: LogId, payload: &[u8]) -> io::Result<Entry> {
     let unknown = |error: postcard::Error| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("entry {id} is of unknown form: {error}"))
+        io::Error::new(io::ErrorKind::InvalidData, format!("failed to decode log entry {id}: {error}"))
     };
     let log_id = from_wal(id).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "entry 0"))?;
     let payload = match Command::from_bytes(payload).map_err(unknown)? {

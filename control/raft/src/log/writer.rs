@@ -310,7 +310,7 @@ impl Writer {
     fn fail(&mut self, error: &io::Error) {
         self.failed = true;
         if let Some(machine) = self.machine.upgrade() {
-            machine.fail(&format!("the log cannot be written: {error}"));
+            machine.fail(&format!("failed to write the Raft log: {error}"));
         }
     }
 

@@ -77,7 +77,7 @@ impl View {
             return Ok(());
         }
         let why = format!(
-            "of {} voters {needed} must answer, and these do not: {}",
+            "of {} voters {needed} must respond, and these do not: {}",
             voters.len(),
             silent.join(", ")
         );
@@ -129,7 +129,7 @@ pub(super) fn plan_record(view: &View, member: &Member) -> Result<Option<Step>, 
 fn check(member: &Member) -> Result<(), MembershipError> {
     let invalid = |why: &str| Err(MembershipError::Invalid { why: why.into() });
     if member.id != KeyId(member.key).member_id() {
-        return invalid("its id is not that of its key");
+        return invalid("its ID does not match its key");
     }
     if member.name.is_empty() {
         return invalid("it has no name");
@@ -158,8 +158,8 @@ pub(super) fn plan_promote(view: &View, id: MemberId) -> Result<Option<Step>, Me
 pub(super) fn caught_up(view: &View, member: &Member) -> Result<(), MembershipError> {
     let lacks = |lag: String| MembershipError::NotCaughtUp { name: member.name.clone(), lag };
     match view.lag(member.id) {
-        Some(lag) if lag > CAUGHT_UP => Err(lacks(format!("{lag} entries of the log"))),
-        Some(_) if !view.reachable.contains(&member.id) => Err(lacks("an answer to the leader".into())),
+        Some(lag) if lag > CAUGHT_UP => Err(lacks(format!("{lag} log entries"))),
+        Some(_) if !view.reachable.contains(&member.id) => Err(lacks("a response to the leader".into())),
         Some(_) => Ok(()),
         None => Err(lacks("all of the log".into())),
     }
@@ -212,7 +212,7 @@ pub(super) fn plan_transfer(view: &View, to: Option<MemberId>) -> Result<Option<
     let furthest = view.voters.iter().filter(fit).min_by_key(|id| view.lag(**id).unwrap_or(u64::MAX));
     match furthest {
         Some(id) => Ok(Some(*id)),
-        None => Err(MembershipError::QuorumLost { why: "no other voter answers".into() }),
+        None => Err(MembershipError::QuorumLost { why: "no other voter responds".into() }),
     }
 }
 
@@ -293,7 +293,7 @@ mod tests {
         let mut behind = view();
         behind.matched.insert(id(4), 3_000);
         let error = plan_promote(&behind, id(4)).unwrap_err();
-        assert_eq!(error.to_string(), "the member d has not caught up: it lacks 2000 entries of the log");
+        assert_eq!(error.to_string(), "the member d has not caught up: it lacks 2000 log entries");
         let mut silent = view();
         silent.reachable.remove(&id(4));
         assert!(matches!(plan_promote(&silent, id(4)), Err(MembershipError::NotCaughtUp { .. })));
@@ -315,7 +315,7 @@ mod tests {
         let error = plan_remove(&one_silent, id(2)).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the cluster would lose its quorum: of 2 voters 2 must answer, and these do not: c"
+            "the cluster would lose its quorum: of 2 voters 2 must respond, and these do not: c"
         );
         // The silent one itself may go.
         assert!(plan_remove(&one_silent, id(3)).is_ok());

@@ -93,7 +93,7 @@ async fn forget_before(core: &Core, sampled: u64) {
     match core.machine.to_forget(sampled) {
         Forget::All { revision } if core.leadership.borrow().mine => {
             if let Err(error) = core.propose_compact(Revision(revision)).await {
-                tracing::debug!(?error, "history could not be compacted yet");
+                tracing::debug!(?error, "failed to compact the store's history");
             }
         }
         Forget::Volatile { revision } => core.machine.forget_volatile(revision),

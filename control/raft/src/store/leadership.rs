@@ -102,7 +102,7 @@ async fn begin(core: &Arc<Core>, term: u64) -> Result<(), Duration> {
         _ => match ClusterId::generate() {
             Ok(cluster) => cluster,
             Err(error) => {
-                tracing::error!(%error, "the system provides no random numbers");
+                tracing::error!(%error, "failed to read random bytes");
                 return Err(AGAIN);
             }
         },
@@ -121,7 +121,7 @@ async fn begin(core: &Arc<Core>, term: u64) -> Result<(), Duration> {
             }
             let leader = Some(core.id);
             core.leadership.send_replace(Leadership { leader, term, mine: true, full: false });
-            tracing::info!(term, cluster = %core.cluster(), "this member leads");
+            tracing::info!(term, cluster = %core.cluster(), "this member is now the leader");
             sampan_util::spawn(membership::finish(Arc::clone(core)));
             return Ok(());
         }
@@ -130,7 +130,7 @@ async fn begin(core: &Arc<Core>, term: u64) -> Result<(), Duration> {
         Err(LocalError::Unknown { .. }) => (false, AGAIN),
         Err(LocalError::Storage(StorageError::NoSpace)) => (true, AGAIN),
         Err(LocalError::Storage(error)) => {
-            tracing::debug!(%error, "this member cannot begin to lead yet");
+            tracing::debug!(%error, "this member cannot serve as the leader yet");
             (false, AGAIN)
         }
     };

@@ -180,7 +180,8 @@ fn check_level(entries: &[(LogId, Bytes)], newest: Level) -> std::io::Result<()>
     for (id, payload) in entries {
         let level = Command::from_bytes(payload).map_or(Level::OLDEST, |command| command.level());
         if level > newest {
-            let why = format!("entry {id} is of level {level}, and this member behaves as one of {newest}");
+            let why =
+                format!("log entry {id} requires level {level}, and this member runs at level {newest}");
             return Err(std::io::Error::other(why));
         }
     }
@@ -271,7 +272,7 @@ async fn take_place(
                 true => sampan_store::OpenError::NoSpace { path: config.store.dir.clone() }.into(),
                 false => unusable(error),
             })?;
-            tracing::info!(member = %config.member, "this member is a group of its own");
+            tracing::info!(member = %config.member, "this member now forms a new single-member cluster");
             Ok(alone)
         }
     }
@@ -289,7 +290,7 @@ fn founding(id: MemberId, alone: &Members, log: &Log, applied: LogId) -> std::io
     let voted = log.vote().map_or(0, |vote| vote.leader_id.term);
     let term = last.term.max(voted) + 1;
     let log_id = from_wal(LogId { term, index: last.index + 1 })
-        .ok_or_else(|| std::io::Error::other("the log has no end"))?;
+        .ok_or_else(|| std::io::Error::other("the Raft log has no last entry"))?;
     let vote = wal::Vote { term, node: id, committed: false };
     Ok((vote, Entry { log_id, payload: EntryPayload::Membership(alone.clone()) }))
 }

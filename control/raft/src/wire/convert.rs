@@ -66,7 +66,7 @@ pub(crate) fn raft_membership(record: MembershipRecord) -> Result<Membership<Mem
     let voters: Vec<BTreeSet<MemberId>> =
         record.voters.into_iter().map(|set| set.into_iter().collect()).collect();
     Membership::new(voters, members)
-        .map_err(|error| WireError::Malformed { what: format!("a membership makes no sense: {error}") })
+        .map_err(|error| WireError::Malformed { what: format!("invalid membership: {error}") })
 }
 
 /// An entry as the wire has it.
@@ -88,7 +88,7 @@ pub(crate) fn raft_entry(entry: Entry) -> Result<types::Entry, WireError> {
 }
 
 fn malformed(error: &std::io::Error) -> WireError {
-    WireError::Malformed { what: format!("an entry makes no sense: {error}") }
+    WireError::Malformed { what: format!("invalid log entry: {error}") }
 }
 
 /// Entries for a follower as the wire has them.
@@ -112,7 +112,7 @@ pub(crate) fn raft_append(append: Append) -> Result<AppendEntriesRequest<TypeCon
     let first = append.previous.map_or(0, |position| position.index + 1);
     if append.entries.iter().zip(first..).any(|(entry, expected)| entry.position.index != expected) {
         return Err(WireError::Malformed {
-            what: "the entries of an append do not follow each other".into(),
+            what: "the entries of an append request are not consecutive".into(),
         });
     }
     Ok(AppendEntriesRequest {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The versions have nothing in common.
-    #[error("the member speaks versions {oldest} to {newest} of the members' messages, not {asked}")]
+    #[error("the member supports Raft protocol versions {oldest} to {newest}, not {asked}")]
     Version {
         /// What was asked for.
         asked: u16,
@@ -20,7 +20,7 @@ pub enum Refusal {
     #[error("the member belongs to another cluster")]
     OtherCluster,
     /// The stream was meant for another member: the address is now this one's.
-    #[error("another member was meant")]
+    #[error("the stream is addressed to another member")]
     OtherMember,
     /// The sender's key is not the one of the member that it says it is.
     #[error("the connection's key is not that of the member it claims to be")]
@@ -88,7 +88,7 @@ pub enum WireError {
         why: String,
     },
     /// Input or output failed at the leader.
-    #[error("input or output failed: {what}")]
+    #[error("I/O error: {what}")]
     Io {
         /// What failed.
         what: String,
@@ -148,7 +148,7 @@ impl From<WireError> for StorageError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum MembershipError {
     /// Another change is under way: one at a time.
-    #[error("another change of the members is under way; try again when it is done")]
+    #[error("another membership change is in progress; try again when it is done")]
     Busy,
     /// No such member.
     #[error("there is no member {id:016x}")]
@@ -179,19 +179,19 @@ pub enum MembershipError {
         lag: String,
     },
     /// A learner cannot lead.
-    #[error("the member {name} does not vote, so it cannot lead; promote it first")]
+    #[error("the member {name} is not a voter, so it cannot be the leader; promote it first")]
     NotVoter {
         /// The member.
         name: String,
     },
     /// The record of a member makes no sense.
-    #[error("the member's record cannot be used: {why}")]
+    #[error("invalid member record: {why}")]
     Invalid {
         /// What is wrong.
         why: String,
     },
     /// There is no leader, or it cannot be reached, or it changed meanwhile.
-    #[error("the change was not completed: {why}")]
+    #[error("the membership change was not completed: {why}")]
     Unavailable {
         /// What happened.
         why: String,

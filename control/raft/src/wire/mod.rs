@@ -58,13 +58,13 @@ pub fn encode<T: serde::Serialize>(message: &T) -> Result<Vec<u8>, WireError> {
 pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     let (message, rest) = postcard::take_from_bytes(bytes).map_err(|error| malformed(&error))?;
     if !rest.is_empty() {
-        return Err(WireError::Malformed { what: format!("{} bytes are left over", rest.len()) });
+        return Err(WireError::Malformed { what: format!("{} trailing bytes", rest.len()) });
     }
     Ok(message)
 }
 
 fn malformed(error: &postcard::Error) -> WireError {
-    WireError::Malformed { what: format!("a message cannot be read or written: {error}") }
+    WireError::Malformed { what: format!("failed to encode or decode a Raft message: {error}") }
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
         assert!(decode::<Admit>(&bytes).is_ok());
         bytes.push(0);
         let error = decode::<Admit>(&bytes).unwrap_err();
-        assert!(error.to_string().contains("left over"), "{error}");
+        assert!(error.to_string().contains("trailing bytes"), "{error}");
         assert!(decode::<Admit>(&bytes[..1]).is_err());
     }
 }

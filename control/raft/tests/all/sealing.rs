@@ -127,7 +127,7 @@ async fn missing_foreign_and_public_key_files_are_refused() {
     other.dir = dir.path().join("other");
     open(&other).await.close().await.unwrap();
     let error = refusal(&config).await;
-    assert!(matches!(&error, OpenError::Keys { why, .. } if why.contains("another key 1")), "{error:?}");
+    assert!(matches!(&error, OpenError::Keys { why, .. } if why.contains("a different key 1")), "{error:?}");
 
     std::fs::write(&config.keys, "hello\n").unwrap();
     let error = refusal(&config).await;

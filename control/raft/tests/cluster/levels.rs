@@ -82,7 +82,7 @@ async fn the_level_goes_up_only_with_the_last_member_and_the_way_back_ends_there
     // Now there is no way back, and trying does no harm.
     cluster.stop(1).await;
     let why = refused(&cluster, 1, old()).await;
-    assert!(why.contains("format 4; this program knows up to 2") && !why.contains('\n'), "{why}");
+    assert!(why.contains("format 4; this program supports formats up to 2") && !why.contains('\n'), "{why}");
     cluster.restart(1).await;
     assert_eq!(get(&*cluster.store(1), "/k/back").await.as_deref(), Some(new().to_string().as_str()));
     put_surely(&*cluster.store(1), "/k/after", "v").await;

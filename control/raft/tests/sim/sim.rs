@@ -319,7 +319,7 @@ impl Sim {
         }
         if let Some(why) = self.hosts[index].failure() {
             // A member that was removed meanwhile fails to open for that reason, until it is replaced.
-            let was_removed = self.script.removes(index) && why.contains("is that of member");
+            let was_removed = self.script.removes(index) && why.contains("belongs to member");
             if !self.hosts[index].disk.is_in_trouble() && !was_removed {
                 return Err(format!("member {index} does not open: {why}"));
             }

@@ -54,7 +54,7 @@ impl Frame {
             Self::LeasedRows(rows) => {
                 Ok(rows.into_iter().map(|(row, lease)| row.into_record(lease)).collect())
             }
-            Self::Head { .. } | Self::HeadAt { .. } => Err(unsound("rows were expected")),
+            Self::Head { .. } | Self::HeadAt { .. } => Err(unsound("expected rows")),
         }
     }
 }
@@ -159,7 +159,7 @@ pub(super) fn decode(frame: &[u8]) -> Result<Frame, StorageError> {
 }
 
 fn unsound(why: &str) -> StorageError {
-    StorageError::Corrupt { what: format!("a transfer of the state cannot be used: {why}") }
+    StorageError::Corrupt { what: format!("invalid state transfer: {why}") }
 }
 
 /// Tables on their way here, beside the present ones.
@@ -200,9 +200,9 @@ impl Build {
                 self.position = Some(Position { order, level, ..position });
             }
             (Frame::Head { .. } | Frame::HeadAt { .. }, Some(_)) => {
-                return Err(unsound("it has two heads"));
+                return Err(unsound("it has two headers"));
             }
-            (Frame::Rows(_) | Frame::LeasedRows(_), None) => return Err(unsound("it has no head")),
+            (Frame::Rows(_) | Frame::LeasedRows(_), None) => return Err(unsound("it has no header")),
             (frame, Some(_)) => frame.records()?.into_iter().for_each(|record| self.take(record)),
         }
         if self.gathered_bytes >= GATHER {
@@ -268,14 +268,14 @@ impl Machine {
     /// entry that it must hold. Revision and position are exactly those of the cut, history ends,
     /// and so do watches. Blocks.
     pub fn install(&self, mut build: Build, applied: LogId) -> Result<(), StorageError> {
-        let Some(position) = &build.position else { return Err(unsound("it has no head")) };
+        let Some(position) = &build.position else { return Err(unsound("it has no header")) };
         if position.applied != applied {
-            return Err(unsound(&format!("it is of entry {}, not {applied}", position.applied)));
+            return Err(unsound(&format!("it is at entry {}, not {applied}", position.applied)));
         }
         let known = self.shared.config.level;
         if position.level > known {
             return Err(unsound(&format!(
-                "it is of level {}, and this member knows {known} only",
+                "it requires level {}, and this member supports only {known}",
                 position.level
             )));
         }

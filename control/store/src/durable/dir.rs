@@ -77,7 +77,7 @@ impl DataDir {
         // Closing alone would leave it locked while a child of ours, forked just now, still has
         // our descriptors.
         if let Err(error) = lock.unlock() {
-            tracing::debug!(%error, "the data directory could not be unlocked; closing the lock file will do it");
+            tracing::debug!(%error, "failed to unlock the data directory; closing the lock file releases the lock");
         }
     }
 
@@ -198,7 +198,7 @@ fn is_ours(path: &Path, newest: Level) -> Result<Option<u32>, OpenError> {
         None if content.is_none() => Ok(None),
         None => Err(OpenError::Foreign {
             path: path.to_owned(),
-            found: format!("a file `{FORMAT_FILE}` of something else"),
+            found: format!("an unrecognized `{FORMAT_FILE}` file"),
         }),
     }
 }
@@ -243,7 +243,7 @@ fn lock(path: &Path) -> Result<File, OpenError> {
     let hint =
         lock.set_len(0).and_then(|()| lock.rewind()).and_then(|()| writeln!(lock, "{}", std::process::id()));
     if let Err(error) = hint {
-        tracing::debug!(%error, "the lock file could not be written");
+        tracing::debug!(%error, "failed to write the lock file");
     }
     Ok(lock)
 }

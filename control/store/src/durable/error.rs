@@ -37,7 +37,7 @@ pub enum OpenError {
         found: String,
     },
     /// A newer program wrote it.
-    #[error("data directory {} has format {found}; this program knows up to {supported}", path.display())]
+    #[error("data directory {} has format {found}; this program supports formats up to {supported}", path.display())]
     NewerFormat {
         /// The directory or file.
         path: PathBuf,
@@ -65,7 +65,7 @@ pub enum OpenError {
         why: String,
     },
     /// The configuration cannot work.
-    #[error("the store's configuration cannot work: {why}")]
+    #[error("invalid store configuration: {why}")]
     Config {
         /// Why.
         why: String,

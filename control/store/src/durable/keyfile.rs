@@ -101,7 +101,7 @@ fn check_proofs(ring: &Keyring, proofs: &BTreeMap<u32, Vec<u8>>) -> Result<(), S
             return Err(format!("lacks key {id}, which values are sealed with"));
         }
         if ring.open(PROOF, proof).is_err() {
-            return Err(format!("has another key {id} than values are sealed with"));
+            return Err(format!("has a different key {id} from the one that values are sealed with"));
         }
     }
     Ok(())

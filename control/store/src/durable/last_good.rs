@@ -41,7 +41,7 @@ impl LastGood {
                 self.written = Some(SystemTime::now());
             }
             Err(error) => {
-                tracing::warn!(error = chain(&error), "the last good snapshot could not be written")
+                tracing::warn!(error = chain(&error), "failed to write the last good snapshot")
             }
         }
     }

@@ -263,7 +263,7 @@ impl Machine {
                 Ok(applied)
             }
             Err(error) => {
-                shared.fail(&format!("entry {id} could not be applied: {}", chain(&error)));
+                shared.fail(&format!("failed to apply log entry {id}: {}", chain(&error)));
                 Err(error)
             }
         }
@@ -320,8 +320,10 @@ impl Machine {
     fn raise(&self, level: Level) -> Result<(), StorageError> {
         let shared = &self.shared;
         if level > shared.config.level {
-            let why =
-                format!("the group is at level {level}, and this member knows {} only", shared.config.level);
+            let why = format!(
+                "the cluster is at level {level}, and this member supports only {}",
+                shared.config.level
+            );
             return Err(StorageError::Invalid { why });
         }
         shared.core.raise(level);
@@ -395,7 +397,7 @@ impl Machine {
             if full {
                 tracing::warn!("no space left for the store's log; writes are refused");
             } else {
-                tracing::info!("there is space again for the store's log");
+                tracing::info!("space is available again for the store's log");
             }
             self.shared.update(|progress| progress.log_full = full);
         }

@@ -302,7 +302,7 @@ impl Shared {
             match step() {
                 Ok(()) => {
                     if self.progress.lock().tables_full {
-                        tracing::info!("there is space again; the store's tables are up to date");
+                        tracing::info!("space is available again; the store's tables are up to date");
                         self.update(|progress| progress.tables_full = false);
                     }
                     return Ok(Settled::Yes);
@@ -337,7 +337,9 @@ impl Shared {
             match swept {
                 Ok(Settled::Yes) => {}
                 Ok(Settled::No) => return,
-                Err(error) => return self.fail(&format!("a sweep failed: {}", chain(&error))),
+                Err(error) => {
+                    return self.fail(&format!("failed to remove compacted history: {}", chain(&error)));
+                }
             }
         }
         match tables.read() {
@@ -360,7 +362,7 @@ impl Shared {
 
     /// The store cannot go on: writes are refused from now on, watches end.
     pub(super) fn fail(&self, why: &str) {
-        tracing::error!(why, "the store stops taking writes");
+        tracing::error!(why, "the store no longer accepts writes");
         self.update(|progress| {
             progress.failed.get_or_insert_with(|| why.to_owned());
         });

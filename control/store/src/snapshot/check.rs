@@ -18,7 +18,7 @@ pub enum SnapshotFault {
     #[error("it is not a snapshot of a sampan store")]
     Foreign,
     /// It is of a later program.
-    #[error("its snapshot has format {format}; this program knows up to {known}")]
+    #[error("its snapshot has format {format}; this program supports formats up to {known}")]
     Newer {
         /// Its format.
         format: u16,
@@ -26,13 +26,13 @@ pub enum SnapshotFault {
         known: u16,
     },
     /// It ends too early.
-    #[error("it is cut off")]
+    #[error("it is truncated")]
     CutOff,
     /// Something in it is not as it was written.
     #[error("it is damaged")]
     Damaged,
     /// Something comes after its end.
-    #[error("something follows its end")]
+    #[error("it has trailing data")]
     Longer,
 }
 

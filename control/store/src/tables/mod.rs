@@ -133,7 +133,7 @@ impl Tables {
         let mut meta = self.meta.clone();
         if frozen.position.applied < meta.position.applied {
             // Never write an older state over a newer one.
-            return Err(StorageError::Corrupt { what: "a checkpoint would go back".into() });
+            return Err(StorageError::Corrupt { what: "a checkpoint is older than the stored state".into() });
         }
         meta.position = frozen.position.clone();
         self.backend.stage().map_err(io_failed)?;
@@ -236,10 +236,10 @@ impl Tables {
 
     fn commit(&mut self, txn: WriteTransaction, meta: Meta) -> Result<(), StorageError> {
         let bytes = postcard::to_allocvec(&meta).map_err(|error| StorageError::Corrupt {
-            what: format!("the counters do not encode: {error}"),
+            what: format!("failed to encode the store's counters: {error}"),
         })?;
         let order = postcard::to_allocvec(&meta.position.order).map_err(|error| StorageError::Corrupt {
-            what: format!("the membership does not encode: {error}"),
+            what: format!("failed to encode the membership: {error}"),
         })?;
         {
             let mut table = txn.open_table(META).map_err(failed)?;
@@ -323,7 +323,7 @@ fn read_meta(db: &Database) -> Result<Meta, TablesError> {
         }
         if let Some(level) = ReadableTable::get(&table, LEVEL)? {
             let number = level.value().try_into().map(u16::from_le_bytes);
-            let number = number.map_err(|_| redb::Error::Corrupted("its level is no number".into()))?;
+            let number = number.map_err(|_| redb::Error::Corrupted("its level is not a number".into()))?;
             meta.position.level = Level::of_number(number);
         }
         Ok(meta)
@@ -347,7 +347,7 @@ fn compact_if_sparse(db: &mut Database, backend: &Backend, meta: &mut Meta) -> b
             true
         }
         Err(error) => {
-            tracing::warn!(%error, "the store's tables could not be compacted");
+            tracing::warn!(%error, "failed to compact the store's tables");
             false
         }
     }
@@ -359,7 +359,7 @@ fn open_failed(error: impl Into<redb::Error>) -> TablesError {
             TablesError::Corrupt("the file is not a database".into())
         }
         redb::Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            TablesError::Corrupt("the file is shorter than it says".into())
+            TablesError::Corrupt("the file is truncated".into())
         }
         redb::Error::Io(error) => TablesError::Io(error),
         error => TablesError::Corrupt(error.to_string()),
@@ -376,7 +376,7 @@ fn failed(error: impl Into<redb::Error>) -> StorageError {
         redb::Error::Corrupted(what) => {
             StorageError::Corrupt { what: format!("the tables are damaged: {what}") }
         }
-        error => StorageError::Unavailable { why: format!("the tables failed: {error}") },
+        error => StorageError::Unavailable { why: format!("failed to access the store's tables: {error}") },
     }
 }
 

@@ -38,7 +38,7 @@ pub enum WalError {
         why: String,
     },
     /// A newer program wrote it.
-    #[error("log segment {} has format {found}; this program knows up to {FORMAT}", path.display())]
+    #[error("log segment {} has format {found}; this program supports formats up to {FORMAT}", path.display())]
     NewerFormat {
         /// The segment.
         path: PathBuf,
@@ -145,7 +145,10 @@ impl Wal {
             state.apply(record);
         }
         if batch.bytes.len() > self.max_batch() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a batch exceeds the log's segments"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "a batch exceeds the size of a log segment",
+            ));
         }
         match &self.current {
             Some(segment) if segment.room() >= batch.bytes.len() => self.append_here(batch)?,
@@ -175,7 +178,7 @@ impl Wal {
             // us, and what is left behind never follows from the frames that come next.
             self.unsure = true;
             if let Err(error) = segment.take_back() {
-                tracing::warn!(%error, "the log could not wipe a refused write");
+                tracing::warn!(%error, "failed to erase a refused write from the log");
             }
             return Err(error);
         }

@@ -79,15 +79,16 @@ fn scan(bytes: &[u8], number: u64, path: &std::path::Path) -> Result<Scan, WalEr
     let mut records = Vec::new();
     let mut rest = bytes;
     while let Some((payload, after)) = read_frame(rest, &mut chain) {
-        let record: Record = postcard::from_bytes(payload)
-            .map_err(|error| corrupt(path.to_owned(), &format!("has a record of unknown form: {error}")))?;
+        let record: Record = postcard::from_bytes(payload).map_err(|error| {
+            corrupt(path.to_owned(), &format!("has a record that cannot be decoded: {error}"))
+        })?;
         match (&record, records.is_empty()) {
             (Record::Head { format, .. }, _) if *format > FORMAT => {
                 return Err(WalError::NewerFormat { path: path.to_owned(), found: *format });
             }
             (Record::Head { segment, .. }, true) if *segment == number => {}
             (Record::Head { .. }, _) | (_, true) => {
-                return Err(corrupt(path.to_owned(), "does not begin as its name says"));
+                return Err(corrupt(path.to_owned(), "has no header that matches its file name"));
             }
             _ => {}
         }
@@ -141,7 +142,7 @@ impl Replay {
         }
         if !self.started && state.last.index > self.applied.index {
             return Err(format!(
-                "begins behind entry {}, but the tables hold entries up to {} only",
+                "begins after entry {}, but the tables hold entries only up to {}",
                 state.last, self.applied
             ));
         }

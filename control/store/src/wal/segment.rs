@@ -162,7 +162,7 @@ impl Segments {
             std::fs::remove_file(&path)
         };
         if let Err(error) = result {
-            tracing::warn!(%error, path = %path.display(), "a log segment could not be recycled");
+            tracing::warn!(%error, path = %path.display(), "failed to recycle a log segment");
         }
     }
 }

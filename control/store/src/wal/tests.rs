@@ -202,7 +202,7 @@ fn a_missing_segment_is_refused() {
     let first = segments(dir.path(), "wal").remove(0);
     std::fs::remove_file(first).unwrap();
     let refusal = open_from(dir.path(), 0).unwrap_err().to_string();
-    assert!(refusal.contains("begins behind entry"), "{refusal}");
+    assert!(refusal.contains("begins after entry"), "{refusal}");
     for path in segments(dir.path(), "wal") {
         std::fs::remove_file(path).unwrap();
     }

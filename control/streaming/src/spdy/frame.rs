@@ -28,10 +28,10 @@ const GOAWAY: u16 = 7;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpdyError {
     /// Another version, or no SPDY at all.
-    #[error("this is not SPDY/3")]
+    #[error("invalid SPDY version: expected SPDY/3")]
     Version,
     /// A control frame is too long, or too short for what it is.
-    #[error("a SPDY control frame has a wrong length")]
+    #[error("a SPDY control frame has an invalid length")]
     Length,
     /// A header block is damaged or too long.
     #[error("a SPDY header block cannot be read")]

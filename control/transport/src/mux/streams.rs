@@ -61,7 +61,7 @@ impl Over {
 }
 
 fn broken() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "its connection is closed")
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the stream's connection is closed")
 }
 
 /// Reads a stream.

@@ -78,7 +78,7 @@ async fn a_stream_for_something_unknown_is_refused_by_name() {
     let error = Stream::accept(raw, Role::Server, Role::Server).await.unwrap_err();
     assert_eq!(
         (error.kind(), error.to_string().as_str()),
-        (io::ErrorKind::Unsupported, "streams of kind 999 are not known")
+        (io::ErrorKind::Unsupported, "unknown stream kind 999")
     );
     let mut answer = Vec::new();
     read.read_to_end(&mut answer).await.unwrap();
@@ -91,7 +91,7 @@ async fn a_stream_for_something_unknown_is_refused_by_name() {
     write.write_all(&[1]).await.unwrap();
     write.flush().await.unwrap();
     let error = stream.read(&mut [0]).await.unwrap_err();
-    assert_eq!(error.to_string(), "the peer does not know relay streams");
+    assert_eq!(error.to_string(), "the peer does not support relay streams");
 }
 
 #[tokio::test]

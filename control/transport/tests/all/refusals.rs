@@ -135,7 +135,7 @@ async fn silence_is_unreachable_and_says_where() {
     let address = deaf.local_addr().unwrap();
     let error = cluster.node.connect(&target(address)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
-    assert_eq!(error.to_string(), format!("no answer from {address} ({address})"));
+    assert_eq!(error.to_string(), format!("no response from {address} ({address})"));
     let error = cluster.node.connect(&Target { addresses: vec![], ..target(address) }).await.unwrap_err();
     assert_eq!(error.to_string(), "transport settings: no address to connect to");
 }
@@ -146,7 +146,7 @@ async fn credentials_that_cannot_be_are_refused_at_once() {
     let machine = Machine::new(Role::Node, "edge");
     let refused = |credentials: Credentials| Identity::new(credentials).unwrap_err().to_string();
     let stranger = refused(machine.credentials(&other, &[&authority]));
-    assert!(stranger.ends_with("none of the known authorities signed it"), "{stranger}");
+    assert!(stranger.ends_with("it is not signed by a known CA"), "{stranger}");
     for name in ["admin", "system:node:", "sampan:server:edge", "system:node:a b", "system:node:a/b"] {
         let text = refused(machine.credentials_as(&authority, &[&authority], name));
         assert!(text.contains("is not that of a machine"), "{name}: {text}");
@@ -157,10 +157,10 @@ async fn credentials_that_cannot_be_are_refused_at_once() {
     let clients_only =
         Machine { usages: vec![ExtendedKeyUsagePurpose::ClientAuth], ..Machine::new(Role::Node, "edge") };
     let text = refused(clients_only.credentials(&authority, &[&authority]));
-    assert!(text.ends_with("not made for server authentication"), "{text}");
+    assert!(text.ends_with("not valid for server authentication"), "{text}");
     let none = Machine { usages: vec![], ..Machine::new(Role::Node, "edge") };
     let text = refused(none.credentials(&authority, &[&authority]));
-    assert!(text.ends_with("not made for client authentication"), "{text}");
+    assert!(text.ends_with("not valid for client authentication"), "{text}");
     assert!(Credentials::from_pem("", "", &authority.pem()).is_err());
 }
 
@@ -171,7 +171,7 @@ async fn a_machine_cannot_become_another_one() {
     let identity = Identity::new(machine.credentials(&authority, &[&authority])).unwrap();
     let other = Machine::new(Role::Node, "edge").credentials(&authority, &[&authority]);
     let error = identity.replace(other).unwrap_err().to_string();
-    assert!(error.contains("cannot take the place of"), "{error}");
+    assert!(error.contains("cannot replace"), "{error}");
     assert_eq!(identity.own().key, machine.key_id());
 }
 

@@ -181,7 +181,7 @@ async fn a_purpose_that_the_role_does_not_permit_is_refused_by_name() {
         let mut stream = node.open(Purpose::Raft).await.unwrap();
         let error = timeout(Duration::from_secs(2), stream.read(&mut [0])).await.unwrap().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported);
-        assert_eq!(error.to_string(), "the peer does not permit us raft streams");
+        assert_eq!(error.to_string(), "the peer does not permit raft streams from this machine");
         // And goes unseen.
         let _stream = node.open(Purpose::Control).await.unwrap();
         assert_eq!(accepting.await.unwrap().unwrap(), Purpose::Control);

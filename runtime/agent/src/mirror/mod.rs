@@ -416,7 +416,7 @@ impl Mirror {
         if let Err(error) = self.save().await {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "the node's cache was not written: a start without servers would miss recent changes"
+                "failed to write the node's cache: a start without servers would miss recent changes"
             );
             let mut saving = self.saving.lock();
             saving.due = Some(Instant::now() + RETRY);

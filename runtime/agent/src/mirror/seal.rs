@@ -22,16 +22,16 @@ const NONCE: usize = 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SealError {
     /// It has another format, or is incomplete.
-    #[error("it is not a sealed cache, or cut short")]
+    #[error("it is not an encrypted cache file, or is truncated")]
     Foreign,
     /// A newer version of this program wrote it.
     #[error("it has format {0}, this program reads {FORMAT}")]
     Newer(u16),
     /// It was changed, or belongs to another node or key.
-    #[error("it was damaged, or sealed by another node or with another key")]
+    #[error("it is damaged, or was encrypted by another node or with another key")]
     Damaged,
     /// There are no random numbers, or the data is too large.
-    #[error("it cannot be sealed")]
+    #[error("failed to encrypt the node's cache")]
     Cannot,
 }
 
@@ -47,7 +47,7 @@ impl Seal {
         let failed = |source| AgentError::File { path: path.to_owned(), source };
         let held = match std::fs::read(path) {
             Ok(key) => <[u8; 32]>::try_from(key)
-                .inspect_err(|_| tracing::warn!(path = %path.display(), "the key is damaged and is replaced"))
+                .inspect_err(|_| tracing::warn!(path = %path.display(), "the key of the node's cache is damaged and is replaced"))
                 .ok(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(failed(error)),

@@ -232,8 +232,9 @@ impl NodeApi {
         let end = async move {
             // If the link has ended, the watch simply ends.
             drop(link.wait_for(|state| state.connected.is_some()).await.map(drop));
-            let status =
-                Status::expired("too old resource version: what was read came from the node's own cache");
+            let status = Status::expired(
+                "too old resource version: the previous response came from the node's own cache",
+            );
             let mut line = json!({"type": "ERROR", "object": status}).to_string();
             line.push('\n');
             Ok::<_, Infallible>(Bytes::from(line))

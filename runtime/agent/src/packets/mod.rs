@@ -100,10 +100,9 @@ impl Packets {
 
     /// Opens a connection for pods to the node's machine. One to a server stays open after it was dropped.
     pub(crate) async fn connect(&self, node: &str) -> Result<Connection, Fault> {
-        let (endpoint, target) =
-            self.0.node.endpoint().zip(self.target(node)).ok_or_else(|| {
-                Fault::new(Kind::Unreachable, "the node says not where it takes connections")
-            })?;
+        let (endpoint, target) = self.0.node.endpoint().zip(self.target(node)).ok_or_else(|| {
+            Fault::new(Kind::Unreachable, "the node advertises no address for direct connections")
+        })?;
         let connected = endpoint.connect(&target).await;
         let connection = connected.map_err(|error| Fault::new(Kind::Unreachable, error.to_string()))?;
         connection.carry_many();

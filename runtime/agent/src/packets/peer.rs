@@ -142,7 +142,7 @@ impl Peer {
     }
 
     fn add(&mut self, way: Way) {
-        tracing::debug!(node = self.node, direct = way.is_direct(), "packets have another way");
+        tracing::debug!(node = self.node, direct = way.is_direct(), "added a path for packets to a node");
         self.ways.push(way);
         let held = std::mem::take(&mut self.held);
         self.send(held);
@@ -240,7 +240,9 @@ impl Peer {
                     By::Servers => Way::new(stream, &self.node, overlay),
                 });
             }
-            Err(fault) => tracing::debug!(node = self.node, ?by, %fault, "packets have no such way now"),
+            Err(fault) => {
+                tracing::debug!(node = self.node, ?by, %fault, "failed to open a path for packets to a node")
+            }
         }
     }
 }

@@ -48,7 +48,7 @@ impl Datagrams for OverStream {
         if datagram.len() > MAX_DATAGRAM {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "the datagram is longer than UDP carries",
+                "the datagram exceeds the maximum UDP size",
             ));
         }
         let sent = self.send.send(Bytes::copy_from_slice(datagram)).await;

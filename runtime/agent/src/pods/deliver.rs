@@ -24,7 +24,8 @@ pub(crate) async fn serve(mut stream: Stream, ask: &Ask, node: &NodeRouter) {
         ask => ask.may_come_from(peer),
     };
     if peer.is_some_and(|peer| !may(ask, &peer)) {
-        return super::finish(stream, Err(Fault::new(Kind::Forbidden, "a node may not ask this"))).await;
+        return super::finish(stream, Err(Fault::new(Kind::Forbidden, "a node may not send this request")))
+            .await;
     }
     match ask {
         Ask::Packets { node: name, from } => match node.packets().filter(|_| name == node.node()) {
@@ -33,7 +34,13 @@ pub(crate) async fn serve(mut stream: Stream, ask: &Ask, node: &NodeRouter) {
                     packets.take(from, stream);
                 }
             }
-            None => super::finish(stream, Err(Fault::new(Kind::Unsupported, "there are no packets"))).await,
+            None => {
+                super::finish(
+                    stream,
+                    Err(Fault::new(Kind::Unsupported, "this node does not forward packets")),
+                )
+                .await
+            }
         },
         Ask::Tcp { .. } | Ask::TcpFrom { .. } => match tcp(node, ask).await {
             Ok(pod) => {
@@ -58,7 +65,11 @@ pub(crate) async fn serve(mut stream: Stream, ask: &Ask, node: &NodeRouter) {
         }
         Ask::Known => super::finish(stream, Ok(())).await,
         Ask::Line | Ask::MakeLine | Ask::Server => {
-            super::finish(stream, Err(Fault::new(Kind::Unsupported, "a node does not do this"))).await;
+            super::finish(
+                stream,
+                Err(Fault::new(Kind::Unsupported, "this request is not supported by a node")),
+            )
+            .await;
         }
     }
 }
@@ -77,7 +88,7 @@ fn check(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<(), Fault> {
         return Err(Fault::new(Kind::NotHere, format!("this is node {:?}, not {name:?}", node.node())));
     }
     if !node.has_pod_at(to) {
-        return Err(Fault::new(Kind::Forbidden, format!("{to} is no address of a pod of node {name:?}")));
+        return Err(Fault::new(Kind::Forbidden, format!("{to} is not a pod address of node {name:?}")));
     }
     Ok(())
 }
@@ -86,10 +97,10 @@ async fn tcp(node: &NodeRouter, ask: &Ask) -> Result<TcpStream, Fault> {
     let (name, to, client) = match ask {
         Ask::Tcp { node, to } => (node, *to, None),
         Ask::TcpFrom { node, to, from, client } => (node, *to, Some((from, *client))),
-        _ => return Err(Fault::new(Kind::Unsupported, "this is no connection")),
+        _ => return Err(Fault::new(Kind::Unsupported, "the request is not for a TCP connection")),
     };
     check(node, name, to)?;
-    let late = || Fault::new(Kind::TimedOut, format!("the pod at {to} does not answer"));
+    let late = || Fault::new(Kind::TimedOut, format!("the pod at {to} does not respond"));
     let pod = timeout(DIAL, dial(node, to, client)).await.map_err(|_| late())??;
     pod.set_nodelay(true)?;
     Ok(pod)
@@ -105,7 +116,7 @@ async fn dial(
     let Some((from, client)) = client else { return Ok(TcpStream::connect(to).await?) };
     let source = node.packets().and_then(|packets| packets.overlay().stand_in(from, client));
     let source = source.ok_or_else(|| {
-        Fault::new(Kind::Forbidden, format!("{client} is no address of a pod of node {from:?}"))
+        Fault::new(Kind::Forbidden, format!("{client} is not a pod address of node {from:?}"))
     })?;
     let socket = TcpSocket::new_v4()?;
     socket.bind(SocketAddr::new(source.into(), 0))?;
@@ -153,6 +164,6 @@ pub(crate) fn take(
                 }
             });
         }
-        purpose => tracing::debug!(%purpose, "a server opened a stream that is not for nodes"),
+        purpose => tracing::debug!(%purpose, "a server opened a stream of a kind that nodes do not accept"),
     }
 }

@@ -91,7 +91,9 @@ impl Direct {
                     let stays_open = connection.peer().role == Role::Server;
                     while timeout(UNUSED, connection.closed()).await.is_err() && (stays_open || is_used()) {}
                 }
-                Err(fault) => tracing::debug!(node, %fault, "connections to the node's pods pass a server"),
+                Err(fault) => {
+                    tracing::debug!(node, %fault, "no direct connection to the node; its pod traffic is relayed by a server")
+                }
             }
             state.send_replace(State::Failed);
             if is_used() {

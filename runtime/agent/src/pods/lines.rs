@@ -60,7 +60,10 @@ impl Lines {
         // A server of an older release would treat the new connection as the node's main one.
         super::ask(main, &Ask::Known).await?;
         let line = self.0.endpoint.connect(&self.target(main)).await.map_err(|error| {
-            Fault::new(Kind::Unreachable, format!("no connection for pods to {}: {error}", main.peer()))
+            Fault::new(
+                Kind::Unreachable,
+                format!("failed to open a connection for pod traffic to {}: {error}", main.peer()),
+            )
         })?;
         line.carry_many();
         super::ask(&line, &Ask::Line).await?;

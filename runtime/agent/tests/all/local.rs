@@ -14,7 +14,7 @@ fn refused(error: kube::Error) {
     match error {
         kube::Error::Api(status) => {
             assert_eq!(status.code, 403, "{status:?}");
-            assert!(status.message.contains("the node's own copy, which can only be read"), "{status:?}");
+            assert!(status.message.contains("the node's local API is read-only"), "{status:?}");
         }
         other => panic!("{other}"),
     }
