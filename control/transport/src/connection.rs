@@ -260,7 +260,7 @@ mod tests {
     use crate::identity::KeyId;
     use crate::mux::{Settings, Side};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_stream_without_a_purpose_does_not_delay_others() {
         let (a, b) = tokio::io::duplex(64 * 1024);
         let timeouts = (Duration::from_secs(2), Duration::from_secs(6));

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use sampan_backup::{
@@ -169,7 +170,7 @@ async fn a_snapshot_that_ends_early_or_a_backup_given_up_aborts_the_upload() {
     let options = options();
     let saving = save_stream(&bytes[..], &location, &options);
     assert!(tokio::time::timeout(Duration::from_secs(3), saving).await.is_err());
-    for _ in 0..100 {
+    for _ in 0..1_200 {
         if server.unfinished() == 0 {
             break;
         }
@@ -219,8 +220,8 @@ async fn wrong_keys_and_servers_that_are_not_there_are_said_on_one_line() {
     assert!(refusal.contains("Connection refused") && !refusal.contains('\n'), "{refusal}");
 }
 
-/// The same server behind TLS.
-async fn tls_server(key: &rcgen::CertifiedKey<rcgen::KeyPair>) -> SocketAddr {
+/// The same server behind TLS. It counts the connections that it accepts.
+async fn tls_server(key: &rcgen::CertifiedKey<rcgen::KeyPair>, connections: Arc<AtomicUsize>) -> SocketAddr {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let private = rustls::pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
     let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -235,6 +236,7 @@ async fn tls_server(key: &rcgen::CertifiedKey<rcgen::KeyPair>) -> SocketAddr {
     let router = Server::default().router();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
+            connections.fetch_add(1, Ordering::SeqCst);
             let (acceptor, router) = (acceptor.clone(), router.clone());
             tokio::spawn(async move {
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
@@ -250,7 +252,8 @@ async fn with_tls_the_authority_that_was_named_counts_and_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let address = tls_server(&key).await;
+    let connections = Arc::new(AtomicUsize::new(0));
+    let address = tls_server(&key, Arc::clone(&connections)).await;
     let place = |pem: String, name: &str| {
         let ca = dir.path().join(name);
         std::fs::write(&ca, pem).unwrap();
@@ -266,7 +269,8 @@ async fn with_tls_the_authority_that_was_named_counts_and_no_other() {
     assert_eq!(status(&right, None).await.unwrap(), saved);
     let wrong = at(&place(other.cert.pem(), "wrong.pem"), "b");
     // It is not tried again: no certificate gets better by that.
-    let refusal = tokio::time::timeout(Duration::from_secs(10), status(&wrong, None)).await.unwrap();
-    let refusal = refusal.unwrap_err().to_string();
+    let before = connections.load(Ordering::SeqCst);
+    let refusal = status(&wrong, None).await.unwrap_err().to_string();
+    assert_eq!(connections.load(Ordering::SeqCst) - before, 1, "{refusal}");
     assert!(refusal.contains("certificate") && !refusal.contains('\n'), "{refusal}");
 }

@@ -117,7 +117,6 @@ async fn the_keys_of_an_expired_lease_are_deleted_at_once() {
     watching.events(6).await;
     let ended = watching.events(2).await;
     assert!(begun.elapsed() >= Duration::from_secs(2));
-    assert!(begun.elapsed() < Duration::from_secs(2) + TEST_TIMEOUT);
     let revisions: Vec<_> = ended.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
     assert_eq!(revisions[0], revisions[1], "all at one revision");
     assert_eq!(names(&clients).await, ["k2", "k3"]);

@@ -277,6 +277,8 @@ async fn a_lost_certificate_is_renewed_and_a_lost_key_is_named() {
 #[tokio::test]
 async fn the_clocks_difference_is_measured() {
     let cluster = cluster().await;
+    let begun = std::time::Instant::now();
     let skew = measure_skew(&cluster.url(), &cluster.pki.ca_pem()).await.unwrap();
-    assert!(skew.abs() < SignedDuration::from_secs(10), "{skew}");
+    // Both sides read one clock, so the result is only the error of the measurement.
+    assert!(skew.unsigned_abs() <= begun.elapsed() + Duration::from_secs(1), "{skew}");
 }

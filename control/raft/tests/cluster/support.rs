@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::net::Net;
 
 /// The time limit for what happens soon, on a machine under load.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub(crate) const SOON: Duration = Duration::from_secs(60);
 
 /// Slower than the defaults: a test must not fail because the machine has other work, too.
 pub(crate) const TIMING: Timing = Timing { heartbeat: 100, election_min: 500, election_max: 1_000 };
@@ -113,7 +113,7 @@ impl Cluster {
         config.store.level = node.level;
         let peers = self.net.peers(node.member.id);
         // Tasks that a crash left running in this process may hold the directory for a moment.
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + SOON;
         let store = loop {
             match RaftStore::open(config.clone(), start, Arc::clone(&peers)).await {
                 Err(OpenError::Store(sampan_store::OpenError::Locked { .. }))

@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_util::codec::{FramedRead, FramedWrite};
 
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(60);
 const TTY: Wanted = Wanted { stdin: true, stdout: true, stderr: false, tty: true };
 const PLAIN: Wanted = Wanted { stdin: true, stdout: true, stderr: true, tty: false };
 

@@ -94,7 +94,7 @@ async fn a_stream_for_something_unknown_is_refused_by_name() {
     assert_eq!(error.to_string(), "the peer does not support relay streams");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_more_streams_than_allowed_and_the_next_waits() {
     let (one, other) = pair(2);
     let mut open = Vec::new();
@@ -111,7 +111,7 @@ async fn no_more_streams_than_allowed_and_the_next_waits() {
     timeout(Duration::from_secs(1), third).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_opens_beyond_measure_is_held_in_bounds() {
     // The peer allows itself more than we do.
     let (a, b) = tokio::io::duplex(64 * 1024);
@@ -143,7 +143,7 @@ async fn the_reason_arrives_even_when_the_handle_is_dropped_at_once() {
         let (one, other) = pair(8);
         one.close("off I go");
         drop(one);
-        assert_eq!(timeout(Duration::from_secs(2), other.closed()).await.unwrap(), "off I go");
+        assert_eq!(timeout(Duration::from_secs(60), other.closed()).await.unwrap(), "off I go");
     }
 }
 

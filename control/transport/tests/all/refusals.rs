@@ -1,14 +1,12 @@
 //! Connections that are refused, and their errors.
 
-use std::time::Duration;
-
 use rcgen::ExtendedKeyUsagePurpose;
 use sampan_transport::{
     Credentials, Endpoint, Identity, ProtocolRange, RefusalCode, Role, Target, TransportError,
 };
 use tokio::time::timeout;
 
-use crate::support::{Authority, Cluster, KINDS, Kind, Machine, config, listen_tcp, target};
+use crate::support::{Authority, Cluster, KINDS, Kind, Machine, TEST_TIMEOUT, config, listen_tcp, target};
 
 /// Connects a machine with these credentials to the cluster's server, over the given kind.
 async fn try_with(cluster: &Cluster, credentials: Credentials, kind: Kind) -> TransportError {
@@ -123,7 +121,7 @@ async fn a_caller_that_judges_later_refuses_with_its_own_words() {
         let cluster = Cluster::new();
         let (node, server) = cluster.pair(kind).await;
         server.close("the name edge belongs to another key");
-        let why = timeout(Duration::from_secs(2), node.closed()).await.unwrap();
+        let why = timeout(TEST_TIMEOUT, node.closed()).await.unwrap();
         assert_eq!(why, "the name edge belongs to another key");
     }
 }

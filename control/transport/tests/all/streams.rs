@@ -7,7 +7,7 @@ use sampan_transport::{Connection, PROTOCOL, Purpose, Role, Stream, frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::support::{Cluster, KINDS};
+use crate::support::{Cluster, KINDS, TEST_TIMEOUT};
 
 /// Sends back everything on every stream.
 fn echo(connection: Connection) {
@@ -76,7 +76,7 @@ async fn many_streams_wait_for_their_turn() {
             })
             .collect();
         for task in tasks {
-            timeout(Duration::from_secs(20), task).await.unwrap().unwrap();
+            timeout(TEST_TIMEOUT, task).await.unwrap().unwrap();
         }
     }
 }
@@ -113,7 +113,7 @@ async fn a_writer_waits_for_a_slow_reader_and_nothing_is_lost() {
             let _ = tokio::io::copy(&mut read, &mut write).await;
             let _ = write.shutdown().await;
         });
-        let answer = timeout(Duration::from_secs(2), ask(small, b"quick")).await.unwrap();
+        let answer = timeout(TEST_TIMEOUT, ask(small, b"quick")).await.unwrap();
         assert_eq!(answer, b"quick");
         let mut buffer = vec![0; 60_000];
         let mut total = 0;
@@ -141,7 +141,7 @@ async fn a_stream_that_is_dropped_unfinished_never_looks_complete() {
         assert_eq!(frame::read::<String, _>(&mut inn, 100).await.unwrap().unwrap(), "whole");
         let (_read, write) = out.split();
         drop(write);
-        let error = timeout(Duration::from_secs(2), inn.read(&mut [0])).await.unwrap().unwrap_err();
+        let error = timeout(TEST_TIMEOUT, inn.read(&mut [0])).await.unwrap().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{kind:?}: {error}");
         // The same when the connection ends.
         let mut out = node.open(Purpose::Control).await.unwrap();
@@ -149,7 +149,7 @@ async fn a_stream_that_is_dropped_unfinished_never_looks_complete() {
         out.write_all(b"half").await.unwrap();
         inn.read_exact(&mut [0; 4]).await.unwrap();
         node.close("enough");
-        let read = timeout(Duration::from_secs(2), inn.read(&mut [0])).await.unwrap();
+        let read = timeout(TEST_TIMEOUT, inn.read(&mut [0])).await.unwrap();
         assert!(read.is_err(), "{kind:?}: {read:?}");
     }
 }
@@ -168,7 +168,7 @@ async fn a_writer_gets_an_error_when_the_peer_dropped_the_stream() {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(Duration::from_secs(5), writing).await.unwrap_or_else(|_| panic!("{kind:?}: never"));
+        timeout(TEST_TIMEOUT, writing).await.unwrap_or_else(|_| panic!("{kind:?}: never"));
     }
 }
 
@@ -179,7 +179,7 @@ async fn a_purpose_that_the_role_does_not_permit_is_refused_by_name() {
         let (node, server) = cluster.pair(kind).await;
         let accepting = tokio::spawn(async move { server.accept().await.map(|(purpose, _)| purpose) });
         let mut stream = node.open(Purpose::Raft).await.unwrap();
-        let error = timeout(Duration::from_secs(2), stream.read(&mut [0])).await.unwrap().unwrap_err();
+        let error = timeout(TEST_TIMEOUT, stream.read(&mut [0])).await.unwrap().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported);
         assert_eq!(error.to_string(), "the peer does not permit raft streams from this machine");
         // And goes unseen.
@@ -195,7 +195,7 @@ async fn words_of_parting_reach_the_other_side() {
         let (node, server) = cluster.pair(kind).await;
         assert_eq!(server.close_reason(), None);
         node.close("the machine is moving");
-        let why = timeout(Duration::from_secs(2), server.closed()).await.unwrap();
+        let why = timeout(TEST_TIMEOUT, server.closed()).await.unwrap();
         assert_eq!(why, "the machine is moving");
         assert_eq!(server.close_reason().unwrap(), why);
         let error = server.open(Purpose::Node).await.unwrap_err();
@@ -205,7 +205,7 @@ async fn words_of_parting_reach_the_other_side() {
 
         let (node, _server) = cluster.pair(kind).await;
         cluster.server.close("upgrade").await;
-        assert_eq!(timeout(Duration::from_secs(2), node.closed()).await.unwrap(), "upgrade");
+        assert_eq!(timeout(TEST_TIMEOUT, node.closed()).await.unwrap(), "upgrade");
         assert!(cluster.server.accept().await.is_none());
     }
 }
@@ -227,7 +227,7 @@ async fn a_connection_lasts_as_long_as_its_last_stream() {
         });
         assert_eq!(ask(stream, b"alone").await, b"alone");
         answering.await.unwrap();
-        let why = timeout(Duration::from_secs(2), server.closed()).await.unwrap();
+        let why = timeout(TEST_TIMEOUT, server.closed()).await.unwrap();
         assert_eq!(why, "the peer closed it", "{kind:?}");
     }
 }

@@ -119,6 +119,9 @@ impl Clock for TestClock {
     }
 }
 
+/// Ends a test that hangs.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
 pub(crate) const LOOPBACK: &str = "127.0.0.1:0";
 
 pub(crate) fn config(credentials: Credentials) -> EndpointConfig {

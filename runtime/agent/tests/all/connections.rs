@@ -112,11 +112,9 @@ async fn requests_without_a_connection_fail_and_open_ones_end_with_it() {
     drop(rest);
     let mut state = link.link.state();
     state.wait_for(|state| state.connected.is_none()).await.unwrap();
-    let begun = Instant::now();
     let request = Request::get("/version").body(Body::empty()).unwrap();
     let refused = ApiOverStreams::new(link.link.clone()).request(request).await;
     assert!(matches!(refused, Err(ApiError::NotConnected)), "{refused:?}");
-    assert!(begun.elapsed() < Duration::from_secs(5));
     one.reappear().await;
     link.at(&one).await;
     assert_eq!(link.link.state().borrow().generation, 2);

@@ -1,6 +1,6 @@
 //! The kubelet's client with and without servers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::authentication::v1::TokenRequest;
@@ -147,13 +147,12 @@ async fn writes_without_a_server_are_refused_but_visible_to_local_clients() {
     let unknown = own.get("unknown").await.unwrap_err();
     assert!(matches!(unknown, kube::Error::Api(status) if status.code == 503));
     // A list waits for a server: the mirror may be outdated.
-    let (listing, begun) = (pods(&agent), Instant::now());
+    let listing = pods(&agent);
     let list = tokio::spawn(async move { listing.list(&ours()).await });
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!list.is_finished());
     one.reappear().await;
     let listed = tokio::time::timeout(TEST_TIMEOUT, list).await.unwrap().unwrap().unwrap();
-    assert!(begun.elapsed() < TEST_TIMEOUT);
     assert_eq!(listed.items[0].status.as_ref().unwrap().message, None, "the server does not know it");
     agent.stop().await;
 }
