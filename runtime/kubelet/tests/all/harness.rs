@@ -1,6 +1,7 @@
 //! A node under test, and helpers that wait for a state.
 
-use std::path::Path;
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -197,21 +198,32 @@ pub async fn eventually<T>(what: &str, look: impl Fn() -> Option<T>, otherwise: 
     }
 }
 
-/// A node's temporary data directory. Its volumes in the machine's tmpfs are removed with it.
-pub struct DataDir(tempfile::TempDir);
+/// A node's temporary data directory. It is removed when the test's thread ends, which is after tokio's runtime has
+/// waited for its blocking tasks. Until then, a task that sets up a volume or a container would create it again.
+pub struct DataDir(PathBuf);
 
 impl DataDir {
     pub fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().to_owned();
+        CLEANUPS.with_borrow_mut(|cleanups| cleanups.push(Cleanup(directory)));
+        Self(path)
     }
 
-    pub fn path(&self) -> &std::path::Path {
-        self.0.path()
+    pub fn path(&self) -> &Path {
+        &self.0
     }
 }
 
-impl Drop for DataDir {
+thread_local! {
+    static CLEANUPS: RefCell<Vec<Cleanup>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Removes a data directory, and its volumes in the machine's tmpfs.
+struct Cleanup(tempfile::TempDir);
+
+impl Drop for Cleanup {
     fn drop(&mut self) {
-        drop(sampan_kubelet::paths::Paths::new(self.path()).remove_memory());
+        drop(sampan_kubelet::paths::Paths::new(self.0.path()).remove_memory());
     }
 }

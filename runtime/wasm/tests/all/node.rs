@@ -163,6 +163,26 @@ impl Node {
     }
 }
 
+impl Drop for Node {
+    /// Ends all containers before the directory is removed. Dropping the runtime does not wait for them, and a
+    /// container that ends writes its record and its log, which creates the log's directory again.
+    fn drop(&mut self) {
+        let runtime = &self.runtime;
+        let end = async move {
+            for container in runtime.list_containers(None).await.unwrap() {
+                runtime.stop_container(&container.id, Duration::ZERO).await.unwrap();
+            }
+        };
+        // The test's thread is inside a tokio runtime, and cannot block on another one.
+        let wait = move || {
+            let executor = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            executor.block_on(async move { tokio::time::timeout(TEST_TIMEOUT, end).await.is_ok() })
+        };
+        let ended = std::thread::scope(|scope| scope.spawn(wait).join().unwrap_or(false));
+        assert!(ended || std::thread::panicking(), "the containers do not end");
+    }
+}
+
 /// The folder of the compiled guests: the committed ones, or freshly built ones.
 pub(crate) fn modules() -> PathBuf {
     let committed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist");
