@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use sampan_cri::{ContainerId, ContainerResources, ContainerRuntime as _};
 use sampan_wasm::artifact::Flavor;
 
-use super::node::{Node, Pod, container};
+use super::node::{Node, Pod, TEST_TIMEOUT, container};
 use super::text;
 
 fn limited(millis: u64) -> ContainerResources {
@@ -32,14 +32,24 @@ async fn a_busy_guest_uses_no_more_than_its_limit() {
     let started = Instant::now();
     let small = spin(&pod, &image, "small", limited(50)).await;
     let large = spin(&pod, &image, "large", limited(250)).await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    let (small, large) = (used(&node, &small).await, used(&node, &large).await);
-    let wall = started.elapsed();
-    // The burst and one time slice may come on top.
-    let slack = Duration::from_millis(60);
-    assert!(small <= wall * 50 / 1000 + slack, "{small:?} of {wall:?}");
-    assert!(large <= wall * 250 / 1000 + slack, "{large:?} of {wall:?}");
-    assert!(small > Duration::ZERO && large > Duration::ZERO);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for (id, millis) in [(&small, 50_u32), (&large, 250)] {
+        // A throttled guest keeps running: it gets another second's allowance, which is fifty bursts. An overloaded
+        // machine may take much longer than a second for that, so the deadline only ends a test that hangs.
+        let wanted = used(&node, id).await + Duration::from_millis(millis.into());
+        let deadline = Instant::now() + 4 * TEST_TIMEOUT;
+        loop {
+            let (spent, wall) = (used(&node, id).await, started.elapsed());
+            // The burst and one time slice may come on top.
+            let allowed = wall * millis / 1000 + Duration::from_millis(60);
+            assert!(spent <= allowed, "{millis}m used {spent:?} in {wall:?}");
+            if spent >= wanted {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{millis}m used only {spent:?} in {wall:?}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
 }
 
 #[tokio::test]

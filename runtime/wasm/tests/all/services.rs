@@ -1,6 +1,6 @@
 //! Pods choose the endpoints of services themselves.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
 use sampan_cri::{DnsConfig, PodRef};
@@ -12,6 +12,8 @@ use super::text;
 
 /// The service's address, on which nothing listens.
 const SERVICE: [u8; 4] = [127, 43, 6, 1];
+/// An address outside the cluster. It is a loopback address, so that the tests need no route.
+const OUTSIDE: [u8; 4] = [127, 1, 6, 1];
 
 /// A cluster with one service and one endpoint.
 struct Cluster(SocketAddr);
@@ -27,7 +29,7 @@ impl PodConnectivity for Cluster {
     }
 
     fn is_cluster(&self, address: IpAddr) -> bool {
-        address.is_loopback()
+        address.is_loopback() && address != IpAddr::from(OUTSIDE)
     }
 
     fn may_connect(&self, _: &PodRef, _: SocketAddr, _: sampan_wasm::Transport) -> bool {
@@ -57,13 +59,12 @@ async fn a_service_is_the_pod_that_answers_for_it_and_may_be_the_pod_itself() {
 
 #[tokio::test]
 async fn connections_to_the_outside_leave_from_the_machines_address() {
-    // The address that the kernel uses for the outside; no packet is sent.
-    let probe = UdpSocket::bind("0.0.0.0:0").unwrap();
-    let Ok(()) = probe.connect("192.0.2.1:9") else { return eprintln!("this machine has no way out") };
-    let IpAddr::V4(own) = probe.local_addr().unwrap().ip() else { return };
-    let outside = TcpListener::bind((own, 0)).unwrap();
-    let port = outside.local_addr().unwrap().port();
+    let outside = TcpListener::bind(SocketAddr::from((OUTSIDE, 0))).unwrap();
+    let address = outside.local_addr().unwrap();
+    // A connection of the machine itself shows which source address the kernel chooses.
+    let _reference = TcpStream::connect(address).unwrap();
+    let IpAddr::V4(own) = outside.accept().unwrap().1.ip() else { panic!("the source address is not IPv4") };
     let node = Node::with(|config| config.network = Arc::new(Cluster(([0, 0, 0, 0], 0).into())));
-    assert_eq!(connects(&node, own.octets(), port).await, i32::from(own.octets()[3]));
+    assert_eq!(connects(&node, OUTSIDE, address.port()).await, i32::from(own.octets()[3]));
     assert_eq!(outside.accept().unwrap().1.ip(), own);
 }
