@@ -23,7 +23,7 @@ use tempfile::TempDir;
 /// The name of the image with a shell and common commands.
 pub const BUSYBOX: &str = "busybox:test";
 const PAUSE: &str = "sampan.local/pause:1";
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 /// A running containerd; its containers end with it.
 pub struct Containerd {

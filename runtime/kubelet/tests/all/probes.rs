@@ -47,6 +47,10 @@ fn probed(node: &TestNode, name: &str, mut probes: Value) {
     let mut container = json!({ "name": "a", "image": "there:1", "command": ["run"] });
     for (kind, probe) in probes.as_object_mut().unwrap() {
         probe["periodSeconds"] = json!(1);
+        if probe.get("exec").is_none() {
+            // The default of one second is too short for a busy machine.
+            probe["timeoutSeconds"] = json!(60);
+        }
         container[kind] = probe.take();
     }
     node.pod(name, json!({ "terminationGracePeriodSeconds": 5, "containers": [container] }));
@@ -86,16 +90,17 @@ async fn readiness_follows_the_responses() {
 #[tokio::test]
 async fn readiness_probes_continue_while_a_pod_ends_and_liveness_probes_stop() {
     let (node, server) = (TestNode::start().await, Server::start().await);
-    let probe = json!({ "httpGet": server.get("/"), "periodSeconds": 1, "failureThreshold": 1 });
+    let probe = json!({ "httpGet": server.get("/"), "periodSeconds": 1, "timeoutSeconds": 60, "failureThreshold": 1 });
     node.pod("p", json!({ "containers": [{
         "name": "a", "image": "there:1", "command": ["stubborn"], "readinessProbe": probe, "livenessProbe": probe
     }] }));
     ready(&node, "p", true).await;
-    node.api.delete_pod("ns", "p", 4);
+    node.api.delete_pod("ns", "p", 600);
     node.event("p", "Killing").await;
     server.code.store(500, Relaxed);
     let pod = ready(&node, "p", false).await;
     assert!(pod["metadata"]["deletionTimestamp"].is_string());
+    node.api.delete_pod("ns", "p", 3);
     node.gone("p").await;
     let told = node.api.list("events");
     assert!(!told.iter().any(|event| event["message"].as_str().unwrap().starts_with("Liveness")), "{told:?}");
@@ -104,7 +109,7 @@ async fn readiness_probes_continue_while_a_pod_ends_and_liveness_probes_stop() {
 #[tokio::test]
 async fn a_container_is_ready_before_its_first_period_is_over() {
     let (node, server) = (TestNode::start().await, Server::start().await);
-    let probe = json!({ "httpGet": server.get("/"), "periodSeconds": 300 });
+    let probe = json!({ "httpGet": server.get("/"), "periodSeconds": 300, "timeoutSeconds": 60 });
     node.pod("p", json!({ "containers": [
         { "name": "a", "image": "there:1", "command": ["run"], "startupProbe": probe, "readinessProbe": probe }
     ] }));

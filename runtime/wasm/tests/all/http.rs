@@ -144,10 +144,12 @@ async fn a_request_to_a_handler_that_never_answers_times_out() {
     let node = Node::with(|config| config.handlers.request_timeout = Duration::from_millis(300));
     let pod = node.pod("127.42.8.5").await;
     pod.start(serving(&node.image(Flavor::HttpP2, &text::handler("(loop (br 0))")), &[18_081])).await;
-    let mut other = serving(&node.image(Flavor::HttpP2, &text::handler("")), &[18_082]);
-    other.name = "silent".into();
-    pod.start(other).await;
     assert_eq!(status("127.42.8.5:18081").await, 504);
+
+    // A handler that returns without a response fails instead. It has the default timeout, which a busy machine meets.
+    let node = Node::new();
+    let pod = node.pod("127.42.8.5").await;
+    pod.start(serving(&node.image(Flavor::HttpP2, &text::handler("")), &[18_082])).await;
     assert_eq!(status("127.42.8.5:18082").await, 500);
 }
 

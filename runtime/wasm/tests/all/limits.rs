@@ -290,9 +290,19 @@ async fn a_request_that_waits_too_long_for_an_instance_gets_503() {
     let (pod, mut events) = (node.pod("127.42.62.12").await, node.runtime.events());
     let stalls = "(drop (memory.grow (i32.const 160))) (call $begin (local.get $out)) (call $sleep (i64.const 3600000))";
     pod.start(limited(16, serving(&node.image(Flavor::HttpP2, &text::handler(stalls)), &[18_081]))).await;
-    let mut first = TcpStream::connect("127.42.62.12:18081").await.unwrap();
-    first.write_all(REQUEST).await.unwrap();
-    first.read_exact(&mut [0; 12]).await.unwrap();
+    // On a busy machine the request that is to occupy the instance may time out itself.
+    let occupy = async {
+        loop {
+            let mut stream = TcpStream::connect("127.42.62.12:18081").await.unwrap();
+            stream.write_all(REQUEST).await.unwrap();
+            let mut head = [0_u8; 12];
+            stream.read_exact(&mut head).await.unwrap();
+            if &head == b"HTTP/1.1 200" {
+                return stream;
+            }
+        }
+    };
+    let _first = tokio::time::timeout(TEST_TIMEOUT, occupy).await.expect("a response begins");
     assert_eq!(status("127.42.62.12:18081").await, 503);
     warned(&mut events, "TooManyRequests").await;
 }

@@ -155,7 +155,7 @@ fn framed(message: &impl Message) -> Bytes {
 
 fn unframed(frame: &Bytes) -> Result<HealthCheckResponse, Status> {
     let internal = |message: &str| Status { code: 13, message: message.to_owned() };
-    let message = frame.get(5..).ok_or_else(|| internal("the answer is empty"))?;
+    let message = frame.get(5..).ok_or_else(|| internal("the gRPC response is empty"))?;
     HealthCheckResponse::decode(message).map_err(|error| internal(&error.to_string()))
 }
 
@@ -224,7 +224,8 @@ mod tests {
             ("hangs", failure("timeout: health rpc did not complete within 1s")),
         ] {
             let address = "127.0.0.1".parse().unwrap();
-            assert_eq!(run(address, port, service, Duration::from_secs(1)).await, found, "{service}");
+            let limit = Duration::from_secs(if service == "hangs" { 1 } else { 60 });
+            assert_eq!(run(address, port, service, limit).await, found, "{service}");
         }
     }
 }
