@@ -96,7 +96,7 @@ pub enum ImageError {
         why: String,
     },
     /// The image was found, but no runtime on this node can run it (`ImageNotSupported`).
-    #[error("image {name:?} cannot be run here: {why}")]
+    #[error("image {name:?} cannot run on this node: {why}")]
     Unsupported {
         /// The reference.
         name: String,

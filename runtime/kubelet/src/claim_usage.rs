@@ -47,7 +47,7 @@ async fn exceeds_capacity(place: &Place) -> bool {
 fn record_event(manager: &Manager, slot: &Slot, volume: &str, place: &Place) {
     let capacity = place.capacity.unwrap_or_default();
     let message = format!(
-        "Volume \"{volume}\" holds more than the {capacity} bytes that its claim asked for, in {}",
+        "Volume \"{volume}\" holds more than the {capacity} bytes that its claim requested, in {}",
         place.path
     );
     manager.context().record_event(&slot.pod(), None, EventType::Warning, "ClaimExceeded", message);

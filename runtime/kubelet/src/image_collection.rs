@@ -165,7 +165,7 @@ async fn remove(context: &Context, images: &[String]) {
         };
         match removed {
             Ok(()) => tracing::info!(image = id, "removed an unused image: the disk is full"),
-            Err(error) => tracing::warn!(image = id, %error, "an unused image was not removed"),
+            Err(error) => tracing::warn!(image = id, %error, "failed to remove unused image"),
         }
     }
 }

@@ -45,10 +45,10 @@ const CLAIM_USAGE: u32 = 30;
 #[derive(Debug, thiserror::Error)]
 pub enum KubeletError {
     /// The runtime cannot list its containers.
-    #[error("the container runtime cannot be listed")]
+    #[error("failed to list the container runtime's sandboxes and containers")]
     Runtime(#[from] sampan_cri::RuntimeError),
     /// A directory cannot be created.
-    #[error("cannot make the directory {path}")]
+    #[error("cannot create the directory {path}")]
     Directory {
         /// The directory.
         path: std::path::PathBuf,
@@ -266,7 +266,7 @@ impl Kubelet {
         let report = tokio::time::timeout(REPORT_TIMEOUT, nodes.report_stop());
         let (_, reported) = tokio::join!(halt, report);
         if reported.is_err() {
-            tracing::debug!("the API server was not told in time that the node stops");
+            tracing::debug!("timed out reporting the node's shutdown to the API server");
         }
         let interrupted: Vec<ContainerId> =
             self.manager.all().iter().flat_map(|slot| slot.interrupted()).collect();
@@ -329,7 +329,7 @@ async fn follow_runtime(manager: Arc<Manager>, mut events: EventStream, shutdown
                         manager.container_changed(status).await;
                     }
                 }
-                Err(error) => tracing::warn!(%error, "containers cannot be listed"),
+                Err(error) => tracing::warn!(%error, "failed to list containers"),
             },
         }
     }
@@ -370,6 +370,6 @@ fn write_interrupted(paths: &Paths, ids: &[ContainerId]) {
         serde_json::to_vec(ids).map_err(std::io::Error::other).and_then(|text| std::fs::write(&path, text))
     };
     if let Err(error) = written {
-        tracing::warn!(path = %path.display(), %error, "the list of interrupted containers was not written");
+        tracing::warn!(path = %path.display(), %error, "failed to write the list of interrupted containers");
     }
 }

@@ -233,7 +233,7 @@ impl<K: Object> Cache<K> {
                 Err(error) => tracing::debug!(
                     name = key.1,
                     error = explain(&error),
-                    "an object could not be read again"
+                    "failed to refresh a cached object"
                 ),
             }
         }

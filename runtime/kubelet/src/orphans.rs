@@ -36,7 +36,7 @@ impl Leftovers {
         let removed = tokio::task::spawn_blocking(move || {
             for path in gone {
                 if let Err(error) = huge_pages::unmount_all(&path).and_then(|()| remove_tree(&path)) {
-                    tracing::warn!(path = %path.display(), %error, "a directory was not removed");
+                    tracing::warn!(path = %path.display(), %error, "failed to remove orphaned pod directory");
                 }
             }
         });

@@ -41,7 +41,7 @@ impl Paths {
             (LogStorage::Memory, Some(memory)) => self.logs = memory.join("logs"),
             (LogStorage::Memory, None) => {
                 tracing::warn!(
-                    "containers' logs are written to the disk: this machine has no tmpfs with room for them"
+                    "container logs are written to disk: this machine has no tmpfs with enough free space"
                 );
             }
             (LogStorage::Disk, _) => {}

@@ -221,7 +221,7 @@ fn joined<T>(wasm: Vec<T>, linux: Result<Vec<T>, RuntimeError>) -> Vec<T> {
     match linux {
         Ok(linux) => wasm.into_iter().chain(linux).collect(),
         Err(error) => {
-            tracing::warn!(error = sampan_util::error::chain(&error), "Linux containers cannot be listed");
+            tracing::warn!(error = sampan_util::error::chain(&error), "failed to list Linux containers");
             wasm
         }
     }

@@ -42,7 +42,7 @@ impl Inner {
         let ask = || async {
             let mut client = self.client.runtime();
             let request = cri::VersionRequest { version: "v1".into() };
-            let answer = within(ANSWER, "its version", client.version(request)).await?;
+            let answer = within(ANSWER, "Version", client.version(request)).await?;
             let version = answer.runtime_version.trim_start_matches('v').to_owned();
             Ok(Facts { name: answer.runtime_name, version })
         };
@@ -58,7 +58,7 @@ impl Inner {
         let filter = cri::PodSandboxFilter { label_selector: self.own(), ..Default::default() };
         let request = cri::ListPodSandboxRequest { filter: Some(filter) };
         let mut client = self.client.runtime();
-        Ok(within(ANSWER, "its sandboxes", client.list_pod_sandbox(request)).await?.items)
+        Ok(within(ANSWER, "ListPodSandbox", client.list_pod_sandbox(request)).await?.items)
     }
 
     /// This node's containers.
@@ -70,39 +70,39 @@ impl Inner {
         };
         let request = cri::ListContainersRequest { filter: Some(filter) };
         let mut client = self.client.runtime();
-        Ok(within(ANSWER, "its containers", client.list_containers(request)).await?.containers)
+        Ok(within(ANSWER, "ListContainers", client.list_containers(request)).await?.containers)
     }
 
     pub(crate) async fn status(&self, id: &str) -> Result<cri::ContainerStatus, RuntimeError> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
         let mut client = self.client.runtime();
-        let answer = within(ANSWER, "a container's status", client.container_status(request)).await?;
+        let answer = within(ANSWER, "ContainerStatus", client.container_status(request)).await?;
         answer.status.ok_or_else(|| RuntimeError::NotFound { what: format!("container {id}") })
     }
 
     pub(crate) async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus, RuntimeError> {
         let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
         let mut client = self.client.runtime();
-        let answer = within(ANSWER, "a sandbox's status", client.pod_sandbox_status(request)).await?;
+        let answer = within(ANSWER, "PodSandboxStatus", client.pod_sandbox_status(request)).await?;
         answer.status.ok_or_else(|| RuntimeError::NotFound { what: format!("sandbox {id}") })
     }
 
     pub(crate) async fn stop(&self, id: &str) -> Result<(), RuntimeError> {
         let request = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let mut client = self.client.runtime();
-        within(WORK, "a sandbox's end", client.stop_pod_sandbox(request)).await.map(drop)
+        within(WORK, "StopPodSandbox", client.stop_pod_sandbox(request)).await.map(drop)
     }
 
     pub(crate) async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
         let request = cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let mut client = self.client.runtime();
-        within(WORK, "a sandbox's removal", client.remove_pod_sandbox(request)).await.map(drop)
+        within(WORK, "RemovePodSandbox", client.remove_pod_sandbox(request)).await.map(drop)
     }
 
     pub(crate) async fn stats(&self, id: &str) -> Result<cri::ContainerStats, RuntimeError> {
         let request = cri::ContainerStatsRequest { container_id: id.to_owned() };
         let mut client = self.client.runtime();
-        let answer = within(ANSWER, "what a container uses", client.container_stats(request)).await?;
+        let answer = within(ANSWER, "ContainerStats", client.container_stats(request)).await?;
         Ok(answer.stats.unwrap_or_default())
     }
 

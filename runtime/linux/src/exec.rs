@@ -38,8 +38,11 @@ pub(crate) async fn run(url: &str, streams: Streams) -> Result<i32, RuntimeError
         let doing = format!("{doing} at {url}");
         move |source| RuntimeError::Io { doing, source }
     };
-    let connection = connect(url).await.map_err(io("reaching the container runtime's streams"))?;
-    let said = carry(connection, streams).await.map_err(io("the container runtime's streams broke"))?;
+    let connection =
+        connect(url).await.map_err(io("connecting to the container runtime's streaming server"))?;
+    let said = carry(connection, streams)
+        .await
+        .map_err(io("lost the connection to the container runtime's streaming server"))?;
     end(&said)
 }
 
@@ -198,7 +201,7 @@ async fn send_sizes(terminal: Option<TerminalSizes>, say: &mpsc::Sender<Frame>) 
 fn end(said: &[u8]) -> Result<i32, RuntimeError> {
     let Ok(status) = serde_json::from_slice::<Value>(said) else {
         let why = match String::from_utf8_lossy(said).trim() {
-            "" => "the container runtime did not say how the command ended".to_owned(),
+            "" => "the container runtime did not report the command's exit status".to_owned(),
             text => text.to_owned(),
         };
         return Err(RuntimeError::Start { why });
@@ -224,7 +227,7 @@ mod tests {
         assert_eq!(end(br#"{"metadata":{},"status":"Success"}"#).ok(), Some(0));
         assert_eq!(end(failed.as_bytes()).ok(), Some(3));
         let missing = br#"{"status":"Failure","message":"no such program"}"#;
-        for (said, part) in [(&missing[..], "no such program"), (b"", "did not say"), (b"odd", "odd")] {
+        for (said, part) in [(&missing[..], "no such program"), (b"", "did not report"), (b"odd", "odd")] {
             let why = end(said).unwrap_err().to_string();
             assert!(why.contains(part), "{why}");
         }

@@ -13,13 +13,13 @@ impl Inner {
     /// The runtime's configuration and features. They are not cached: it may restart with others.
     pub(crate) async fn features(&self) -> Result<Features, RuntimeError> {
         let (mut client, request) = (self.client.runtime(), cri::StatusRequest { verbose: true });
-        within(ANSWER, "its status", client.status(request)).await.map(Features)
+        within(ANSWER, "Status", client.status(request)).await.map(Features)
     }
 
     /// How the runtime manages control groups.
     pub(crate) async fn driver(&self) -> Result<Driver, RuntimeError> {
         let (mut client, request) = (self.client.runtime(), cri::RuntimeConfigRequest {});
-        let systemd = match within(ANSWER, "its cgroup driver", client.runtime_config(request)).await {
+        let systemd = match within(ANSWER, "RuntimeConfig", client.runtime_config(request)).await {
             Ok(answer) => {
                 answer.linux.is_some_and(|linux| linux.cgroup_driver() == cri::CgroupDriver::Systemd)
             }

@@ -115,7 +115,7 @@ async fn bound<S, F: Future<Output = std::io::Result<S>>>(
         match bind(address).await {
             Ok(socket) => return socket,
             Err(error) => {
-                tracing::warn!(%address, %error, "a pod's host port cannot be opened; it is retried")
+                tracing::warn!(%address, %error, "failed to open a pod's host port; retrying")
             }
         }
         tokio::time::sleep(pauses.failed()).await;

@@ -31,7 +31,7 @@ pub(crate) fn write(directory: &Path, config: &SandboxConfig) -> io::Result<()> 
 pub(crate) fn remove(directory: &Path, config: &SandboxConfig) {
     match std::fs::remove_dir_all(folder(directory, config)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(%error, pod = config.pod.name, "a pod's hosts file was not removed");
+            tracing::warn!(%error, pod = config.pod.name, "failed to remove a pod's hosts file");
         }
         _ => {}
     }

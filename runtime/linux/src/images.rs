@@ -37,7 +37,7 @@ impl LinuxImages {
     async fn foreign(&self) -> Result<HashSet<String>, RuntimeError> {
         let mut client = self.client.runtime();
         let request = cri::ListContainersRequest { filter: None };
-        let all = within(ANSWER, "its containers", client.list_containers(request)).await?.containers;
+        let all = within(ANSWER, "ListContainers", client.list_containers(request)).await?.containers;
         let foreign = all.into_iter().filter(|one| !one.labels.contains_key(crate::convert::OWNER));
         Ok(foreign.flat_map(|container| [container.image_ref, container.image_id]).collect())
     }
@@ -46,7 +46,7 @@ impl LinuxImages {
 /// The image with a name or ID, if the runtime has it.
 pub(crate) async fn image(client: &Client, reference: &str) -> Result<Option<cri::Image>, RuntimeError> {
     let request = cri::ImageStatusRequest { image: Some(spec(reference)) };
-    Ok(within(ANSWER, "an image", client.images().image_status(request)).await?.image)
+    Ok(within(ANSWER, "ImageStatus", client.images().image_status(request)).await?.image)
 }
 
 fn spec(reference: &str) -> cri::ImageSpec {
@@ -100,18 +100,18 @@ impl ImageService for LinuxImages {
             });
             let request = cri::PullImageRequest { image: Some(spec(reference)), auth, sandbox_config: None };
             let mut client = self.client.images();
-            match within(PULL, "an image's download", client.pull_image(request)).await {
+            match within(PULL, "PullImage", client.pull_image(request)).await {
                 Ok(pulled) => {
                     let found = self.find(&pulled.image_ref).await.map_err(|error| store(&error))?;
                     return found.map(info).ok_or_else(|| ImageError::Pull {
                         name: reference.to_owned(),
-                        why: "it was removed at once".to_owned(),
+                        why: "the image was removed right after it was pulled".to_owned(),
                     });
                 }
                 Err(error) => last = Some(pull_error(reference, &error)),
             }
         }
-        Err(last.unwrap_or_else(|| ImageError::Store("nothing was tried".to_owned())))
+        Err(last.unwrap_or_else(|| ImageError::Store("no pull was attempted".to_owned())))
     }
 
     /// Nothing to do: the runtime unpacks images when it creates containers.
@@ -125,7 +125,7 @@ impl ImageService for LinuxImages {
 
     async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
         let mut client = self.client.images();
-        let listed = within(ANSWER, "its images", client.list_images(cri::ListImagesRequest {})).await;
+        let listed = within(ANSWER, "ListImages", client.list_images(cri::ListImagesRequest {})).await;
         let listed = listed.map_err(|error| store(&error))?.images;
         let foreign = self.foreign().await.map_err(|error| store(&error))?;
         let mut images: Vec<_> = listed.into_iter().map(info).collect();
@@ -140,7 +140,7 @@ impl ImageService for LinuxImages {
     async fn remove(&self, reference: &str) -> Result<(), ImageError> {
         let request = cri::RemoveImageRequest { image: Some(spec(reference)) };
         let mut client = self.client.images();
-        let removed = within(REMOVE, "an image's removal", client.remove_image(request)).await;
+        let removed = within(REMOVE, "RemoveImage", client.remove_image(request)).await;
         removed.map(drop).map_err(|error| store(&error))
     }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn rotate(runtime: &Inner, container: &cri::Container) {
         std::fs::rename(&path, &aside).map_err(|error| error.to_string())?;
         let request = cri::ReopenContainerLogRequest { container_id: container.id.clone() };
         let mut client = runtime.client.runtime();
-        let reopened = within(ANSWER, "a new log file", client.reopen_container_log(request)).await;
+        let reopened = within(ANSWER, "ReopenContainerLog", client.reopen_container_log(request)).await;
         if let Err(error) = reopened {
             // The runtime continues to write to the old file, so that gets its name back.
             std::fs::rename(&aside, &path).map_err(|error| error.to_string())?;
@@ -39,7 +39,7 @@ pub(crate) async fn rotate(runtime: &Inner, container: &cri::Container) {
         Ok(())
     };
     if let Err(error) = turned.await {
-        tracing::warn!(path = %path.display(), error, "a log that is too large could not be rotated");
+        tracing::warn!(path = %path.display(), error, "failed to rotate container log");
     }
     for old in surplus(aside_of(&path), rotation.max_files.saturating_sub(1)) {
         drop(std::fs::remove_file(old));

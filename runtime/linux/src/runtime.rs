@@ -161,8 +161,10 @@ impl ContainerRuntime for LinuxRuntime {
         let hosts = hosts::path(&inner.config.directory, &made_from);
         let leads = host_ports::of(&made_from, &config)?;
         if let Some(folder) = made_from.log_directory.join(&config.log_path).parent() {
-            std::fs::create_dir_all(folder)
-                .map_err(|source| RuntimeError::Io { doing: "making the log's folder".into(), source })?;
+            std::fs::create_dir_all(folder).map_err(|source| RuntimeError::Io {
+                doing: "creating the container's log directory".into(),
+                source,
+            })?;
         }
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: id.to_owned(),
@@ -177,14 +179,14 @@ impl ContainerRuntime for LinuxRuntime {
             sandbox_config: Some(convert::sandbox(&inner.owner, driver, &made_from)),
         };
         let mut client = inner.client.runtime();
-        let made = Box::pin(within(WORK, "a container", client.create_container(request))).await?;
+        let made = Box::pin(within(WORK, "CreateContainer", client.create_container(request))).await?;
         Ok(ContainerId(format!("{scheme}://{}", made.container_id)))
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), RuntimeError> {
         let request = cri::StartContainerRequest { container_id: raw(&id.0).to_owned() };
         let mut client = self.inner.client.runtime();
-        match within(WORK, "a container's start", client.start_container(request)).await {
+        match within(WORK, "StartContainer", client.start_container(request)).await {
             Ok(_) => Ok(()),
             Err(RuntimeError::Invalid { why }) => Err(RuntimeError::Start { why }),
             Err(error) => Err(error),
@@ -196,13 +198,13 @@ impl ContainerRuntime for LinuxRuntime {
         let request =
             cri::StopContainerRequest { container_id: raw(&id.0).to_owned(), timeout: seconds(grace) };
         let mut client = self.inner.client.runtime();
-        within(grace + WORK, "a container's end", client.stop_container(request)).await.map(drop)
+        within(grace + WORK, "StopContainer", client.stop_container(request)).await.map(drop)
     }
 
     async fn remove_container(&self, id: &ContainerId) -> Result<(), RuntimeError> {
         let request = cri::RemoveContainerRequest { container_id: raw(&id.0).to_owned() };
         let mut client = self.inner.client.runtime();
-        let removed = within(WORK, "a container's removal", client.remove_container(request)).await;
+        let removed = within(WORK, "RemoveContainer", client.remove_container(request)).await;
         unless_missing(removed.map(drop))
     }
 
@@ -245,7 +247,7 @@ impl ContainerRuntime for LinuxRuntime {
             stderr: streams.terminal.is_none(),
         };
         let mut client = self.inner.client.runtime();
-        let answer = within(ANSWER, "a command", client.exec(request)).await?;
+        let answer = within(ANSWER, "Exec", client.exec(request)).await?;
         exec::run(&answer.url, streams).await
     }
 
@@ -258,7 +260,7 @@ impl ContainerRuntime for LinuxRuntime {
             stderr: streams.terminal.is_none(),
         };
         let mut client = self.inner.client.runtime();
-        let answer = within(ANSWER, "a container's streams", client.attach(request)).await?;
+        let answer = within(ANSWER, "Attach", client.attach(request)).await?;
         exec::run(&answer.url, streams).await.map(drop)
     }
 
@@ -296,7 +298,7 @@ impl ContainerRuntime for LinuxRuntime {
             linux: Some(convert::resources(resources)),
         };
         let mut client = self.inner.client.runtime();
-        within(WORK, "a container's limits", client.update_container_resources(request)).await.map(drop)
+        within(WORK, "UpdateContainerResources", client.update_container_resources(request)).await.map(drop)
     }
 
     async fn update_sandbox_resources(
@@ -313,7 +315,7 @@ impl ContainerRuntime for LinuxRuntime {
 
     async fn check(&self) -> Result<(), RuntimeError> {
         let (mut client, request) = (self.inner.client.runtime(), cri::StatusRequest { verbose: false });
-        within(ANSWER, "its status", client.status(request)).await.map(drop)
+        within(ANSWER, "Status", client.status(request)).await.map(drop)
     }
 
     async fn own_files_usage(&self, id: &ContainerId) -> Option<(u64, u64)> {

@@ -46,14 +46,14 @@ impl Inner {
             runtime_handler: config.linux.handler.clone(),
         };
         let mut client = self.client.runtime();
-        let id = within(WORK, "a sandbox", client.run_pod_sandbox(request)).await?.pod_sandbox_id;
+        let id = within(WORK, "RunPodSandbox", client.run_pod_sandbox(request)).await?.pod_sandbox_id;
         self.check_address(&id, config).await?;
         if let Err(error) = self.change_cgroup(config.clone(), Cgroups::limit).await {
             let error = sampan_util::error::chain(&error);
             tracing::warn!(
                 pod = config.pod.name,
                 error,
-                "only the limits of the pod's single containers apply"
+                "failed to set the pod's cgroup limits; only the limits of its containers apply"
             );
         }
         Ok(id)
@@ -77,8 +77,9 @@ impl Inner {
     async fn free_root_id(&self) -> Result<u32, RuntimeError> {
         let root_id = |found: &cri::PodSandbox| convert::sandbox_config(&found.annotations)?.linux.root_id;
         let taken: Vec<u32> = self.sandboxes().await?.iter().filter_map(root_id).collect();
-        users::free_root_id(&taken)
-            .ok_or_else(|| RuntimeError::Exhausted { why: "no user IDs are free".into() })
+        users::free_root_id(&taken).ok_or_else(|| RuntimeError::Exhausted {
+            why: "failed to allocate user IDs for the pod's user namespace: no range is free".into(),
+        })
     }
 
     /// Refuses a sandbox with an address of another network: the cluster would not know it.
@@ -100,10 +101,7 @@ impl Inner {
     pub(crate) async fn clean_up(&self, config: SandboxConfig) {
         hosts::remove(&self.config.directory, &config);
         if let Err(error) = self.change_cgroup(config, Cgroups::remove).await {
-            tracing::warn!(
-                error = sampan_util::error::chain(&error),
-                "a pod's control group was not removed"
-            );
+            tracing::warn!(error = sampan_util::error::chain(&error), "failed to remove a pod's cgroup");
         }
     }
 
@@ -118,14 +116,14 @@ impl Inner {
             change(&Cgroups::new(Path::new(cgroups::ROOT), driver), &config)
         });
         let changed = changed.await.map_err(io::Error::other).flatten();
-        changed
-            .map_err(|source| RuntimeError::Io { doing: "changing the pod's control group".into(), source })
+        changed.map_err(|source| RuntimeError::Io { doing: "updating the pod's cgroup".into(), source })
     }
 
     /// The configuration with which this node created a sandbox.
     pub(crate) async fn sandbox_config(&self, id: &str) -> Result<SandboxConfig, RuntimeError> {
-        convert::sandbox_config(&self.sandbox_status(id).await?.annotations)
-            .ok_or_else(|| RuntimeError::Invalid { why: format!("sandbox {id} is not of this node") })
+        convert::sandbox_config(&self.sandbox_status(id).await?.annotations).ok_or_else(|| {
+            RuntimeError::Invalid { why: format!("sandbox {id} does not belong to this node") }
+        })
     }
 
     /// Whether containers can run in a sandbox.
@@ -140,7 +138,7 @@ impl Inner {
     pub(crate) async fn network_namespace(&self, id: &str) -> Result<Option<PathBuf>, RuntimeError> {
         let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: true };
         let mut client = self.client.runtime();
-        let answer = within(ANSWER, "a sandbox's network", client.pod_sandbox_status(request)).await?;
+        let answer = within(ANSWER, "PodSandboxStatus", client.pod_sandbox_status(request)).await?;
         Ok(answer.info.get("info").and_then(|info| inside::namespace(info)))
     }
 }

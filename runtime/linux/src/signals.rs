@@ -96,12 +96,12 @@ impl Inner {
             request
         };
         let mut tasks = self.client.tasks();
-        match within(ANSWER, "a stop signal", tasks.kill(request(signal.kernel.cast_unsigned()))).await {
+        match within(ANSWER, "Tasks.Kill", tasks.kill(request(signal.kernel.cast_unsigned()))).await {
             // The container has ended already.
             Err(RuntimeError::NotFound { .. }) => return Ok(grace),
             sent => sent?,
         };
-        match within(grace, "a container's end", tasks.wait(request(0))).await {
+        match within(grace, "Tasks.Wait", tasks.wait(request(0))).await {
             Ok(_) | Err(RuntimeError::NotFound { .. } | RuntimeError::TimedOut { .. }) => Ok(Duration::ZERO),
             Err(error) => Err(error),
         }

@@ -263,7 +263,7 @@ impl Container {
             records.save_container(&record)
         });
         if let Ok(Err(error)) = saved.await {
-            tracing::warn!(%error, "a container's end was not recorded");
+            tracing::warn!(%error, "failed to record a container's exit");
         }
         *self.state.lock() = ContainerState::Exited(exit);
         self.ended.cancel();

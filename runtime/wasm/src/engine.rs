@@ -91,7 +91,7 @@ fn pooled(class: EngineClass) -> Option<Engine> {
     let pool = InstanceAllocationStrategy::Pooling(pool(u32::try_from(layout.handlers).ok()?));
     // Zeroing a stack returns its pages to the kernel.
     let engine = Engine::new(config(class).async_stack_zeroing(true).allocation_strategy(pool));
-    engine.inspect_err(|error| tracing::warn!(error = %format!("{error:#}"), "no pool of instances: handlers start slower")).ok()
+    engine.inspect_err(|error| tracing::warn!(error = %format!("{error:#}"), "failed to create the instance pool; HTTP handlers start more slowly")).ok()
 }
 
 /// Why the engines could not be created.

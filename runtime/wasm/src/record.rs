@@ -163,7 +163,7 @@ impl ContainerRecord {
             None => ContainerExit {
                 code: 255,
                 reason: "Unknown".to_owned(),
-                message: "the node ended before the container did".to_owned(),
+                message: "the node stopped before the container ended".to_owned(),
                 started_at: Some(self.created_at.into()),
                 finished_at: node_started_at,
             },
@@ -270,7 +270,7 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
         match serde_json::from_slice(&fs::read(&path)?) {
             Ok(record) => records.push(record),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "a record cannot be read and is dropped");
+                tracing::warn!(path = %path.display(), %error, "removing an unreadable sandbox or container record");
                 let _ = fs::remove_file(&path);
             }
         }

@@ -23,7 +23,7 @@ const IMAGE: &str = "sampan/hello";
 #[derive(Debug, thiserror::Error)]
 pub enum SelfTestError {
     /// The engine does not start.
-    #[error("the engine does not start")]
+    #[error("failed to start the WebAssembly engine")]
     Engine(#[from] EngineError),
     /// The directory cannot hold images.
     #[error(transparent)]
@@ -63,7 +63,7 @@ pub async fn self_test(
         ContainerState::Exited(exit) => {
             Err(SelfTestError::Container(format!("{}: {}", exit.reason, exit.message)))
         }
-        _ => Err(SelfTestError::Container("it has not ended".to_owned())),
+        _ => Err(SelfTestError::Container("the container has not exited".to_owned())),
     }
 }
 

@@ -64,6 +64,6 @@ fn runtime(name: &str, workers: usize) -> std::io::Result<Runtime> {
 /// Lowers the priority. On Linux the call affects only the calling thread.
 fn lower_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-        tracing::debug!(%error, "guest threads keep the node's priority");
+        tracing::debug!(%error, "failed to lower the priority of guest threads");
     }
 }

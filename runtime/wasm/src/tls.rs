@@ -17,7 +17,7 @@ static MACHINE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     if roots.add_parsable_certificates(found.certs).0 == 0 {
-        tracing::warn!(errors = ?found.errors, "no trusted certificates on this machine: https requests of guests fail");
+        tracing::warn!(errors = ?found.errors, "no trusted CA certificates on this machine: HTTPS requests of guests fail");
     }
     Arc::new(roots)
 });
@@ -47,10 +47,10 @@ impl Settings {
     /// The configuration; an error names the setting that is invalid.
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, String> {
         if self.size() > MAX_BYTES {
-            return Err(format!("the certificates and keys have more than {MAX_BYTES} bytes"));
+            return Err(format!("the certificates and keys are larger than {MAX_BYTES} bytes"));
         }
         if self.alpn.as_ref().is_some_and(|name| !(1..=255).contains(&name.len())) {
-            return Err("the name of an application protocol has 1 to 255 bytes".to_owned());
+            return Err("an ALPN protocol name must have 1 to 255 bytes".to_owned());
         }
         let provider = Arc::new(crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -64,7 +64,7 @@ impl Settings {
             Some(pem) => {
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(
-                    certificates(pem).ok_or("the authorities are no certificates in PEM")?,
+                    certificates(pem).ok_or("the CA certificates are not in PEM format")?,
                 );
                 builder.with_root_certificates(roots)
             }
@@ -72,9 +72,9 @@ impl Settings {
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => {
-                let chain = certificates(chain).ok_or("the client's certificate is not in PEM")?;
+                let chain = certificates(chain).ok_or("the client certificate is not in PEM format")?;
                 let key = text(key).and_then(|key| PrivateKeyDer::from_pem_slice(key.as_bytes()).ok());
-                let key = key.ok_or("the client's key is no unencrypted key in PEM")?;
+                let key = key.ok_or("the client key is not an unencrypted key in PEM format")?;
                 builder
                     .with_client_auth_cert(chain, key)
                     .map_err(|error| format!("the client's certificate: {error}"))?

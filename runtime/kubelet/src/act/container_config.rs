@@ -155,7 +155,8 @@ fn mounts(context: &Context, request: Request<'_>, built: &Built) -> Result<Vec<
     }
     let message =
         termination_message::make_room(context, request.pod, (request.container, request.attempt), &mounts);
-    mounts.extend(message.map_err(|error| format!("cannot make the termination message's file: {error}"))?);
+    mounts
+        .extend(message.map_err(|error| format!("failed to create the termination message file: {error}"))?);
     Ok(mounts)
 }
 

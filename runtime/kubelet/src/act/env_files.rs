@@ -44,7 +44,7 @@ fn text(volume: &Path, path: &str) -> io::Result<String> {
     let file = open_beneath(volume, Path::new(path))?;
     let about = file.metadata()?;
     if !about.is_file() || about.len() > LARGEST {
-        return Err(io::Error::other("it must be a regular file of at most 1 MiB"));
+        return Err(io::Error::other("the file must be a regular file of at most 1 MiB"));
     }
     let mut bytes = Vec::new();
     file.take(LARGEST).read_to_end(&mut bytes)?;

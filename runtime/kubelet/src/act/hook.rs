@@ -20,7 +20,7 @@ pub(super) async fn run(
             tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
             Ok(())
         } else if let Some(action) = &hook.http_get {
-            let address = target.address.ok_or("the pod has no address")?;
+            let address = target.address.ok_or("the pod has no IP address")?;
             let url = probe::url(action, target.container, address)?;
             // Any HTTP response counts as success.
             probe::get(Get { url, action, user_agent: UserAgent::Lifecycle, context }).await.map(drop)
@@ -32,8 +32,8 @@ pub(super) async fn run(
                 Err(error) => Err(explain(&error)),
             }
         } else {
-            Err("the hook has no action that can be run".to_owned())
+            Err("the hook has no supported action".to_owned())
         }
     };
-    tokio::time::timeout(limit, done).await.unwrap_or_else(|_| Err("it took too long".to_owned()))
+    tokio::time::timeout(limit, done).await.unwrap_or_else(|_| Err("the hook timed out".to_owned()))
 }

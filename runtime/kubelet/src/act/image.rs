@@ -70,7 +70,7 @@ pub async fn ensure_volume(
     let image = source.reference.as_deref().unwrap_or_default();
     let work = Work { context, pod, container: None, image, images: &*images };
     let info = work.have(policy(source.pull_policy.as_deref(), image)).await.map_err(|(_, why)| why)?;
-    images.path(&info.id).ok_or_else(|| format!("image \"{image}\" was removed meanwhile"))
+    images.path(&info.id).ok_or_else(|| format!("image \"{image}\" was removed before it could be used"))
 }
 
 /// The work on the image of a container, or of a volume.
@@ -145,8 +145,7 @@ impl Work<'_> {
             }
             (Err(ImageError::Unreachable { why, .. }), _) if held.is_some() => {
                 let message = format!(
-                    "No registry answers, so it is not known whether there is a newer image \"{image}\"; \
-                     the one on this machine is used: {why}"
+                    "Failed to check for a newer image \"{image}\": no registry responds; using the one on this machine: {why}"
                 );
                 self.report(EventType::Warning, "Pulled", message);
                 held.ok_or((FailureKind::Pull, why))
@@ -209,8 +208,10 @@ impl Work<'_> {
 /// The progress of an image as an event's message.
 fn describe(image: &str, progress: Progress) -> String {
     match progress {
-        Progress::Waiting => format!("Image \"{image}\" waits for its turn: this machine works on others"),
-        Progress::Fetching { total: 0, .. } => format!("Pulling image \"{image}\": asking for it"),
+        Progress::Waiting => {
+            format!("Image \"{image}\" is queued: this machine is pulling or compiling other images")
+        }
+        Progress::Fetching { total: 0, .. } => format!("Pulling image \"{image}\": contacting the registry"),
         Progress::Fetching { done, total } => {
             let megabytes = |bytes: u64| bytes as f64 / 1e6;
             format!("Pulling image \"{image}\": {:.1} of {:.1} MB", megabytes(done), megabytes(total))
@@ -273,8 +274,8 @@ mod tests {
     #[test]
     fn progress_is_in_words() {
         for (progress, text) in [
-            (Progress::Waiting, "Image \"a\" waits for its turn: this machine works on others"),
-            (Progress::Fetching { done: 0, total: 0 }, "Pulling image \"a\": asking for it"),
+            (Progress::Waiting, "Image \"a\" is queued: this machine is pulling or compiling other images"),
+            (Progress::Fetching { done: 0, total: 0 }, "Pulling image \"a\": contacting the registry"),
             (
                 Progress::Fetching { done: 1_240_000, total: 26_000_000 },
                 "Pulling image \"a\": 1.2 of 26.0 MB",

@@ -28,11 +28,7 @@ async fn remove_record(context: &Context, id: &ContainerId) {
     if let Err(error) = context.config.runtime.remove_container(id).await
         && !matches!(error, sampan_cri::RuntimeError::NotFound { .. })
     {
-        tracing::warn!(
-            container = id.0,
-            error = super::start::explain(&error),
-            "a container was not removed"
-        );
+        tracing::warn!(container = id.0, error = super::start::explain(&error), "failed to remove container");
     }
 }
 
@@ -73,7 +69,7 @@ pub async fn directories(context: &Context, uid: &str, logs: Option<std::path::P
         logs.try_for_each(|logs| paths::remove_tree(&logs)).and(paths.remove_pod(&owned))
     });
     if let Ok(Err(error)) = removed.await {
-        tracing::warn!(uid, %error, "a pod's directories were not removed");
+        tracing::warn!(uid, %error, "failed to remove pod directories");
     }
 }
 

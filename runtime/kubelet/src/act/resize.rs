@@ -34,6 +34,10 @@ pub async fn resize(
 /// tries again.
 pub(super) async fn resize_pod(context: &Context, pod: &Pod, sandbox: &SandboxId) {
     if let Err(error) = context.config.runtime.update_sandbox_resources(sandbox, limits::of_pod(pod)).await {
-        tracing::debug!(sandbox = sandbox.0, error = explain(&error), "a pod keeps its old limits for now");
+        tracing::debug!(
+            sandbox = sandbox.0,
+            error = explain(&error),
+            "failed to update the pod's resource limits; the old limits still apply"
+        );
     }
 }

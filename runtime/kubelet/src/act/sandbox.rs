@@ -46,7 +46,7 @@ async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<Sandbo
             None => network.allocate().map_err(|error| error.to_string())?,
         }
     };
-    let address = *addresses.first().ok_or("the pod has no address")?;
+    let address = *addresses.first().ok_or("the pod has no IP address")?;
     if let Some(policies) = context.config.policies.as_ref().filter(|_| !host_network) {
         policies.pod_starts(pod, &addresses).await;
     }
@@ -104,7 +104,7 @@ pub async fn stop(context: &Context, pod: &Pod, facts: &SandboxFacts) {
         tracing::warn!(
             sandbox = facts.id.0,
             error = super::start::explain(&error),
-            "a sandbox was not stopped"
+            "failed to stop pod sandbox"
         );
         // While the runtime is away, the sandbox still holds the addresses.
         if !matches!(error, RuntimeError::Io { .. } | RuntimeError::TimedOut { .. }) {
@@ -136,7 +136,7 @@ pub async fn remove(context: &Context, id: &SandboxId) {
             tracing::warn!(
                 sandbox = id.0,
                 error = super::start::explain(&error),
-                "a sandbox was not removed"
+                "failed to remove pod sandbox"
             );
         }
     }

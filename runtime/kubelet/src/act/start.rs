@@ -96,7 +96,13 @@ pub async fn start(context: &Context, start: Start<'_>, cancel: &CancellationTok
     }
     match look(context, start.pod, &id).await {
         Some(record) => Started::Yes(Box::new(record)),
-        None => fail(context, start, FailureKind::Run, "the container vanished".into(), None),
+        None => fail(
+            context,
+            start,
+            FailureKind::Run,
+            "the container was not found after it was started".into(),
+            None,
+        ),
     }
 }
 

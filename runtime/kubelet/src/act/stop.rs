@@ -50,7 +50,7 @@ pub async fn stop(context: &Context, pod: &Pod, id: &ContainerId, grace: Duratio
             tracing::warn!(
                 container = id.0,
                 error = super::start::explain(&error),
-                "a container was not stopped"
+                "failed to stop container"
             );
             tokio::time::sleep(RETRY_PAUSE).await;
         }

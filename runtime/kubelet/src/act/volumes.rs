@@ -65,6 +65,6 @@ async fn images(context: &Context, pod: &Pod) -> Result<ImageFiles, VolumeError>
 /// Removes the pod's volumes.
 pub async fn release(context: &Context, pod: &Pod) {
     if let Err(error) = context.volumes.release(spec::uid(pod)).await {
-        tracing::warn!(pod = spec::format(pod), %error, "volumes were not removed");
+        tracing::warn!(pod = spec::format(pod), %error, "failed to remove pod volumes");
     }
 }

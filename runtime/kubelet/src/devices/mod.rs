@@ -46,7 +46,7 @@ impl Devices {
     /// Reads the assignments of the node's last run from `file`. Plugins' devices are unhealthy until they register.
     pub(crate) fn open(file: PathBuf, grants: &[Grant]) -> Self {
         let mut table = read(&file).unwrap_or_else(|error| {
-            tracing::warn!(file = %file.display(), %error, "the assignments of devices cannot be read");
+            tracing::warn!(file = %file.display(), %error, "failed to read device assignments");
             Table::default()
         });
         table.devices.values_mut().flatten().for_each(|(_, healthy)| *healthy = false);
@@ -111,7 +111,8 @@ impl Devices {
     }
 
     async fn ask_plugin(&self, claim: &Claim) -> Result<proto::Allocation, String> {
-        let plugin = self.plugins.lock().get(&claim.resource).cloned().ok_or("it is not registered")?;
+        let plugin =
+            self.plugins.lock().get(&claim.resource).cloned().ok_or("the plugin is not registered")?;
         let candidates = self.table.lock().candidates(claim)?;
         let preferred = plugin.preferred(candidates, claim.count).await?;
         let ids = self.change(|table| table.assign(claim, &preferred))?;
@@ -131,7 +132,7 @@ impl Devices {
         if *table != before
             && let Err(error) = write(&self.file, &table)
         {
-            tracing::warn!(file = %self.file.display(), %error, "the assignments of devices were not stored");
+            tracing::warn!(file = %self.file.display(), %error, "failed to store device assignments");
         }
         result
     }

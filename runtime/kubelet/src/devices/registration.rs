@@ -28,7 +28,7 @@ pub(crate) async fn serve(context: Arc<Context>, folder: PathBuf, shutdown: Canc
     let service =
         RegistrationServer::new(Registrar { context, folder: folder.clone(), shutdown: shutdown.clone() });
     if let Some(Err(error)) = shutdown.run_until_cancelled(accept(&folder, service, &shutdown)).await {
-        tracing::warn!(folder = %folder.display(), %error, "device plugins cannot register");
+        tracing::warn!(folder = %folder.display(), %error, "failed to listen for device plugin registrations");
     }
 }
 
@@ -63,7 +63,7 @@ async fn accept(
 async fn listen(folder: &Path) -> io::Result<UnixListener> {
     let socket = folder.join("kubelet.sock");
     if UnixStream::connect(&socket).await.is_ok() {
-        return Err(io::Error::other("another kubelet uses the folder"));
+        return Err(io::Error::other("another kubelet uses the device plugin directory"));
     }
     sampan_util::file::make_private_dir(folder)?;
     // Running plugins register again when they see that their socket was removed.
@@ -88,7 +88,7 @@ impl Registration for Registrar {
         let RegisterRequest { version, endpoint, resource_name: resource } = request.into_inner();
         let refuse = |why: String| Err(Status::invalid_argument(why));
         if version != VERSION {
-            return refuse(format!("version {version:?} is not supported, only {VERSION}"));
+            return refuse(format!("unsupported device plugin API version {version:?}: expected {VERSION}"));
         }
         if !is_extended(&resource) {
             return refuse(format!("{resource:?} is not the name of an extended resource"));
@@ -128,7 +128,7 @@ async fn follow(context: Arc<Context>, resource: String, socket: PathBuf) {
             tracing::warn!(
                 resource,
                 why,
-                "a device plugin has ended; its devices are not assigned until it is back"
+                "a device plugin disconnected; its devices are not assigned until it registers again"
             );
             plugins.remove(&resource);
             devices.change(|table| table.suspend(&resource));

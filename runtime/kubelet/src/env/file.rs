@@ -40,7 +40,7 @@ fn assignment(text: &str) -> Result<(&str, &str, &str), &'static str> {
     if is_comment || end.trim().is_empty() {
         Ok((name, value, after))
     } else {
-        Err("the whole value must stand in single quotes, directly after the equals sign")
+        Err("the whole value must be in single quotes, directly after the equals sign")
     }
 }
 

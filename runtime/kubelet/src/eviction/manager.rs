@@ -98,7 +98,7 @@ async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage) -> bool {
         }
     };
     if tokio::time::timeout(POD_END_TIMEOUT, ended).await.is_err() {
-        tracing::warn!(pod = spec::format(&slot.pod()), "an evicted pod has not ended in time");
+        tracing::warn!(pod = spec::format(&slot.pod()), "timed out waiting for an evicted pod to terminate");
     }
     true
 }

@@ -36,7 +36,7 @@ impl Signal {
         let found = Self::ALL.iter().find(|(_, known)| *known == name).map(|(signal, _)| *signal);
         found.ok_or_else(|| {
             let known: Vec<&str> = Self::ALL.iter().map(|(_, name)| *name).collect();
-            format!("unknown signal {name:?}; there are {}", known.join(", "))
+            format!("unknown signal {name:?}: expected one of {}", known.join(", "))
         })
     }
 }
@@ -71,7 +71,7 @@ impl Limit {
 
     fn parse(text: &str) -> Result<Self, String> {
         if let Some(percent) = text.strip_suffix('%') {
-            let percent: f64 = percent.parse().map_err(|_| format!("{text:?} is no percentage"))?;
+            let percent: f64 = percent.parse().map_err(|_| format!("invalid percentage {text:?}"))?;
             return if (0.0..=100.0).contains(&percent) {
                 Ok(Self::Part(percent / 100.0))
             } else {
@@ -175,11 +175,11 @@ pub fn parse(flags: Flags<'_>) -> Result<Vec<Threshold>, String> {
     for (signal, text) in pairs(flags.soft, '<').map_err(named("eviction-soft"))? {
         let limit = Limit::parse(text).map_err(named("eviction-soft"))?;
         let wait = grace_period.get(&signal).ok_or_else(|| {
-            format!("--eviction-soft: {} needs a time in --eviction-soft-grace-period", name(signal))
+            format!("--eviction-soft: {} needs a duration in --eviction-soft-grace-period", name(signal))
         })?;
         let wait = wait.parse::<jiff::SignedDuration>().ok().and_then(|wait| Duration::try_from(wait).ok());
         let grace_period = wait.filter(|wait| !wait.is_zero()).ok_or_else(|| {
-            format!("--eviction-soft-grace-period: {} must be a time such as 1m30s", name(signal))
+            format!("--eviction-soft-grace-period: {} must be a duration such as 1m30s", name(signal))
         })?;
         all.push(Threshold { signal, limit, grace_period, reclaim: None });
     }
@@ -248,7 +248,10 @@ mod tests {
                 hard("memory.available>100Mi"),
                 "--eviction-hard: \"memory.available>100Mi\" must be SIGNAL<VALUE",
             ),
-            (hard("memory<1"), "--eviction-hard: unknown signal \"memory\"; there are memory.available, "),
+            (
+                hard("memory<1"),
+                "--eviction-hard: unknown signal \"memory\": expected one of memory.available, ",
+            ),
             (hard("memory.available<110%"), "--eviction-hard: \"110%\" must be between"),
             (hard("memory.available<lots"), "--eviction-hard: \"lots\""),
             (
@@ -257,7 +260,7 @@ mod tests {
             ),
             (
                 Flags { soft: "memory.available<1Gi", ..Flags::default() },
-                "--eviction-soft: memory.available needs a time in --eviction-soft-grace-period",
+                "--eviction-soft: memory.available needs a duration in --eviction-soft-grace-period",
             ),
             (
                 Flags {
@@ -265,7 +268,7 @@ mod tests {
                     soft_grace_period: "memory.available=soon",
                     ..Flags::default()
                 },
-                "--eviction-soft-grace-period: memory.available must be a time",
+                "--eviction-soft-grace-period: memory.available must be a duration",
             ),
         ] {
             let error = parse(flags).unwrap_err();

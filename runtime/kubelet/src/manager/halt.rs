@@ -43,7 +43,7 @@ impl Manager {
             async { while group.iter().any(|slot| slot.is_busy()) && busy.changed().await.is_ok() {} };
         let left = Duration::try_from(deadline.duration_since(Timestamp::now())).unwrap_or_default();
         if tokio::time::timeout(left + SLACK, ended).await.is_err() {
-            tracing::warn!("some pods did not end in time");
+            tracing::warn!("timed out waiting for pods to terminate at shutdown");
         }
     }
 }

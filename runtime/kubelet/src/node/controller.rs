@@ -55,9 +55,9 @@ impl NodeController {
                     let error = crate::objects::explain(&error);
                     // A warning is logged only once, after several tries: the API server may still be starting.
                     if tries == WARN_AFTER_TRIES {
-                        tracing::warn!(error, "the node cannot be registered; it is retried");
+                        tracing::warn!(error, "failed to register node; retrying");
                     } else {
-                        tracing::debug!(error, "the node was not registered");
+                        tracing::debug!(error, "failed to register node");
                     }
                 }
             }
@@ -92,7 +92,11 @@ impl NodeController {
             let range = known.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref());
             if let Some(range) = range.filter(|range| **range != net) {
                 // This happens when a cluster that was started as root continues without root. A node's range never changes.
-                tracing::info!(now = net, was = range, "the node's pods have addresses of another range");
+                tracing::info!(
+                    now = net,
+                    was = range,
+                    "the pod address range differs from the node's spec.podCIDR"
+                );
             }
             if is_same && range.is_some() {
                 return Ok(known);
@@ -161,7 +165,7 @@ impl NodeController {
                     Err(error) => {
                         tracing::debug!(
                             error = crate::objects::explain(&error),
-                            "the node's status was not written"
+                            "failed to update node status"
                         );
                     }
                 }
@@ -190,14 +194,17 @@ impl NodeController {
         let node = match self.nodes.get(&self.context.config.node_name).await {
             Ok(node) => node,
             Err(error) => {
-                tracing::debug!(error = crate::objects::explain(&error), "the node's end was not reported");
+                tracing::debug!(
+                    error = crate::objects::explain(&error),
+                    "failed to report the node's shutdown"
+                );
                 return;
             }
         };
         let known = node.status.and_then(|status| status.conditions).unwrap_or_default();
         let status = self.status(&known, true).await;
         if let Err(error) = self.write(&to_json(&status)).await {
-            tracing::debug!(error = crate::objects::explain(&error), "the node's end was not reported");
+            tracing::debug!(error = crate::objects::explain(&error), "failed to report the node's shutdown");
         }
     }
 
@@ -252,10 +259,7 @@ fn warn_about_refused_labels(wanted: &BTreeMap<String, String>, node: &Node) {
     for (label, _) in
         wanted.iter().filter(|(label, value)| held.and_then(|held| held.get(*label)) != Some(*value))
     {
-        tracing::warn!(
-            label,
-            "the servers do not let a node give itself this label; 'kubectl label node' does"
-        );
+        tracing::warn!(label, "a node may not set this label on itself; use 'kubectl label node'");
     }
 }
 

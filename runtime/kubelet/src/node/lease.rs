@@ -27,7 +27,7 @@ pub async fn run(client: kube::Client, node: Node, period: Duration, shutdown: C
                 period
             }
             Err(error) => {
-                tracing::debug!(error = crate::objects::explain(&error), "the lease was not renewed");
+                tracing::debug!(error = crate::objects::explain(&error), "failed to renew node lease");
                 RETRY
             }
         };

@@ -240,7 +240,7 @@ fn stop_outdated(
     } else if outdated {
         // It is restarted whatever its exit code.
         record.unhealthy = true;
-        (format!("has files by subPath that changed{}", then(true)), spec::grace_period(pod))
+        (format!("has subPath mounts whose files changed{}", then(true)), spec::grace_period(pod))
     } else {
         return;
     };

@@ -20,7 +20,7 @@ pub(super) async fn delete(State(manager): State<Arc<Manager>>, uri: Uri) -> Res
     let Some(folder) = directories.removable(&path) else {
         let root = context.config.storage_dir.display();
         return refuse(Status::bad_request(format!(
-            "{path} is no folder for a claim of this node, which has them in {root}"
+            "{path} is not a claim's directory on this node: expected a directory in {root}"
         )));
     };
     if context.volumes.claims().uses(&folder.to_string_lossy()) {
@@ -29,7 +29,7 @@ pub(super) async fn delete(State(manager): State<Arc<Manager>>, uri: Uri) -> Res
     let removed = tokio::task::spawn_blocking(move || directories.remove(&folder)).await;
     match removed.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
         Ok(()) => StatusCode::OK.into_response(),
-        Err(error) => refuse(Status::internal(format!("{} was not removed: {error}", path))),
+        Err(error) => refuse(Status::internal(format!("failed to remove {}: {error}", path))),
     }
 }
 

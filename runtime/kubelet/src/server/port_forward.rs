@@ -110,7 +110,7 @@ async fn carry(upgrade: hyper::upgrade::OnUpgrade, mut pod: TcpStream) {
         Err(error) => Err(std::io::Error::other(error)),
     };
     if let Err(error) = carried {
-        tracing::debug!(%error, "a connection to a pod broke");
+        tracing::debug!(%error, "port-forward connection to a pod failed");
         drop(pod.set_zero_linger());
     }
 }

@@ -101,7 +101,7 @@ fn connect(
             remote_command::serve(connection, &agreed, query.wanted, run).await
         };
         if let Err(error) = served.await {
-            tracing::debug!(%error, "the connection to a command broke");
+            tracing::debug!(%error, "exec or attach connection failed");
         }
     });
     Ok(response)

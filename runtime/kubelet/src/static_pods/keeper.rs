@@ -82,7 +82,7 @@ impl Keeper {
             let pod = adopt(found, node, Timestamp::now());
             if !names.insert(key(&pod)) {
                 let (name, file) = (spec::name(&pod), found.file.display());
-                mistakes.insert(format!("{file}: another file has a pod {name} already"));
+                mistakes.insert(format!("{file}: pod {name} is already defined in another file"));
                 continue;
             }
             let uid = spec::uid(&pod).to_owned();
@@ -161,7 +161,7 @@ impl Keeper {
             }
             Err(error) => {
                 let (pod, error) = (spec::format(pod), explain(&error));
-                tracing::debug!(pod, error, "a static pod's mirror was not created; it is retried");
+                tracing::debug!(pod, error, "failed to create the mirror pod of a static pod; retrying");
                 false
             }
         }
@@ -178,7 +178,11 @@ impl Keeper {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
             Err(error) => {
-                tracing::debug!(name, error = explain(&error), "a static pod's mirror was not deleted");
+                tracing::debug!(
+                    name,
+                    error = explain(&error),
+                    "failed to delete the mirror pod of a static pod"
+                );
                 return false;
             }
         }

@@ -213,7 +213,7 @@ impl StatusManager {
                 Ok(()) => pause = RETRY,
                 Err(error) => {
                     let error = crate::objects::explain(&error);
-                    tracing::debug!(uid, error, "a pod's status was not written; it is retried");
+                    tracing::debug!(uid, error, "failed to update pod status; retrying");
                     pause = self.wait(&uid, pause).await;
                 }
             }

@@ -65,7 +65,7 @@ fn write_file(path: &Path, content: &File) -> io::Result<()> {
         && let Err(error) = std::os::unix::fs::fchown(&file, content.owner, content.group)
     {
         // This fails in a user namespace that lacks the user. WebAssembly containers can still read the file.
-        tracing::warn!(path = %path.display(), %error, "a file was not given to its pod's user or group");
+        tracing::warn!(path = %path.display(), %error, "failed to change the owner of a volume's file to the pod's user or group");
     }
     // Setting the mode explicitly makes it independent of the umask.
     file.set_permissions(fs::Permissions::from_mode(content.mode))

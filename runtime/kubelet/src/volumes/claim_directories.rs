@@ -61,7 +61,7 @@ impl ClaimDirectories {
             create(place)?;
         }
         if !is_recorded && let Err(error) = self.record(place, &record) {
-            tracing::warn!(path = %record.display(), %error, "the use of a volume was not recorded");
+            tracing::warn!(path = %record.display(), %error, "failed to record the use of a persistent volume");
         }
         Ok(())
     }

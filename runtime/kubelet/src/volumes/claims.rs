@@ -153,7 +153,7 @@ fn volume_of<'a>(pod: &Pod, name: &str, claim: &'a PersistentVolumeClaim) -> Res
         .iter()
         .any(|used| used.name == name && used.made_for_pod);
     if made_for_pod && !is_owned_by(claim, &pod.metadata) {
-        return Err(format!("persistentvolumeclaim \"{name}\" was not made for the pod"));
+        return Err(format!("persistentvolumeclaim \"{name}\" was not created for the pod"));
     }
     match Binding::of(claim) {
         Binding::Complete(volume) => Ok(volume),

@@ -23,8 +23,8 @@ pub(super) fn options(pod: &Pod, medium: &str) -> Result<String, String> {
     let sizes = limits.iter().filter_map(|(name, limit)| Some((resources::page_size(name)?, limit.value())));
     match sizes.filter(|(size, _)| wanted.is_none_or(|wanted| wanted == *size)).collect::<Vec<_>>()[..] {
         [(size, limit)] => Ok(format!("pagesize={size},size={limit},mode=0777")),
-        [] => Err(format!("medium {medium} needs a resource limit for such pages")),
-        _ => Err("the pod has pages of several sizes: name one, as in medium HugePages-2Mi".to_owned()),
+        [] => Err(format!("medium {medium} needs a resource limit for huge pages of that size")),
+        _ => Err("the pod has huge pages of several sizes: name one, as in medium HugePages-2Mi".to_owned()),
     }
 }
 

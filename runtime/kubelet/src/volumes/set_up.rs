@@ -124,7 +124,7 @@ impl Volumes {
         let written =
             tokio::task::spawn_blocking(move || carry_out(&paths, &claims, &uid, work, group)).await;
         let mut outcome = written.unwrap_or_else(|error| {
-            Err(VolumeError { volume: String::new(), why: format!("writing was interrupted: {error}") })
+            Err(VolumeError { volume: String::new(), why: format!("volume setup was interrupted: {error}") })
         })?;
         outcome.resync_at = resync_at;
         Ok(outcome)
@@ -170,7 +170,7 @@ impl Volumes {
             return Ok((Work::HostPath { path: source.path.clone(), type_ }, None));
         }
         if volume.image.is_some() {
-            let files = images.get(&volume.name).ok_or("its image is not there yet")?;
+            let files = images.get(&volume.name).ok_or("the volume's image has not been pulled yet")?;
             return Ok((Work::Image { files: files.clone() }, None));
         }
         let refs = self.objects.fetch(spec::namespace(pod), &Wanted::of_volume(volume)).await?;
@@ -305,7 +305,7 @@ fn carry_out(
             }),
             Work::Image { files } => image::show(paths, uid, &volume, &files)
                 .map(|()| Mounted { path: files, read_only: true, content: Content::Written })
-                .map_err(|error| format!("cannot show the image's files: {error}")),
+                .map_err(|error| format!("cannot mount the image's files: {error}")),
             Work::Files { mut payload, plugin, secret, content } => {
                 if let Some(group) = group {
                     group::readable(&mut payload, group);
@@ -322,9 +322,9 @@ fn carry_out(
             Some(group) => {
                 let give = if written { group::give_files } else { group::give };
                 let given = give(&mounted.path, group);
-                given
-                    .map(|()| mounted)
-                    .map_err(|error| format!("it cannot be given to group {group}: {error}"))
+                given.map(|()| mounted).map_err(|error| {
+                    format!("cannot change the volume's ownership to group {group}: {error}")
+                })
             }
         });
         match done {
@@ -353,7 +353,7 @@ fn make_empty_dir(
     let in_memory = paths.memory_volume(uid, "empty-dir", volume).filter(|_| memory && !on_disk.exists());
     if memory && in_memory.is_none() && !on_disk.exists() {
         warnings.push(format!(
-            "emptyDir \"{volume}\" with medium Memory lies on disk: this machine has no tmpfs with room for it"
+            "emptyDir \"{volume}\" with medium Memory is stored on disk: this machine has no tmpfs with enough free space"
         ));
     }
     let path = in_memory.unwrap_or(on_disk);

@@ -36,7 +36,7 @@ pub fn resolve(volume: &Mounted, part: &str, copy: &Path) -> Result<PathBuf, Str
     if volume.content == Content::Written {
         return Ok(real);
     }
-    keep(&real, part, copy).map_err(|error| format!("failed to keep subPath \"{part}\": {error}"))?;
+    keep(&real, part, copy).map_err(|error| format!("failed to copy subPath \"{part}\": {error}"))?;
     Ok(copy.to_owned())
 }
 
@@ -63,7 +63,7 @@ fn make(root: &Path, part: &Path) -> io::Result<()> {
         }
         here = next.canonicalize()?;
         if !here.starts_with(root) {
-            return Err(io::Error::other("it leads out of the volume"));
+            return Err(io::Error::other("the path leads out of the volume"));
         }
     }
     Ok(())

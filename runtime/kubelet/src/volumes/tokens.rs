@@ -83,7 +83,7 @@ impl Tokens {
             // If the renewal fails, the old token is used as long as it is valid.
             Err(why) => match held.filter(|token| now < token.expires_at) {
                 Some(token) => {
-                    tracing::warn!(pod = spec::name(pod), why, "a service account's token was not renewed");
+                    tracing::warn!(pod = spec::name(pod), why, "failed to renew service account token");
                     let retry = now.checked_add(RETRY).unwrap_or(now);
                     Ok(Token { renew_at: retry, ..token })
                 }
@@ -130,8 +130,9 @@ impl Tokens {
             .create_token_request(&account, &PostParams::default(), &request)
             .await
             .map_err(|error| format!("failed to fetch token: {}", crate::objects::explain(&error)))?;
-        let status =
-            answer.status.ok_or_else(|| "failed to fetch token: the answer holds none".to_owned())?;
+        let status = answer
+            .status
+            .ok_or_else(|| "failed to fetch token: the response contains no token".to_owned())?;
         let expires_at = status.expiration_timestamp.0;
         // The response may come from a cache and be old: the next request waits for at least `RETRY`.
         let soonest = now.checked_add(RETRY).unwrap_or(now);

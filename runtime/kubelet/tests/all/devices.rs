@@ -176,5 +176,5 @@ async fn a_plugins_devices_are_advertised_and_assigned_while_it_runs() {
     drop(health);
     reports(&node, json!(["2", "0"])).await;
     ask(&node, "q");
-    assert!(node.waiting("q", "CreateContainerConfigError").await.ends_with("it is not registered"));
+    assert!(node.waiting("q", "CreateContainerConfigError").await.ends_with("the plugin is not registered"));
 }

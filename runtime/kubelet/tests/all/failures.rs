@@ -47,8 +47,8 @@ async fn without_a_registry_the_local_image_is_used() {
     node.phase("p", "Running").await;
     assert_eq!(
         node.event("p", "Pulled").await,
-        "No registry answers, so it is not known whether there is a newer image \"silent:1\"; \
-         the one on this machine is used: no answer"
+        "Failed to check for a newer image \"silent:1\": no registry responds; \
+         using the one on this machine: no answer"
     );
 }
 

@@ -107,7 +107,7 @@ async fn a_container_with_a_sub_path_of_a_changed_map_is_restarted() {
     let pod = node.until("p", "a restart", |pod| restarts(pod) > 0 && seen() == "v2").await;
     assert_eq!(restarts(&pod), 1);
     let told = node.event("p", "Killing").await;
-    assert_eq!(told, "Container a has files by subPath that changed, will be restarted");
+    assert_eq!(told, "Container a has subPath mounts whose files changed, will be restarted");
 }
 
 /// A claim `data` that is bound to the volume `v`.
@@ -154,7 +154,7 @@ async fn a_claims_folder_outlives_pods_and_is_removed_on_request() {
     assert!(folder.join("kept").exists());
     for other in [node.path().join("pods"), node.path().join("storage"), "/etc".into()] {
         let (code, why) = node.tell("DELETE", &format!("/claimFolders?path={}", other.display())).await;
-        assert!(code == 400 && why.contains("is no folder for a claim"), "{code} {why}");
+        assert!(code == 400 && why.contains("is not a claim's directory"), "{code} {why}");
     }
     assert_eq!(node.tell("DELETE", &format!("/claimFolders?path={path}")).await.0, 200);
     assert!(!folder.exists());

@@ -177,7 +177,7 @@ impl ArtifactCache {
             return Ok(kind);
         }
         self.join(module, Job::Paged).await.map_err(|paged| {
-            tracing::info!(module = %module.digest, error = %paged, "the compiler failed with a page file, too");
+            tracing::info!(module = %module.digest, error = %paged, "failed to compile the module, even with a page file");
             error
         })
     }
@@ -196,7 +196,7 @@ impl ArtifactCache {
         if module.bytes.len() >= LARGE && self.underway.progress(&module.digest).is_none() {
             match self.join(module, Job::Baseline).await {
                 Ok(kind) => return Ok(kind),
-                Err(error) => tracing::info!(module = %module.digest, %error, "no baseline code"),
+                Err(error) => tracing::info!(module = %module.digest, %error, "baseline compilation failed"),
             }
         }
         self.load(module).await
@@ -251,7 +251,7 @@ impl Inner {
         self.compile(module, job, stage).await?;
         tracing::info!(module = %module.digest, mode = ?job.mode(), took = ?started.elapsed(), "compiled");
         let compiled = self.from_disk(module, job).await?;
-        compiled.ok_or_else(|| ArtifactError::Compiler("its code does not load".to_owned()))
+        compiled.ok_or_else(|| ArtifactError::Compiler("the compiled code cannot be loaded".to_owned()))
     }
 
     async fn from_disk(
@@ -275,7 +275,7 @@ _ => Err(error),
 match loaded {
                 Ok(kind) => Ok(Some(kind)),
                 Err(error) => {
-                    tracing::warn!(module = %digest, error = %format!("{error:#}"), "compiled code does not load");
+                    tracing::warn!(module = %digest, error = %format!("{error:#}"), "failed to load compiled code");
                     inner.entries.remove(&digest)?;
                     Ok(None)
                 }
@@ -298,11 +298,11 @@ match loaded {
         };
         stage.set(Progress::Compiling { done: 0, total: 0 });
         let inner = self.clone();
-        let draft = blocking("making room for compiled code", move || inner.entries.draft()).await?;
+        let draft = blocking("creating a directory for compiled code", move || inner.entries.draft()).await?;
         self.compiler.compile(module, job.mode(), &draft.code(), stage).await?;
         let (inner, digest) = (self.clone(), job.key(&module.digest));
         let replaced = Some(Job::Baseline.key(&module.digest)).filter(|baseline| *baseline != digest);
-        blocking("keeping compiled code", move || {
+        blocking("storing compiled code", move || {
             inner.entries.complete(draft, &digest)?;
             replaced.map_or(Ok(()), |baseline| inner.entries.remove(&baseline))
         })

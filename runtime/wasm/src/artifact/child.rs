@@ -89,12 +89,12 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
     };
     let digest: Digest = parsed(digest)?;
     let memory = parsed(memory)?;
-    apply_limits(memory).map_err(failed("limiting the compiler"))?;
+    apply_limits(memory).map_err(failed("setting the compiler's resource limits"))?;
     let mut module = Vec::new();
     io::stdin().lock().read_to_end(&mut module).map_err(failed("reading the module"))?;
     // A different digest also shows that the node stopped before it had sent the whole module.
     if Digest::of(&module) != digest {
-        return Err(Failure::Failed(format!("the module is not {digest}")));
+        return Err(Failure::Failed(format!("the module does not match digest {digest}")));
     }
     // The estimate is rough, so a module that might fit is tried.
     let needed = footprint::estimate(&module);
@@ -110,12 +110,12 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
     }
     count::begin(&module);
     let code = compile(&module, mode.tier()).map_err(Failure::Refused)?;
-    std::fs::write(Path::new(output), code).map_err(failed("writing the code"))
+    std::fs::write(Path::new(output), code).map_err(failed("writing the compiled code"))
 }
 
 fn parsed<T: std::str::FromStr>(argument: &OsStr) -> Result<T, Failure> {
     let parsed = argument.to_str().and_then(|text| text.parse().ok());
-    parsed.ok_or_else(|| Failure::Failed(format!("{} is invalid", argument.display())))
+    parsed.ok_or_else(|| Failure::Failed(format!("invalid argument {}", argument.display())))
 }
 
 /// Lowers the priority, limits the memory, and makes this process the first that the kernel kills for memory.

@@ -113,7 +113,7 @@ impl Compiler {
                 match tokio::time::timeout(COMPILE_TIMEOUT, run).await {
                     Ok(done) => done,
                     Err(_) => Err(ArtifactError::Compiler(format!(
-                        "it did not end within {} s",
+                        "compilation timed out after {} s",
                         COMPILE_TIMEOUT.as_secs()
                     ))),
                 }
@@ -131,7 +131,7 @@ async fn in_process(
     let work = move || {
         let module = module.read().map_err(|error| ArtifactError::Damaged(error.to_string()))?;
         if Digest::of(&module) != digest {
-            return Err(ArtifactError::Damaged(format!("the module is not {digest}")));
+            return Err(ArtifactError::Damaged(format!("the module does not match digest {digest}")));
         }
         let code = child::compile(&module, tier).map_err(ArtifactError::Refused)?;
         std::fs::write(&output, code).map_err(ArtifactError::cache("writing compiled code"))
@@ -226,7 +226,7 @@ fn open_verified(path: &Path, digest: &Digest) -> Result<std::fs::File, Artifact
     let mut file = std::fs::File::open(path).map_err(damaged)?;
     let (found, _) = Digest::of_reader(&mut file).map_err(damaged)?;
     if found != *digest {
-        return Err(ArtifactError::Damaged(format!("{} is not what it was stored as", path.display())));
+        return Err(ArtifactError::Damaged(format!("{} does not match its digest", path.display())));
     }
     file.rewind().map_err(damaged)?;
     Ok(file)

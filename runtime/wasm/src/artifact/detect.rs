@@ -14,19 +14,21 @@ const MAX_LISTED: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unrunnable {
     /// The bytes are no WebAssembly.
-    #[error("it is not WebAssembly")]
+    #[error("the file is not WebAssembly")]
     NotWebAssembly,
     /// The module is in the text format.
-    #[error("it is WebAssembly's text format; assemble it first (wasm-tools parse)")]
+    #[error("the file is in WebAssembly's text format; assemble it first (wasm-tools parse)")]
     Text,
     /// The module was compiled elsewhere; this node would run unchecked native code.
-    #[error("it is native code; precompiled modules are refused, give the .wasm that it was made from")]
+    #[error(
+        "the file is native code; precompiled modules are refused, use the .wasm that it was compiled from"
+    )]
     Native,
     /// The module is invalid.
-    #[error("it is not valid WebAssembly: {0}")]
+    #[error("the module is not valid WebAssembly: {0}")]
     Invalid(String),
     /// The module is valid but needs a proposal that the engine does not support.
-    #[error("it uses a feature of WebAssembly that does not run here: {feature} ({why})")]
+    #[error("the module uses an unsupported WebAssembly feature: {feature} ({why})")]
     Feature {
         /// The feature's name.
         feature: String,

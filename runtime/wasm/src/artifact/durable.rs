@@ -37,7 +37,7 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
 /// Those of the file system; the old file is then unchanged.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let Some(directory) = path.parent() else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a file without a directory"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path has no parent directory"));
     };
     let mut file = tempfile::Builder::new().prefix(".new-").tempfile_in(directory)?;
     file.write_all(bytes)?;

@@ -29,7 +29,7 @@ impl NodeKey {
             Ok(key) => return Ok(key),
             Err(None) => {}
             Err(Some(why)) => {
-                tracing::warn!(path = %path.display(), why, "the node's key is replaced by a new one; images are compiled again");
+                tracing::warn!(path = %path.display(), why, "replacing the key of the compiled code cache; images are compiled again");
                 durable::remove(path)?;
             }
         }
@@ -47,12 +47,12 @@ impl NodeKey {
             Err(error) => return Err(error),
         };
         if !found.is_file() {
-            return Ok(Err(Some("it is no regular file")));
+            return Ok(Err(Some("the key is not a regular file")));
         }
         if found.mode() & 0o077 != 0 || found.uid() != rustix::process::geteuid().as_raw() {
-            return Ok(Err(Some("other users can read or write it")));
+            return Ok(Err(Some("other users can read or write the key")));
         }
-        Ok(fs::read(path)?.try_into().map(Self).map_err(|_| Some("its length is wrong")))
+        Ok(fs::read(path)?.try_into().map(Self).map_err(|_| Some("the key has the wrong length")))
     }
 
     /// The authentication code of `content` under a name.

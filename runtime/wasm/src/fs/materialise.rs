@@ -46,7 +46,7 @@ pub(crate) fn materialise(
     made.preopens.push(root(plan, working_dir, own)?);
     for entry in &plan.directories {
         if !fs::metadata(&entry.host).map_err(|error| named(&entry.host, &error))?.is_dir() {
-            return Err(io::Error::other(format!("{} is no directory any more", entry.host.display())));
+            return Err(io::Error::other(format!("{} is no longer a directory", entry.host.display())));
         }
         made.preopens.push(Preopen {
             host: entry.host.clone(),

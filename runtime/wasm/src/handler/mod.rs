@@ -147,7 +147,9 @@ impl Handler {
             Some(text) => match text.parse::<u32>() {
                 Ok(seconds) if seconds > 0 => Duration::from_secs(seconds.into()),
                 _ => {
-                    return Err(format!("annotation {TIMEOUT_ANNOTATION}: {text:?} is no number of seconds"));
+                    return Err(format!(
+                        "annotation {TIMEOUT_ANNOTATION}: invalid value {text:?}: expected a positive number of seconds"
+                    ));
                 }
             },
         };
@@ -269,7 +271,7 @@ impl Handler {
     ) -> BoxFuture<'a, wasmtime::Result<(Store<Guest>, Proxy)>> {
         Box::pin(async move {
             let Run::Handler(pre) = &program.run else {
-                return Err(wasmtime::Error::msg("the image is no HTTP handler"));
+                return Err(wasmtime::Error::msg("the image is not an HTTP handler"));
             };
             let wasi =
                 launch.wasi(&self.container, &account, self.container.streams(Stdin::closed()))?.build();

@@ -267,7 +267,7 @@ impl Handler {
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
                 response
             }
-            Err(Failure::TimedOut) => plain(StatusCode::GATEWAY_TIMEOUT, "the handler took too long\n"),
+            Err(Failure::TimedOut) => plain(StatusCode::GATEWAY_TIMEOUT, "the handler timed out\n"),
             Err(Failure::Failed) => plain(StatusCode::INTERNAL_SERVER_ERROR, "the handler failed\n"),
         }
     }

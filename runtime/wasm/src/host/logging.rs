@@ -49,7 +49,7 @@ async fn threshold(container: &Container) -> usize {
     let known = NAMES.iter().position(|known| *known == name);
     let level = known.unwrap_or(Level::Info as usize);
     if known.is_none() && cached.is_none_or(|(before, _)| before != level) {
-        container.log.line(&format!("warning: LOG_LEVEL is none of {}; using INFO", NAMES.join(", ")));
+        container.log.line(&format!("warning: LOG_LEVEL is not one of {}; using INFO", NAMES.join(", ")));
     }
     if let Some(cache) = cache {
         *cache.lock() = Some((level, Instant::now()));

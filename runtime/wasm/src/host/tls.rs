@@ -28,7 +28,7 @@ fn exchange(
     plain: &[u8],
 ) -> io::Result<(Vec<u8>, Vec<u8>, bool)> {
     if received.len().max(plain.len()) > MAX_BYTES {
-        return Err(io::Error::other(format!("a call takes at most {MAX_BYTES} bytes")));
+        return Err(io::Error::other(format!("a TLS call accepts at most {MAX_BYTES} bytes")));
     }
     let (mut decrypted, mut outgoing) = (Vec::new(), Vec::new());
     while !received.is_empty() && tls.read_tls(&mut received)? > 0 {

@@ -23,7 +23,7 @@ pub enum LibraryError {
     #[error("{0} is built into sampan: it can be neither replaced nor removed")]
     BuiltIn(String),
     /// An image was imported under a digest instead of a name.
-    #[error("{0:?} names a digest; an import is given a name and a tag")]
+    #[error("{0:?} names a digest; an import needs a name and a tag")]
     DigestGiven(String),
     /// The file is no image, or a damaged one.
     #[error("{}: {why}", .path.display())]

@@ -65,7 +65,7 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
         let damaged = |why: String| LibraryError::Index { path: path.clone(), why };
         let index: Index<T> = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if index.version != VERSION {
-            return Err(damaged(format!("version {} of it is not known here", index.version)));
+            return Err(damaged(format!("unsupported format version {}", index.version)));
         }
         let index = Arc::new(index);
         *self.read.lock() = Some((stamp, index.clone()));

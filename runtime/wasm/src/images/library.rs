@@ -215,13 +215,13 @@ impl Library {
 
     fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<Held, LibraryError> {
         let _lock = self.lock()?;
-        let staging =
-            tempfile::tempdir_in(&self.tmp).map_err(LibraryError::io("making a directory in", &self.tmp))?;
+        let staging = tempfile::tempdir_in(&self.tmp)
+            .map_err(LibraryError::io("creating a directory in", &self.tmp))?;
         let found = import::read(file, reference, staging.path()).map_err(|fault| fault.of(file))?;
         if let Some(digest) = reference.digest()
             && !found.digests.iter().any(|found| found.to_string() == digest)
         {
-            return Err(Fault::broken(format!("it is not {digest}")).of(file));
+            return Err(Fault::broken(format!("the image does not match digest {digest}")).of(file));
         }
         for blob in found.blobs() {
             self.adopt(blob).map_err(|fault| fault.of(file))?;
@@ -293,7 +293,7 @@ impl Library {
         to.get_ref().as_file().sync_all().map_err(Fault::io("writing", &path))?;
         let (digest, file) = to.into_parts();
         if digest != blob.digest {
-            return Err(Fault::broken("it changed while it was read"));
+            return Err(Fault::broken("the file changed while it was read"));
         }
         file.persist(&path).map_err(|error| Fault::io("writing", &path)(error.error))?;
         Ok(())
@@ -343,7 +343,7 @@ impl Destination for Library {
         tempfile::Builder::new()
             .prefix(PULL)
             .tempdir_in(&self.directory)
-            .map_err(LibraryError::io("making a directory in", &self.directory))
+            .map_err(LibraryError::io("creating a directory in", &self.directory))
     }
 
     fn parts(&self) -> PathBuf {

@@ -58,7 +58,7 @@ impl ImageStore {
         store.cache.clear()?;
         let volumes = VolumeLibrary::open(store.library.clone())?;
         if let Err(error) = store.library.repair().and(volumes.repair()) {
-            tracing::error!(error = error.full(), "the images cannot be repaired");
+            tracing::error!(error = error.full(), "failed to repair the image store");
         }
         match store.library.modules() {
             Ok(modules) => store.cache.retain(&modules)?,

@@ -57,7 +57,7 @@ impl ImageService for VolumeStore {
             (Some(held), Some(_)) if held.pinned => return Ok(held),
             (_, Some(registry)) => registry.clone(),
             (None, None) => {
-                let why = "this node asks no registries".to_owned();
+                let why = "this node uses no registries".to_owned();
                 return Err(ImageError::Pull { name: reference.to_owned(), why });
             }
         };

@@ -118,12 +118,13 @@ impl VolumeLibrary {
     fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<ImageInfo, LibraryError> {
         let tmp = self.tmp();
         let _lock = self.list.lock(&tmp)?;
-        let staging = tempfile::tempdir_in(&tmp).map_err(LibraryError::io("making a directory in", &tmp))?;
+        let staging =
+            tempfile::tempdir_in(&tmp).map_err(LibraryError::io("creating a directory in", &tmp))?;
         let unpacked = import::unpack(file, reference, staging.path()).map_err(|fault| fault.of(file))?;
         if let Some(digest) = reference.digest()
             && !unpacked.digests.iter().any(|found| found.to_string() == digest)
         {
-            return Err(Fault::broken(format!("it is not {digest}")).of(file));
+            return Err(Fault::broken(format!("the image does not match digest {digest}")).of(file));
         }
         let place = self.directory.join(unpacked.id.hex());
         if !place.exists() {

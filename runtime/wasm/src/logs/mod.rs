@@ -270,7 +270,7 @@ impl Log {
         match writer.file.append(&writer.buffer) {
             Ok(()) => self.0.lost.store(false, Ordering::Relaxed),
             Err(error) if !self.0.lost.swap(true, Ordering::Relaxed) => {
-                tracing::warn!(path = %writer.file.path().display(), %error, "container log lines are lost");
+                tracing::warn!(path = %writer.file.path().display(), %error, "failed to write container log; lines are lost");
             }
             Err(_) => {}
         }

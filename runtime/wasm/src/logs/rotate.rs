@@ -69,7 +69,7 @@ impl LogFile {
 
     pub(super) fn touch(&mut self) {
         if let Err(error) = self.open() {
-            tracing::warn!(path = %self.path.display(), %error, "cannot make the container's log");
+            tracing::warn!(path = %self.path.display(), %error, "failed to create container log");
         }
         self.file = None;
     }

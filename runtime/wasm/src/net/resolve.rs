@@ -19,7 +19,7 @@ pub enum ResolveError {
     #[error("no such name")]
     Unresolvable,
     /// No resolver answered.
-    #[error("the resolver does not answer")]
+    #[error("the resolver does not respond")]
     Temporary,
 }
 

@@ -78,7 +78,8 @@ impl Inner {
         let interactive = is_interactive_shell(&command);
         let (program, arguments) = self.look_up(&container, own, command, &surroundings).await?;
         if let Run::Handler(_) = program.run {
-            let why = format!("exec {:?}: it is an HTTP handler, not a command", arguments.join(" "));
+            let why =
+                format!("exec {:?}: the program is an HTTP handler, not a command", arguments.join(" "));
             return Err(RuntimeError::Start { why });
         }
         let Streams { stdin, stdout, stderr, terminal } = streams;
@@ -187,7 +188,7 @@ impl Inner {
     ) -> Result<(Arc<Program>, Vec<String>), RuntimeError> {
         let name = match command.first() {
             Some(name) if !name.is_empty() => name.clone(),
-            _ => return Err(RuntimeError::Start { why: "no command was named".to_owned() }),
+            _ => return Err(RuntimeError::Start { why: "no command specified".to_owned() }),
         };
         let cannot = |why: String| RuntimeError::Start { why: format!("exec {name:?}: {why}") };
         if name.contains('/') || name.ends_with(".wasm") {

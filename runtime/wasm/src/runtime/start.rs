@@ -70,7 +70,7 @@ impl Inner {
         let mounts = config.mounts.clone();
         let (read_only_root, pod) = (config.read_only_root, sandbox.config.clone());
         let (planned, name_files) = self
-            .blocking("looking at a container's mounts", move || {
+            .blocking("inspecting a container's mounts", move || {
                 Ok((plan_mounts(&mounts, read_only_root), NameFiles::of(&pod)))
             })
             .await?;
@@ -143,7 +143,11 @@ impl Inner {
                 inner.programs.replace(&program, &optimised).map_err(|error| format!("{error:#}"))
             });
             if let Err(error) = replaced {
-                tracing::warn!(image, error, "the image could not be optimised, and runs slower");
+                tracing::warn!(
+                    image,
+                    error,
+                    "failed to optimise the image; it keeps running as slower baseline code"
+                );
             }
         });
     }
@@ -198,7 +202,7 @@ impl Inner {
             let _ = tokio::task::spawn_blocking(move || log.touch()).await;
             let ended = match &program.run {
                 Run::Command(pre) => command::run(&container, pre, program.imports.shutdown, launch).await,
-                Run::Handler(_) => Ended::CannotRun("the image is no command".to_owned()),
+                Run::Handler(_) => Ended::CannotRun("the image is not a command".to_owned()),
             };
             drop(program);
             drop((place, descriptors));
@@ -234,7 +238,7 @@ impl Inner {
             &self.config.host_addresses.borrow(),
         );
         if addresses.is_empty() {
-            return self.cannot_run(id, &container, "the pod has no address".to_owned()).await;
+            return self.cannot_run(id, &container, "the pod has no IP address".to_owned()).await;
         }
         // A socket belongs to the tokio runtime in which it is created.
         let listeners = {

@@ -178,8 +178,8 @@ async fn a_compiler_that_crashes_is_an_error_and_leaves_nothing() {
         (shell("kill -15 $$"), "ended by signal 15"),
         (shell("kill -9 $$"), "compiling the module needs about"),
         (shell("echo thread panicked >&2; exit 101"), "exit code 101: thread panicked"),
-        (shell("exit 0"), "keeping compiled code"),
-        (shell("head -c 1000 /dev/zero >$2"), "its code does not load"),
+        (shell("exit 0"), "storing compiled code"),
+        (shell("head -c 1000 /dev/zero >$2"), "the compiled code cannot be loaded"),
         (process("/no/such/compiler", vec![], MEMORY), "starting /no/such/compiler"),
         (
             process(std::env::current_exe().unwrap().to_str().unwrap(), own_arguments(), 1 << 20),
@@ -218,7 +218,7 @@ fn the_compiler_refuses_a_module_with_another_digest() {
         .unwrap();
     std::io::Write::write_all(&mut child.stdin.take().unwrap(), &module(1)).unwrap();
     let ended = child.wait_with_output().unwrap();
-    assert!(String::from_utf8_lossy(&ended.stderr).contains("the module is not sha256:"));
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("the module does not match digest sha256:"));
     assert!(!ended.status.success() && !output.exists());
 }
 

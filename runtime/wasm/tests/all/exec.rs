@@ -73,7 +73,7 @@ async fn a_missing_program_is_named() {
         ("/data/none.wasm", "exec \"/data/none.wasm\": executable file not found"),
         ("/data/text", "exec \"/data/text\": exec format error"),
         ("/data", "exec \"/data\": "),
-        ("", "no command was named"),
+        ("", "no command specified"),
     ] {
         let ended = node.runtime.exec(&id, words(command), Streams::default()).await;
         assert!(

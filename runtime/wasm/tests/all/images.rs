@@ -478,7 +478,7 @@ fn a_module_that_the_engine_would_refuse_is_not_taken() {
     let place = Place::new();
     let text = "(module (memory 1 (pagesize 1)) (func (export \"_start\")))";
     let error = place.import("odd", &place.file("odd.wasm", &wat::parse_str(text).unwrap())).unwrap_err();
-    assert!(error.contains("a feature of WebAssembly that does not run here: custom page sizes"), "{error}");
+    assert!(error.contains("an unsupported WebAssembly feature: custom page sizes"), "{error}");
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ async fn both_sides_check_each_others_certificates() {
         (HOST, "/none", "error: TLS: invalid peer certificate: UnknownIssuer"),
         // The broker's alert, or the reset that follows it.
         (HOST, "/ca", "error: "),
-        (HOST, "/bad", "error: TLS: the authorities are no certificates in PEM"),
+        (HOST, "/bad", "error: TLS: the CA certificates are not in PEM format"),
         (HOST, "/missing", "error: /missing: "),
     ] {
         guest.check(&[(&format!("mqtts {host}:{port} {secret}"), expected)]).await;

@@ -70,7 +70,7 @@ async fn run_handler(context: &Context, target: Target<'_>, probe: &Probe) -> Pr
         return exec::run(context, target.id, action, limit).await;
     }
     let Some(address) = target.address else {
-        return ProbeResult::Unknown("the pod has no address".to_owned());
+        return ProbeResult::Unknown("the pod has no IP address".to_owned());
     };
     if let Some(action) = &probe.http_get {
         match target::url(action, target.container, address) {

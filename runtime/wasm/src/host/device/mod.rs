@@ -29,7 +29,7 @@ async fn open(
         devices.find(|device| device.resource == name || device.container_path.as_os_str() == name)
     else {
         return Err(format!(
-            "{name} is not granted to this container: ask for its resource in resources.limits"
+            "{name} is not granted to this container: request its resource in resources.limits"
         ));
     };
     // The drivers accept changes through a descriptor that is only open for reading.

@@ -62,10 +62,10 @@ impl Settings {
             6 => ControlModes::CS6,
             7 => ControlModes::CS7,
             8 => ControlModes::CS8,
-            _ => return Err(io::Error::other("a character has 5 to 8 data bits")),
+            _ => return Err(io::Error::other("the number of data bits must be 5 to 8")),
         };
         if !matches!(self.stop_bits, 1 | 2) {
-            return Err(io::Error::other("a character has 1 or 2 stop bits"));
+            return Err(io::Error::other("the number of stop bits must be 1 or 2"));
         }
         modes.set(ControlModes::CSTOPB, self.stop_bits == 2);
         modes.set(ControlModes::PARENB, self.parity != Parity::None);

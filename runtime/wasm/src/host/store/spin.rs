@@ -30,7 +30,7 @@ impl From<io::Error> for Error {
 async fn all_keys(bucket: &Bucket) -> Result<Vec<String>, Error> {
     match bucket.keys(0).await? {
         (keys, None) => Ok(keys),
-        _ => Err(Error::Other(format!("the keys are more than {} bytes", files::PAGE_BYTES))),
+        _ => Err(Error::Other(format!("the list of keys is larger than {} bytes", files::PAGE_BYTES))),
     }
 }
 

@@ -89,7 +89,7 @@ pub(crate) fn define_store_v2(instance: &mut Instance<'_>) -> wasmtime::Result<(
     function!(instance, "[method]bucket.list-keys", |guest, bucket: Resource<Bucket>, at: Option<String>| {
         let page = match at.map_or(Ok(0), |cursor| cursor.parse()) {
             Ok(cursor) => guest.table().get(&bucket)?.keys(cursor).await.map_err(Error::from),
-            Err(_) => Err(Error::Other("the cursor is not one of this store".to_owned())),
+            Err(_) => Err(Error::Other("invalid cursor for this store".to_owned())),
         };
         page.map(|(keys, next)| Page { keys, cursor: next.map(|next| next.to_string()) })
     })

@@ -13,7 +13,7 @@ use super::source;
 
 /// Unpacks an archive into a new directory.
 pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), Fault> {
-    fs::create_dir_all(to).map_err(Fault::io("making", to))?;
+    fs::create_dir_all(to).map_err(Fault::io("creating", to))?;
     let reader = source::decompressed(archive).map_err(Fault::io("reading", archive))?;
     let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
     let entries = archive.entries().map_err(broken)?;
@@ -28,7 +28,7 @@ pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), Fault> {
         }
         let (size, path) = (entry.size(), to.join(&name));
         if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory).map_err(Fault::io("making", directory))?;
+            fs::create_dir_all(directory).map_err(Fault::io("creating", directory))?;
         }
         let mut file = File::create(&path).map_err(Fault::io("writing", &path))?;
         copy(&mut entry, &mut file, size, &path)?;
@@ -51,12 +51,12 @@ fn copy(entry: &mut impl io::Read, file: &mut File, size: u64, path: &Path) -> R
         io::Write::write_all(file, bytes).map_err(Fault::io("writing", path))?;
         copied += read as u64;
     }
-    if copied == size { Ok(()) } else { Err(Fault::broken("the archive is cut short")) }
+    if copied == size { Ok(()) } else { Err(Fault::broken("the archive is truncated")) }
 }
 
 /// The error for a failed read of the archive.
 pub(super) fn broken(error: io::Error) -> Fault {
-    Fault::broken(format!("the archive is broken: {error}"))
+    Fault::broken(format!("the archive is corrupt: {error}"))
 }
 
 /// Whether an entry is a file with content.

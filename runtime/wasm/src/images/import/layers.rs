@@ -112,7 +112,9 @@ impl Files {
         for (number, (path, diff_id)) in layers.iter().zip(diff_ids).enumerate() {
             let found = files.apply(path, number)?;
             if found != *diff_id {
-                return Err(Fault::broken(format!("the layer {diff_id} has the content of {found}")));
+                return Err(Fault::broken(format!(
+                    "digest mismatch: the layer {diff_id} has the content of {found}"
+                )));
             }
         }
         Ok(files)
@@ -175,7 +177,7 @@ impl Files {
             Some(program) => {
                 if let Some((module, function)) = program.split_once('#') {
                     return Err(Fault::unsupported(format!(
-                        "the entrypoint asks for the function {function:?} of {module}; only the default entry is supported"
+                        "the entrypoint names the function {function:?} of {module}; only the default entry is supported"
                     )));
                 }
                 inside(Path::new(working_dir).join(program).as_os_str().as_encoded_bytes())?
@@ -242,17 +244,17 @@ impl Files {
                 Some(Node::File(layer)) => return Ok(Chosen { path: at, layer: *layer }),
                 Some(Node::Link(to)) => at.clone_from(to),
                 Some(Node::Special) => {
-                    return Err(Fault::broken(format!("/{} is no regular file", at.display())));
+                    return Err(Fault::broken(format!("/{} is not a regular file", at.display())));
                 }
                 None => {
                     return Err(Fault::broken(format!(
-                        "its program /{} is not in the image",
+                        "the program /{} is not in the image",
                         path.display()
                     )));
                 }
             }
         }
-        Err(Fault::broken(format!("/{} links in a circle", path.display())))
+        Err(Fault::broken(format!("/{} is a symbolic link loop", path.display())))
     }
 }
 
@@ -326,7 +328,7 @@ fn extract(layer: &Path, chosen: &Chosen, to: &Path) -> Result<(), Fault> {
         let copied =
             io::copy(&mut entry.take(limits::MODULE + 1), &mut file).map_err(Fault::io("writing", to))?;
         if copied != size {
-            return Err(Fault::broken("a layer is cut short, or its module too large"));
+            return Err(Fault::broken("a layer is truncated, or its module is too large"));
         }
         done = true;
     }
@@ -450,7 +452,7 @@ mod tests {
     fn links_that_lead_nowhere_end() {
         let circle: &[&[_]] = &[&[("a", EntryType::Symlink, "b"), ("b", EntryType::Symlink, "/a")]];
         assert!(
-            matches!(files(circle).choose(Some("a"), ""), Err(Fault::Broken(why)) if why.contains("circle"))
+            matches!(files(circle).choose(Some("a"), ""), Err(Fault::Broken(why)) if why.contains("symbolic link loop"))
         );
         let out: &[&[_]] = &[&[("a", EntryType::Symlink, "../../../etc/passwd")]];
         assert!(

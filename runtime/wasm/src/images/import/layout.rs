@@ -35,8 +35,10 @@ impl Layout {
 
     /// The file of a descriptor's blob, after its content was checked.
     pub(super) fn blob(&self, descriptor: &Descriptor) -> Result<Blob, Fault> {
-        let digest: Digest =
-            descriptor.digest.parse().map_err(|error| Fault::broken(format!("a descriptor: {error}")))?;
+        let digest: Digest = descriptor
+            .digest
+            .parse()
+            .map_err(|error| Fault::broken(format!("invalid descriptor: {error}")))?;
         let path = self.root.join("blobs/sha256").join(digest.hex());
         let mut file = File::open(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Fault::broken(format!("the blob {digest} is missing")),
@@ -44,7 +46,9 @@ impl Layout {
         })?;
         let (found, size) = Digest::of_reader(&mut file).map_err(Fault::io("reading", &path))?;
         if found != digest {
-            return Err(Fault::broken(format!("the blob {digest} has the content of {found}")));
+            return Err(Fault::broken(format!(
+                "digest mismatch: the blob {digest} has the content of {found}"
+            )));
         }
         if size != descriptor.size {
             let stated = descriptor.size;
@@ -73,7 +77,7 @@ pub(super) fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<
     let file = File::open(path).map_err(Fault::io("reading", path))?;
     file.take(limits::DOCUMENT + 1).read_to_end(&mut bytes).map_err(Fault::io("reading", path))?;
     if bytes.len() as u64 > limits::DOCUMENT {
-        return Err(Fault::broken(format!("{name} is too large for a document")));
+        return Err(Fault::broken(format!("{name} exceeds the size limit for JSON documents")));
     }
     serde_json::from_slice(&bytes).map_err(|error| Fault::broken(format!("{name}: {error}")))
 }
@@ -118,9 +122,9 @@ pub(super) fn chosen_files(
     candidates.dedup_by(|a, b| a.descriptor.digest == b.descriptor.digest);
     match candidates.as_slice() {
         [] => Err(Fault::broken("the index names no image")),
-        [first, second, ..] if rank(first) == 1 && rank(second) == 1 => {
-            Err(Fault::unsupported("it holds several images; the name given fits none alone"))
-        }
+        [first, second, ..] if rank(first) == 1 && rank(second) == 1 => Err(Fault::unsupported(
+            "the index holds several images; the given name does not select exactly one",
+        )),
         [first, ..] => Ok(first.clone()),
     }
 }
@@ -171,7 +175,7 @@ fn collect(
     into: &mut Vec<Candidate>,
 ) -> Result<(), Fault> {
     if depth > limits::DEPTH {
-        return Err(Fault::broken("indexes lie too deep in indexes"));
+        return Err(Fault::broken("image indexes are nested too deeply"));
     }
     for descriptor in &index.manifests {
         if descriptor.annotations.contains_key(ATTACHED) {
@@ -191,7 +195,7 @@ fn collect(
             media_type::Document::Other => {
                 tracing::debug!(
                     media_type = descriptor.media_type,
-                    "skipped an entry of the index that is no image"
+                    "skipped an index entry that is not an image"
                 );
             }
         }
@@ -232,7 +236,9 @@ fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> Fault {
     {
         let names: Vec<_> = candidates.iter().flat_map(|candidate| candidate.names.iter().cloned()).collect();
         let names = if names.is_empty() { String::new() } else { format!(" ({}, …)", names.join(", ")) };
-        return Fault::unsupported(format!("it holds several images{names}; the name given fits none alone"));
+        return Fault::unsupported(format!(
+            "the index holds several images{names}; the given name does not select exactly one"
+        ));
     }
     let platforms: Vec<_> = platforms.iter().map(String::as_str).collect();
     not_wasm(&platforms.join(", "))
@@ -241,8 +247,7 @@ fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> Fault {
 /// The error for a container image of another platform.
 pub(super) fn not_wasm(platform: &str) -> Fault {
     Fault::unsupported(format!(
-        "it is a container image for {platform}; this node runs WebAssembly (a wasm artifact, or an image for \
-         wasi/wasm)"
+        "the image is a container image for {platform}; this node runs WebAssembly (a wasm artifact, or an image for wasi/wasm)"
     ))
 }
 
@@ -320,13 +325,16 @@ fn sole_module(layout: &Layout, manifest: &Manifest) -> Result<Content, Fault> {
     if let Some(other) = layers.iter().find(|layer| kind(layer) != media_type::Layer::Module) {
         let media_type = &other.media_type;
         return Err(Fault::unsupported(format!(
-            "it has a layer of type {media_type:?} beside its module; files of images are not supported yet"
+            "the image has a layer of type {media_type:?} beside its module; files of images are not supported yet"
         )));
     }
     match layers.as_slice() {
         [only] => Ok(Content { module: layout.blob(only)?.path, files: None }),
         [] => Err(Fault::broken("the image has no layer")),
-        several => Err(Fault::unsupported(format!("it holds {} modules; one is supported", several.len()))),
+        several => Err(Fault::unsupported(format!(
+            "the image holds {} modules; only one is supported",
+            several.len()
+        ))),
     }
 }
 

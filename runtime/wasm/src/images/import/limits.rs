@@ -30,7 +30,7 @@ impl<R: Read> Read for Bounded<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than what is unpacked here")
+            io::Error::new(io::ErrorKind::FileTooLarge, "the unpacked content is larger than the size limit")
         })?;
         Ok(read)
     }

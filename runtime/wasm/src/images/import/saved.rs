@@ -46,7 +46,9 @@ pub(super) fn open(root: &Path, wanted: &Reference) -> Result<Opened, Fault> {
     let (digest, size) = Digest::of_reader(&mut opened).map_err(Fault::io("reading", &path))?;
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
     if Digest::from_hex(&stem).is_some_and(|named| named != digest) {
-        return Err(Fault::broken(format!("the configuration {stem} has the content of {digest}")));
+        return Err(Fault::broken(format!(
+            "digest mismatch: the configuration {stem} has the content of {digest}"
+        )));
     }
     let layers: Result<Vec<_>, _> = saved.layers.iter().map(|layer| file(root, layer)).collect();
     Ok(Opened { document: Blob { digest, size, path }, config, layers: layers? })
@@ -79,7 +81,7 @@ fn choose<'a>(all: &'a [Saved], wanted: &Reference) -> Result<&'a Saved, Fault> 
         (Some(named), _) => Ok(named),
         (None, [only]) => Ok(only),
         (None, []) => Err(Fault::broken("the archive names no image")),
-        (None, _) => Err(Fault::unsupported("it holds several images; the name given fits none")),
+        (None, _) => Err(Fault::unsupported("the archive holds several images; the given name matches none")),
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn kind(path: &Path) -> Result<Kind, Fault> {
         if path.join(layout::INDEX).is_file() {
             return Ok(Kind::Layout);
         }
-        return Err(Fault::broken("the directory is no OCI image layout: it has no index.json"));
+        return Err(Fault::broken("the directory is not an OCI image layout: it has no index.json"));
     }
     let head = head(path).map_err(Fault::io("reading", path))?;
     Ok(sort(&head))

@@ -42,7 +42,7 @@ impl Application {
         let [component] = self.components.as_slice() else {
             let count = self.components.len();
             return Err(Fault::unsupported(format!(
-                "it is a Spin application of {count} components; one is supported"
+                "the image is a Spin application of {count} components; only one is supported"
             )));
         };
         if !component.files.is_empty() {

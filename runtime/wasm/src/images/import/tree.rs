@@ -17,7 +17,7 @@ pub(super) struct Tree {
 impl Tree {
     /// Creates the directory. Programs of any user may read it.
     pub(super) fn create(root: &Path) -> Result<Self, Fault> {
-        fs::create_dir_all(root).map_err(Fault::io("making", root))?;
+        fs::create_dir_all(root).map_err(Fault::io("creating", root))?;
         let tree = Self { root: root.to_owned(), size: 0 };
         permit(root, 0o755)?;
         Ok(tree)
@@ -41,7 +41,7 @@ impl Files for Tree {
             match fs::create_dir(&at) {
                 Ok(()) => permit(&at, 0o755)?,
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && at.is_dir() => {}
-                Err(error) => return Err(Fault::io("making", &at)(error)),
+                Err(error) => return Err(Fault::io("creating", &at)(error)),
             }
         }
         Ok(())
@@ -53,7 +53,7 @@ impl Files for Tree {
         let mut file = File::create(&path).map_err(Fault::io("writing", &path))?;
         let copied = io::copy(&mut content, &mut file).map_err(Fault::io("writing", &path))?;
         if copied != size {
-            return Err(Fault::broken("a layer is cut short"));
+            return Err(Fault::broken("a layer is truncated"));
         }
         self.size = self.size.saturating_add(copied);
         permit(&path, permissions(mode))
@@ -65,7 +65,7 @@ impl Files for Tree {
         match std::os::unix::fs::symlink(relative(path, to), &at) {
             // If there is a directory with files at the link's path, the directory is kept and the link left out.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && at.is_dir() => Ok(()),
-            made => made.map_err(Fault::io("making", &at)),
+            made => made.map_err(Fault::io("creating", &at)),
         }
     }
 }

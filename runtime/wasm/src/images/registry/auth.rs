@@ -101,13 +101,16 @@ pub(super) async fn answer(
 ) -> Result<HeaderValue, Failure> {
     match (challenge, credentials) {
         (Challenge::Basic, Some(credentials)) if !credentials.username.is_empty() => basic(credentials),
-        (Challenge::Basic, _) => Err(Failure::Denied("it requires a user name and a password".to_owned())),
+        (Challenge::Basic, _) => {
+            Err(Failure::Denied("the registry requires a user name and a password".to_owned()))
+        }
         (Challenge::Bearer { realm, service, scope }, _) => {
-            let realm = Url::parse(realm).map_err(|error| {
-                Failure::Refused(format!("its token service {realm:?} is no address: {error}"))
-            })?;
+            let realm = Url::parse(realm)
+                .map_err(|error| Failure::Refused(format!("invalid token service URL {realm:?}: {error}")))?;
             if secure && realm.scheme() != "https" && credentials.is_some() {
-                let why = format!("its token service {realm} has no TLS, so the password is not sent to it");
+                let why = format!(
+                    "the registry's token service {realm} has no TLS, so the password is not sent to it"
+                );
                 return Err(Failure::Refused(why));
             }
             let scope = scope.clone().unwrap_or_else(|| format!("repository:{repository}:pull"));
@@ -124,7 +127,8 @@ fn basic(credentials: &PullCredentials) -> Result<HeaderValue, Failure> {
 
 fn sensitive(text: &str) -> Result<HeaderValue, Failure> {
     let value = HeaderValue::from_str(text);
-    let mut value = value.map_err(|_| Failure::Refused("the token has impossible characters".to_owned()))?;
+    let mut value =
+        value.map_err(|_| Failure::Refused("the registry token contains invalid characters".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -157,7 +161,8 @@ async fn token(
         }
         request.body(Full::default())
     };
-    let request = request.map_err(|error| Failure::Refused(format!("its token service: {error}")))?;
+    let request =
+        request.map_err(|error| Failure::Refused(format!("the registry's token service: {error}")))?;
     let response = http.send(request).await?;
     let status = response.status();
     let answer = body(response, http.timeouts()).await?;
@@ -166,11 +171,11 @@ async fn token(
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             return Err(Failure::Denied("the user name or the password is wrong".to_owned()));
         }
-        _ => return Err(Failure::Refused(format!("its token service returned {status}"))),
+        _ => return Err(Failure::Refused(format!("the registry's token service returned {status}"))),
     }
     let token = serde_json::from_slice::<Token>(&answer).ok();
     let token = token.and_then(|token| token.token.or(token.access_token)).filter(|token| !token.is_empty());
-    token.ok_or_else(|| Failure::Refused("its token service returned no token".to_owned()))
+    token.ok_or_else(|| Failure::Refused("the registry's token service returned no token".to_owned()))
 }
 
 #[cfg(test)]

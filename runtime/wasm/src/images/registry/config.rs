@@ -132,7 +132,7 @@ impl Registries {
             }
             for pattern in mirror.iter().flat_map(|mirror| mirror.rewrite.keys()) {
                 Regex::new(pattern).map_err(|_| {
-                    format!("mirrors: {registry}: rewrite: {pattern:?} is no regular expression")
+                    format!("mirrors: {registry}: rewrite: invalid regular expression {pattern:?}")
                 })?;
             }
         }
@@ -292,7 +292,7 @@ configs:
         for (text, part) in [
             ("mirror: {}", "mirror"),
             ("mirrors: {x: {endpoint: [\"ftp://a\"]}}", "mirrors: x: endpoint \"ftp://a\": must be http://"),
-            ("mirrors: {x: {rewrite: {\"(\": a}}}", "\"(\" is no regular expression"),
+            ("mirrors: {x: {rewrite: {\"(\": a}}}", "invalid regular expression \"(\""),
             ("configs: {x: {tls: {ca: a}}}", "ca"),
             ("mirrors: [", "line"),
         ] {

@@ -90,7 +90,7 @@ pub(super) async fn fetch(
         if tries >= TRIES {
             let megabytes = |bytes: u64| bytes as f64 / 1e6;
             return Err(Failure::Unreachable(format!(
-                "{broken}; {:.1} of {:.1} MB are here, and the next pull goes on from there",
+                "{broken}; {:.1} of {:.1} MB are downloaded, and the next pull resumes from there",
                 megabytes(now),
                 megabytes(wanted.size)
             )));
@@ -104,7 +104,7 @@ pub(super) async fn fetch(
         part.clear();
         let Wanted { digest, size: stated } = wanted;
         return Err(Failure::Refused(format!(
-            "the blob {digest} of {stated} bytes came as {size} bytes with the content of {found}"
+            "digest or size mismatch: the blob {digest} of {stated} bytes came as {size} bytes with the content of {found}"
         )));
     }
     fs::rename(&part.path, to).map_err(disk)?;
@@ -122,7 +122,7 @@ fn check_room(part: &Part, size: u64) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Disk(format!(
-        "{} MB are to be fetched, and the disk has {} MB left",
+        "not enough disk space: {} MB are to be downloaded, and the disk has {} MB left",
         missing >> 20,
         room >> 20
     )))
@@ -151,7 +151,9 @@ async fn go_on(
         // The registry cannot continue from the middle.
         part.clear();
         if response.status() != StatusCode::OK {
-            return Err(Failure::Unreachable("it cannot continue an interrupted download".to_owned()));
+            return Err(Failure::Unreachable(
+                "the registry cannot resume an interrupted download".to_owned(),
+            ));
         }
     }
     let file = tokio::fs::File::options().create(true).append(true).open(&part.path).await.map_err(disk)?;
@@ -176,13 +178,13 @@ async fn copy(
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(error))) => {
                 return Err(Failure::Unreachable(format!(
-                    "the connection broke: {}",
+                    "the connection failed: {}",
                     sampan_util::error::chain(&error)
                 )));
             }
             Ok(None) if done == wanted.size => return Ok(()),
             Ok(None) => return Err(Failure::Unreachable("the connection ended early".to_owned())),
-            Err(_) => return Err(Failure::Unreachable(format!("it sent nothing for {silence:?}"))),
+            Err(_) => return Err(Failure::Unreachable(format!("the registry sent nothing for {silence:?}"))),
         };
         let Ok(bytes) = frame.into_data() else { continue };
         done += bytes.len() as u64;
@@ -195,5 +197,5 @@ async fn copy(
 }
 
 fn disk(error: io::Error) -> Failure {
-    Failure::Disk(format!("it cannot be written: {error}"))
+    Failure::Disk(format!("failed to write the blob: {error}"))
 }

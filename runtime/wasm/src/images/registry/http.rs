@@ -101,7 +101,7 @@ pub(super) async fn body(response: Response<Incoming>, timeouts: Timeouts) -> Re
     match tokio::time::timeout(timeouts.answer, whole).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
         Ok(Err(error)) => Err(Failure::Unreachable(format!("the response is incomplete: {error}"))),
-        Err(_) => Err(Failure::Unreachable("the response did not end in time".to_owned())),
+        Err(_) => Err(Failure::Unreachable("timed out reading the response".to_owned())),
     }
 }
 
@@ -145,7 +145,7 @@ fn tls_config(tls: &Tls) -> Result<ClientConfig, String> {
                 .map_err(|error| format!("{}: {error}", key.display()))?;
             builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())
         }
-        _ => Err("cert_file and key_file go together".to_owned()),
+        _ => Err("cert_file and key_file must be set together".to_owned()),
     }
 }
 

@@ -101,7 +101,7 @@ enum Failure {
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::NoTls => f.write_str("it does not use TLS"),
+            Self::NoTls => f.write_str("the registry does not use TLS"),
             Self::NotFound => f.write_str("not found"),
             Self::Unreachable(why)
             | Self::Denied(why)
@@ -262,7 +262,7 @@ impl<D: Destination> Pull<'_, D> {
         here: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), Failure> {
         let digest: Digest =
-            blob.digest.parse().map_err(|error| Failure::Refused(format!("a descriptor: {error}")))?;
+            blob.digest.parse().map_err(|error| Failure::Refused(format!("invalid descriptor: {error}")))?;
         if media_type::document(&blob.media_type) != media_type::Document::Other {
             return write(layout, &session.manifest(&blob.digest).await?);
         }
@@ -278,7 +278,7 @@ const BLOBS: &str = "blobs/sha256";
 /// Creates a layout with the document that the registry returned for the image's name.
 fn begin(layout: &Path, top: &Document) -> Result<(), Failure> {
     let blobs = layout.join(BLOBS);
-    std::fs::create_dir_all(&blobs).map_err(Fault::io("making", &blobs))?;
+    std::fs::create_dir_all(&blobs).map_err(Fault::io("creating", &blobs))?;
     write(layout, top)?;
     let descriptor =
         json!({ "mediaType": top.media_type, "digest": top.digest.to_string(), "size": top.bytes.len() });

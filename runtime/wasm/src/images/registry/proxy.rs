@@ -133,14 +133,14 @@ async fn tunnel(mut stream: TcpStream, proxy: &Url, target: &str) -> Result<TcpS
     let mut answer = Vec::new();
     while !answer.ends_with(b"\r\n\r\n") {
         if answer.len() >= HEAD {
-            return Err("its response is too long".into());
+            return Err("the response to CONNECT is too long".into());
         }
         // Byte by byte: everything after the headers comes from the registry.
         answer.push(stream.read_u8().await?);
     }
     let answer = String::from_utf8_lossy(&answer);
     let status = answer.split_whitespace().nth(1).unwrap_or_default();
-    if status.starts_with('2') { Ok(stream) } else { Err(format!("it returned {status} for CONNECT").into()) }
+    if status.starts_with('2') { Ok(stream) } else { Err(format!("CONNECT returned {status}").into()) }
 }
 
 #[cfg(test)]

@@ -65,7 +65,9 @@ impl<'a> Session<'a> {
         }
         let media_type = document_type(header.as_deref().unwrap_or_default(), &bytes).ok_or_else(|| {
             let header = header.unwrap_or_default();
-            Failure::Refused(format!("its response is no manifest (its type is {header:?})"))
+            Failure::Refused(format!(
+                "the registry's response is not a manifest (its content type is {header:?})"
+            ))
         })?;
         Ok(Document { digest, media_type, bytes })
     }
@@ -100,7 +102,7 @@ impl<'a> Session<'a> {
                     asked = true;
                     let Some(challenge) = auth::challenge(response.headers()) else {
                         return Err(Failure::Denied(
-                            "it requires authentication, but names no supported method".to_owned(),
+                            "the registry requires authentication, but names no supported method".to_owned(),
                         ));
                     };
                     let (credentials, repository) = (self.credentials.as_ref(), &self.endpoint.repository);
@@ -144,9 +146,11 @@ impl<'a> Session<'a> {
             }
             let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             let next = location.and_then(|location| url.join(location).ok());
-            url = next.ok_or_else(|| Failure::Refused("it redirects without a valid location".to_owned()))?;
+            url = next.ok_or_else(|| {
+                Failure::Refused("the registry redirects without a valid location".to_owned())
+            })?;
         }
-        Err(Failure::Refused(format!("it redirects more than {REDIRECTS} times")))
+        Err(Failure::Refused(format!("the registry redirects more than {REDIRECTS} times")))
     }
 
     /// The error for a response that is not successful.
@@ -156,10 +160,10 @@ impl<'a> Session<'a> {
         let message = registry_message(&answer).map(|message| format!(" ({message})")).unwrap_or_default();
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Failure::Denied(format!(
-                "access denied: the repository does not exist, or wants other credentials{message}"
+                "access denied: the repository does not exist, or requires other credentials{message}"
             )),
             StatusCode::NOT_FOUND => Failure::NotFound,
-            _ => Failure::Refused(format!("it returned {status}{message}")),
+            _ => Failure::Refused(format!("the registry returned {status}{message}")),
         }
     }
 }

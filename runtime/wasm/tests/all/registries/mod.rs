@@ -262,7 +262,10 @@ async fn a_later_pull_resumes_the_download_of_a_failed_one() {
     .await;
     let node = Node::new("");
     let refusal = node.refusal(&mock.image("app")).await;
-    assert!(refusal.contains("1.0 of 3.1 MB are here, and the next pull goes on from there"), "{refusal}");
+    assert!(
+        refusal.contains("1.0 of 3.1 MB are downloaded, and the next pull resumes from there"),
+        "{refusal}"
+    );
     assert_eq!(node.left(), 0);
     node.pull(&mock.image("app")).await.unwrap();
     assert_eq!(mock.asked().last().unwrap().header("range"), format!("bytes={}-", 1 << 20));
@@ -297,7 +300,7 @@ async fn a_silent_download_times_out_and_a_pull_ends_with_its_last_waiting_task(
     .await;
     let image = mock.image("app");
     let refusal = Node::waiting("", Duration::from_millis(100)).refusal(&image).await;
-    assert!(refusal.contains("it sent nothing for 100ms"), "{refusal}");
+    assert!(refusal.contains("the registry sent nothing for 100ms"), "{refusal}");
 
     let node = Node::new("");
     {
@@ -337,16 +340,16 @@ async fn invalid_responses_are_reported_and_change_nothing() {
     .await;
     let node = Node::new("");
     for (repository, part) in [
-        ("html", "its response is no manifest (its type is \"text/html\")"),
-        ("broken", "it returned 500 Internal Server Error (out of order)"),
+        ("html", "the registry's response is not a manifest (its content type is \"text/html\")"),
+        ("broken", "the registry returned 500 Internal Server Error (out of order)"),
         ("absent", "not found"),
-        ("secret", "access denied: the repository does not exist, or wants other credentials"),
+        ("secret", "access denied: the repository does not exist, or requires other credentials"),
         ("silent", "names no supported method"),
         ("circle", "redirects more than 5 times"),
         ("nowhere", "without a valid location"),
         ("forged", "with the content of sha256:"),
         ("endless", "is larger than stated"),
-        ("old", "its response is no manifest"),
+        ("old", "the registry's response is not a manifest"),
     ] {
         let refusal = node.refusal(&mock.image(repository)).await;
         assert!(

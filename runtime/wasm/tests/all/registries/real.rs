@@ -117,9 +117,9 @@ async fn a_real_registry_is_spoken_to_in_the_clear_by_tls_and_by_password() {
     let trusted = host(&format!("tls: {{ca_file: {}/ca.pem}}", directory.path().display()));
     let node = Node::new(&trusted);
     let denied = node.refusal(&guarded.image()).await;
-    assert!(denied.contains("it requires a user name and a password"), "{denied}");
+    assert!(denied.contains("the registry requires a user name and a password"), "{denied}");
     let wrong = node.store.pull(&guarded.image(), &[user("me", "wrong")]).await.unwrap_err().to_string();
-    assert!(wrong.contains("wants other credentials"), "{wrong}");
+    assert!(wrong.contains("requires other credentials"), "{wrong}");
     assert_eq!(node.store.pull(&guarded.image(), &[user("me", "secret")]).await.unwrap().id, digest);
 
     let all = host("tls: {insecure_skip_verify: true}, auth: {username: me, password: secret}");
