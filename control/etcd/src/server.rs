@@ -185,7 +185,7 @@ async fn secure(tcp: TcpStream, security: Security) -> Result<BoxedStream, Strin
             let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await;
             let tls = tls.map_err(|error| error.to_string())?;
             let (_, session) = tls.get_ref();
-            admit(session.peer_certificates().ok_or("it showed no certificate")?)?;
+            admit(session.peer_certificates().ok_or("the client presented no certificate")?)?;
             Ok(Box::new(tls))
         }
     }

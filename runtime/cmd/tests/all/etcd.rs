@@ -50,7 +50,7 @@ async fn both_apis_show_the_same_and_a_snapshot_of_one_is_restored_for_both() {
     let look = sampan().args(["snapshot", "status", &damaged]).output().unwrap();
     for refused in [look, server.run(&["snapshot", "restore", &damaged])] {
         let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && said.contains("its checksum is another"), "{said}");
+        assert!(!refused.status.success() && said.contains("checksum mismatch"), "{said}");
     }
     server.ok(&["snapshot", "restore", &file]);
     server.start().await;
