@@ -4,7 +4,6 @@
 //! Everything above the store imports this crate; it imports nothing of the project.
 
 pub mod apply;
-pub mod cel;
 pub mod codec;
 pub mod cron;
 pub mod custom;

@@ -12,10 +12,10 @@ use sampan_store::StorageError;
 
 use crate::cacher::Caches;
 use crate::encryption::EncryptedStorage;
-use crate::kinds::custom_resource::CustomResources;
 use crate::registry::Registry;
-use crate::strategy::Strategy;
 use crate::webhook::WebhookClient;
+use sampan_kinds::custom_resource::CustomResources;
+use sampan_kinds::strategy::Strategy;
 
 /// What is served.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use sampan_api::scheme::Resource;
 use sampan_api::selector::fields::{FieldSelector, Operator, escape};
 use serde_json::{Map, Value};
 
-use crate::kinds::{horizontal_pod_autoscaler, ingress, pod};
+use sampan_kinds::{horizontal_pod_autoscaler, ingress, pod};
 
 /// Names of an event's members: core, then `events.k8s.io`.
 const EVENT_MEMBERS: &[(&str, &str)] = &[

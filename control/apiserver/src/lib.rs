@@ -23,7 +23,6 @@ mod errors;
 mod filters;
 mod flow;
 pub mod http1;
-mod kinds;
 mod metrics;
 mod nodes;
 mod objects;
@@ -37,8 +36,6 @@ mod scale;
 mod server;
 mod state;
 pub mod stored;
-pub mod strategy;
-pub mod validation;
 mod warnings;
 mod webhook;
 
@@ -49,7 +46,6 @@ pub use auth::{
 pub use body::Body;
 pub use encryption::{EncryptionError, EncryptionSettings};
 pub use filters::take_websocket_token;
-pub use kinds::pod::local::{LocalPod, examine as examine_local_pod};
 pub use nodes::{NodeConnector, NodeError};
 pub use oidc::OidcSettings;
 pub use server::{

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use crate::auth::UserInfo;
 use crate::body::Body;
 use crate::objects::ObjectReader;
-use crate::validation::view::{int, is_set, map, member, opt_text, part, text};
 use crate::webhook::{Proof, WebhookClient};
+use sampan_kinds::validation::view::{int, is_set, map, member, opt_text, part, text};
 
 /// The name of the secret in `kube-system` with the front proxy's certificate authority (CA).
 pub(crate) const AUTHORITY: &str = "front-proxy-ca";

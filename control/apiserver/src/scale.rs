@@ -6,7 +6,7 @@ use sampan_api::scheme::Resource;
 use sampan_api::selector::labels::LabelSelector;
 use serde_json::{Map, Value, json};
 
-use crate::validation::view::{int, member, set, walk};
+use sampan_kinds::validation::view::{int, member, set, walk};
 
 /// API version, kind and schema name of a scale.
 pub(crate) const SCALE: (&str, &str, &str) = ("autoscaling/v1", "Scale", "io.k8s.api.autoscaling.v1.Scale");

@@ -6,7 +6,7 @@
 //! ([`mirror`]), answers from it while no server can be reached ([`offline`]), and serves it
 //! read-only to local clients ([`local_api`]). A server's own node is an [`OwnNode`], which has no API
 //! while the server has no quorum. Both connect to pods of other nodes ([`NodeRouter`] is a
-//! [`sampan_network::remote::RemotePods`]). The servers' side is `sampan_gateway`.
+//! [`sampan_network::remote::RemotePods`]). The servers' side is `sampan_tunnel`.
 //!
 //! Nothing here drives containers or accesses a server's store.
 

@@ -10,12 +10,12 @@ use async_trait::async_trait;
 use axum::Router;
 use http::{Request, Response};
 use sampan_apiserver::{Body, NodeConnector, NodeError, http1};
-use sampan_gateway::LocalNode;
 use sampan_network::Overlay;
 use sampan_network::overlay::{Machine, PacketLinks};
 use sampan_network::remote::{BoxedDatagrams, BoxedStream, RemotePods};
 use sampan_streaming::upgrade;
 use sampan_transport::{Connection, Endpoint, Role, Stream};
+use sampan_tunnel::LocalNode;
 use tower::ServiceExt;
 
 use crate::packets::Packets;

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use sampan_gateway::{ServerInfo, ServersView};
 use sampan_transport::{KeyId, Role, Target};
+use sampan_tunnel::{ServerInfo, ServersView};
 use sampan_util::file;
 use serde::{Deserialize, Serialize};
 

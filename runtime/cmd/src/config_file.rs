@@ -72,7 +72,7 @@ fn options(
     given: &[OsString],
 ) -> Result<(Vec<OsString>, Vec<Foreign>), CommandError> {
     let wrong = |what: String| CommandError::new(format!("configuration file {}: {what}", file.display()));
-    let text = crate::manifests::without_empty_documents(text);
+    let text = sampan_manifests::without_empty_documents(text);
     let content: Value = serde_saphyr::from_str(&text).map_err(|error| {
         wrong(format!("not YAML: {}", error.to_string().lines().next().unwrap_or_default()))
     })?;
@@ -134,6 +134,13 @@ fn names(word: &OsStr, argument: &clap::Arg) -> bool {
     let name = word.split('=').next().unwrap_or_default();
     long.as_deref() == Some(name)
         || short.is_some_and(|short| word.starts_with(&short) && !word.starts_with("--"))
+}
+
+/// Reads a configuration file with one document.
+pub(crate) fn load_one(file: &std::path::Path) -> Result<serde_json::Value, CommandError> {
+    let bytes = std::fs::read(file).doing(|| format!("{} cannot be read", file.display()))?;
+    let document = sampan_util::text::decode(&bytes).and_then(|text| sampan_manifests::read_one(&text));
+    document.map_err(|what| CommandError::new(format!("{}: {what}", file.display())))
 }
 
 #[cfg(test)]

@@ -19,6 +19,9 @@ use crate::cluster_keys;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
 
+/// The file in the data directory with the API's URL of the last run.
+pub(crate) const SERVER_FILE: &str = "server";
+
 /// The known entries of a data directory.
 const ENTRIES: [&str; 18] = [
     crate::registries::DEFAULT,

@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use crate::data_dir::SERVER_FILE;
 use crate::error::{CommandError, Doing};
-use crate::server::SERVER_FILE;
 use crate::settings::Settings;
 
 /// Writes the kubeconfig, and the API's URL for `sampan kubeconfig`.

@@ -14,6 +14,7 @@ use sampan_network::{Cidrs, PodNetwork, cni, masquerade};
 use serde_json::Value;
 
 use crate::error::{CommandError, Doing};
+use crate::features::LINUX_CONTAINERS;
 use crate::settings::NodeSettings;
 
 /// The folders of network configurations and plugins if the runtime does not report them.
@@ -44,6 +45,10 @@ pub(crate) async fn beside(
 ) -> Result<Runtime, CommandError> {
     let Some(found) = sampan_linux::find(settings.container_runtime.as_deref()) else { return Ok(wasm) };
     let socket = found.path().display().to_string();
+    if !LINUX_CONTAINERS.is_built {
+        tracing::info!(socket, "no Linux containers: {}", LINUX_CONTAINERS.missing());
+        return Ok(wasm);
+    }
     let Some(gateway) = network.reserve_gateway() else {
         tracing::warn!(
             socket,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
+use crate::data_dir::SERVER_FILE;
 use crate::error::CommandError;
-use crate::server::SERVER_FILE;
 use crate::settings::Settings;
 
 /// How often a port is tried until one is free for both.

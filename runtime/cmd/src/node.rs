@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use sampan_agent::NodeRouter;
 use sampan_client::{ApiLink, SharedInformers};
+use sampan_ingress::Counts;
 use sampan_kubelet::{ClockSkew, Kubelet};
-use sampan_network::ingress::Counts;
 use sampan_network::policy::guard;
 use sampan_network::{Cidrs, FarPods, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp};
+use sampan_wasm::ImageStore;
 use sampan_wasm::WasmRuntime;
 use sampan_wasm::engine::Engines;
-use sampan_wasm::images::ImageStore;
 use tokio::sync::watch;
 
 use crate::components::Components;

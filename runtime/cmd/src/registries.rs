@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use sampan_images::{Registries, Registry};
 use sampan_util::text;
-use sampan_wasm::images::{Registries, Registry};
 
 /// The file's name in the data directory.
 pub(crate) const DEFAULT: &str = "registries.yaml";
@@ -33,7 +33,7 @@ impl RegistriesFile {
     fn read(&self) -> Result<Registries, String> {
         let wrong = |why: String| format!("{}: {why}", self.path.display());
         match text::read(&self.path) {
-            Ok(text) => Registries::parse(&crate::manifests::without_empty_documents(&text)).map_err(wrong),
+            Ok(text) => Registries::parse(&sampan_manifests::without_empty_documents(&text)).map_err(wrong),
             Err(error) if error.kind() == io::ErrorKind::NotFound && !self.named => Ok(Registries::default()),
             Err(error) => Err(wrong(error.to_string())),
         }

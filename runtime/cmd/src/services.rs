@@ -13,14 +13,14 @@ use kube::api::{Api, ObjectMeta, PostParams};
 use sampan_api::from_zero::WAITS;
 use sampan_client::{EventType, ObjectKey, Recorder, SharedInformers};
 use sampan_cri::{DnsConfig, PodRef};
+use sampan_ingress::{Counts, IngressConfig, IngressProxy, Ports};
 use sampan_network::dns::{LookupError, Resolver};
-use sampan_network::ingress::{self, Counts, Ports};
 use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::remote::RemotePods;
 use sampan_network::service::{PortName, Protocol};
 use sampan_network::{
-    Announcer, Family, FarPods, IngressConfig, IngressProxy, LocalHandler, LocalPods, Overlay, PodNetwork,
-    Policies, Proxy, ProxyConfig, ServiceRange, StandIn, own_addresses,
+    Announcer, Family, FarPods, LocalHandler, LocalPods, Overlay, PodNetwork, Policies, Proxy, ProxyConfig,
+    ServiceRange, StandIn, own_addresses,
 };
 use sampan_wasm::{HostNetwork, MadeBy, ResolveError, Transport, WasmRuntime};
 use tokio::sync::watch;
@@ -329,7 +329,7 @@ async fn wake(client: kube::Client, service: ObjectReference, node: String, text
 }
 
 /// Records events about ingresses; messages without an ingress are recorded about this node.
-fn ingress_report(recorder: Recorder, node: &str) -> Arc<ingress::Report> {
+fn ingress_report(recorder: Recorder, node: &str) -> Arc<sampan_ingress::Report> {
     let node = ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("Node".to_owned()),

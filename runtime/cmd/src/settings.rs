@@ -9,7 +9,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Taint;
 use sampan_apiserver::OidcSettings;
 use sampan_controllers::Addresses;
-use sampan_network::ingress::Ports;
+use sampan_ingress::Ports;
 use sampan_network::{Cidrs, Family, LoopbackRanges, ProxyMode};
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
@@ -19,6 +19,7 @@ use sampan_wasm::artifact::Compiler;
 use crate::args::{AgentArgs, ClusterArgs, JoinArgs, NodeArgs, ServerArgs, SnapshotTargetArgs};
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
+use crate::features::{DASHBOARD, ETCD, LINUX_CONTAINERS};
 use crate::node_name;
 use crate::pod_settings::PodSettings;
 use crate::registries::RegistriesFile;
@@ -82,6 +83,9 @@ impl NodeSettings {
 
 impl NodeSettings {
     fn new(mode: Mode, args: NodeArgs) -> Result<Self, CommandError> {
+        if args.container_runtime_endpoint.as_deref().is_some_and(|endpoint| endpoint != "none") {
+            LINUX_CONTAINERS.require("--container-runtime-endpoint")?;
+        }
         let level = if mode == Mode::Dev { "warn" } else { "info" };
         let data_dir = data_dir::choose(mode, args.data.data_dir)?;
         Ok(Self {
@@ -225,6 +229,12 @@ impl Settings {
 
     /// Adds the defaults of a mode and validates the options.
     fn new(mode: Mode, args: ClusterArgs) -> Result<Self, CommandError> {
+        if args.ui {
+            DASHBOARD.require("--ui")?;
+        }
+        if args.etcd_listen.is_some() {
+            ETCD.require("--etcd-listen")?;
+        }
         let node = NodeSettings::new(mode, args.node)?;
         let family = if args.cluster_cidr.has_ipv6() { Family::V6 } else { Family::of(node.address()) };
         let (loopback, kubeconfig) = match mode {
@@ -306,7 +316,7 @@ pub(crate) fn read_secret(file: &Path, option: &str) -> Result<String, CommandEr
 
 /// The scheduler's profiles from a file.
 fn profiles(file: &Path) -> Result<Profiles, CommandError> {
-    let config = crate::manifests::load_one(file)?;
+    let config = crate::config_file::load_one(file)?;
     Profiles::from_config(&config).doing(|| format!("--scheduler-config {}", file.display()))
 }
 

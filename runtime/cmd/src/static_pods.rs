@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::components::Components;
-use crate::manifests::{self, Manifest};
+use sampan_manifests::{self as manifests, Manifest};
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -163,7 +163,7 @@ fn pod(path: &Path, manifest: &Manifest) -> Result<StaticPod, Vec<String>> {
         let what = "only pods can be static; a server applies other objects from its directory 'manifests'";
         return Err(vec![what.to_owned()]);
     }
-    let local = sampan_apiserver::examine_local_pod(manifest.object.clone())?;
+    let local = sampan_kinds::pod::local::examine(manifest.object.clone())?;
     for warning in &local.warnings {
         tracing::warn!(file = %path.display(), "static pod: {warning}");
     }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::components::Components;
 use crate::error::CommandError;
-use crate::server::Stop;
+use crate::stop::Stop;
 use crate::{idle_memory, logging};
 
 /// See the module.

@@ -8,6 +8,8 @@ use http::{HeaderValue, Response, StatusCode};
 use sampan_apiserver::{Body, Pages};
 use sampan_util::hex;
 
+use crate::features::DASHBOARD;
+
 const INDEX: &str = include_str!("../../../ui/dist/index.html");
 // Compressed by `build.rs`.
 const STYLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.css.zst"));
@@ -23,6 +25,9 @@ pub(crate) fn pages() -> Pages {
 
 /// The response for a URL path; `None` if the path does not belong to the dashboard.
 pub(crate) fn page(path: &str) -> Option<Response<Body>> {
+    if !DASHBOARD.is_built {
+        return None;
+    }
     Some(match path.strip_prefix("/ui")? {
         "" => {
             let mut response = Response::new(Body::empty());

@@ -121,7 +121,7 @@ pub struct Config {
     /// condition `ClockSkew`.
     pub clock_skew: Option<ClockSkew>,
     /// The number of requests that this node has answered for ingresses.
-    pub ingress: sampan_network::ingress::Counts,
+    pub ingress: sampan_ingress::Counts,
     /// The network policies, which must know a pod before it starts.
     pub policies: Option<sampan_network::Policies>,
     /// The HTTP handlers of this process, which probes reach without a connection.
@@ -204,7 +204,7 @@ impl Config {
             client,
             link: None,
             clock_skew: None,
-            ingress: sampan_network::ingress::Counts::default(),
+            ingress: sampan_ingress::Counts::default(),
             policies: None,
             local_pods: None,
             runtime,

@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const MOST: usize = 8;
 
 /// See the module's description. Dropping it ends the threads and their tasks.
-pub(crate) struct Threads {
+pub struct Threads {
     first: Handle,
     /// Each starts with its first connection; `None` if the kernel has refused it.
     others: Vec<OnceLock<Option<Handle>>>,
@@ -36,12 +36,12 @@ impl Threads {
     }
 
     /// The thread that accepts connections and forwards datagrams.
-    pub(crate) fn first(&self) -> &Handle {
+    pub fn first(&self) -> &Handle {
         &self.first
     }
 
     /// The thread for a new connection: each in turn.
-    pub(crate) fn next(&self) -> &Handle {
+    pub fn next(&self) -> &Handle {
         let start = || {
             let started = start(&self.stop);
             started

@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use sampan_cri::*;
-use sampan_wasm::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig};
+use sampan_images::{Flavor, ImageConfig};
+use sampan_wasm::artifact::{Artifact, ArtifactKind};
 use sampan_wasm::engine::Engines;
 use sampan_wasm::{ArtifactSource, RuntimeConfig, WasmRuntime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -49,7 +50,7 @@ impl Images {
             "hello" => (Flavor::CommandP2, read("hello")),
             _ => (Flavor::HttpP2, read("hello-http")),
         };
-        let engine = self.engines.get(flavor.engine_class());
+        let engine = self.engines.get(EngineClass::from(flavor));
         let kind = match flavor {
             Flavor::CoreP1 => ArtifactKind::CoreCommand(Module::new(engine, bytes).unwrap()),
             _ => ArtifactKind::Component(Component::new(engine, bytes).unwrap()),

@@ -5,12 +5,12 @@ use wasmtime_wasi::cli::StdoutStream;
 use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
 use crate::account::InstanceAccount;
-use crate::artifact::ImageConfig;
 use crate::command_line::{ImageDefaults, arguments, environment, working_directory};
 use crate::container::Container;
 use crate::exec::commands::MAIN;
 use crate::fs::Materialised;
 use crate::stdin::Stdin;
+use sampan_images::ImageConfig;
 
 /// The standard streams of an instance.
 pub(crate) struct Stdio {

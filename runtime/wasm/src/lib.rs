@@ -1,11 +1,10 @@
 //! Containers as WebAssembly on wasmtime, behind the interfaces of `sampan-cri`.
 //!
-//! [`runtime::WasmRuntime`] implements `ContainerRuntime`; images, compilation and the cache
-//! of compiled code are in `images` and `artifact`.
+//! [`runtime::WasmRuntime`] implements `ContainerRuntime`; [`ImageStore`] joins the images of
+//! `sampan-images` with their compiled code in `artifact`.
 
 pub mod artifact;
 pub mod engine;
-pub mod images;
 pub mod runtime;
 
 mod account;
@@ -21,6 +20,7 @@ mod guest;
 mod handler;
 mod host;
 mod host_ports;
+mod image_store;
 mod later_addresses;
 mod launch;
 mod layout;
@@ -36,13 +36,13 @@ mod self_test;
 mod stdin;
 mod threads;
 mod tls;
-mod together;
 mod toolbox;
 
 pub use account::Budget;
 pub use account::heap::{CountingAllocator, is_counted as has_counting_allocator};
 pub use artifact::compile_child_main;
 pub use handler::{HandlerCall, HandlerSettings};
+pub use image_store::{ImageStore, OpenError};
 pub use logs::Rotation;
 pub use net::{HostNetwork, MadeBy, PodConnectivity, ResolveError, Transport};
 pub use node::NodeFacts;

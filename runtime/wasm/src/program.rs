@@ -10,11 +10,12 @@ use wasmtime_wasi::{I32Exit, p1};
 use wasmtime_wasi_http::handler::ProxyPre;
 
 use crate::account;
-use crate::artifact::{Artifact, ArtifactKind, Flavor, ImageConfig};
+use crate::artifact::{Artifact, ArtifactKind};
 use crate::engine::{EngineClass, Engines, Tier};
 use crate::guest::{CoreGuest, Guest};
 use crate::host::{self, Imports};
 use crate::net;
+use sampan_images::{Flavor, ImageConfig};
 
 /// A linked command.
 pub(crate) enum CommandPre {

@@ -25,7 +25,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
 use crate::account::{Budget, MemoryFiles, NodeAccount};
-use crate::artifact::{Artifact, Digest};
+use crate::artifact::Artifact;
 use crate::container::Container;
 use crate::cpu::Turns;
 use crate::engine::Engines;
@@ -38,6 +38,7 @@ use crate::node::{self, NodeFacts};
 use crate::program::Programs;
 use crate::record::{ContainerRecord, Records, SandboxRecord};
 use crate::threads::GuestThreads;
+use sampan_images::Digest;
 
 /// The version of wasmtime; a test compares it with the lock file.
 const WASMTIME: &str = "48.0.8";

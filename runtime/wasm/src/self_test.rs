@@ -13,9 +13,9 @@ use sampan_cri::{
 
 use crate::artifact::Compiler;
 use crate::engine::{EngineError, Engines};
-use crate::images::{ImageStore, OpenError};
 use crate::node::NodeFacts;
 use crate::{Budget, RuntimeConfig, WasmRuntime};
+use crate::{ImageStore, OpenError};
 
 const IMAGE: &str = "sampan/hello";
 

@@ -7,7 +7,8 @@ use tokio_rustls::rustls::crypto;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use wasmtime::component::{ComponentType, Lift};
+
+pub(crate) use crate::host::bindings::sdk::sampan::tls::client::Settings;
 
 /// The most bytes of all settings together.
 const MAX_BYTES: usize = 1 << 20;
@@ -22,14 +23,10 @@ static MACHINE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     Arc::new(roots)
 });
 
-/// What a guest chooses; see `sdk/wit/deps/tls.wit`.
-#[derive(Default, ComponentType, Lift)]
-#[component(record)]
-pub(crate) struct Settings {
-    authorities: Option<Vec<u8>>,
-    identity: Option<(Vec<u8>, Vec<u8>)>,
-    alpn: Option<String>,
-    insecure: bool,
+impl Default for Settings {
+    fn default() -> Self {
+        Self { authorities: None, identity: None, alpn: None, insecure: false }
+    }
 }
 
 impl Settings {

@@ -1,9 +1,6 @@
 //! The toolbox: a shell and common commands, which can run in every container.
 
-/// The toolbox's image: one module with all its programs, chosen by the base name of argument 0.
-pub(crate) const IMAGE: &str = "docker.io/sampan/toolbox:latest";
-
-/// Its programs, a line each; a test of the module compares the list with the module.
+/// The toolbox's programs, a line each; a test of the module compares the list with the module.
 const PROGRAMS: &str =
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/toolbox/programs.txt"));
 

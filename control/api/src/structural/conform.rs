@@ -28,7 +28,7 @@ pub fn complete(schema: &Schema, object: &mut Value) {
 }
 
 /// Whether a value within an object has fields that would be dropped.
-pub(super) fn has_unknown(schema: &Schema, mut value: Value) -> bool {
+pub fn has_unknown(schema: &Schema, mut value: Value) -> bool {
     let mut walk = Walk { path: String::new(), unknown: Vec::new(), strict: false };
     walk.value(schema, &mut value, false).is_ok() && !walk.unknown.is_empty()
 }

@@ -16,7 +16,7 @@ const UUID: &str = r"^[0-9A-Fa-f]{8}-?([0-9A-Fa-f]{4}-?){3}[0-9A-Fa-f]{12}$";
 const URI: &str = r"^([A-Za-z][A-Za-z0-9+.-]*:\S+|/\S*)$";
 
 /// Whether a text is of a format.
-pub(crate) fn is(format: &str, text: &str) -> bool {
+pub fn is(format: &str, text: &str) -> bool {
     // Dashes do not count: `date-time` is `datetime`.
     match format.replace('-', "").as_str() {
         "datetime" => time::parse(text).is_some(),

@@ -1,31 +1,22 @@
 //! Structural schemas: what a custom resource's definition says about its objects, ready to be applied.
 //!
-//! [`Schema::read`] takes it from the definition's OpenAPI schema, whose form [`check`] has approved.
-//! [`conform()`] drops unknown fields and fills in defaults, [`validate`] finds what is wrong, in Kubernetes'
-//! words. Built-in kinds have the schema table instead; `node` makes a part of that table of a structural
-//! schema, for everything that walks it.
+//! [`Schema::read`] takes it from the definition's OpenAPI schema, and [`conform()`] drops unknown fields and fills in
+//! defaults; `sampan-kinds` validates schemas and objects. Built-in kinds have the schema table instead; `node` makes a
+//! part of that table of a structural schema, for everything that walks it.
 
-mod check;
 mod conform;
-mod expressions;
-mod extensions;
-pub(crate) mod formats;
+mod expression;
+pub mod formats;
 mod go_regex;
 mod node;
-pub(crate) mod patterns;
+pub mod patterns;
 mod read;
-mod rule_costs;
-mod rule_types;
-mod validate;
 
 use serde_json::Value;
 
-use crate::field::{FieldError, FieldPath};
-
-pub use check::{check, unenforced};
-pub use conform::{complete, conform};
-pub use expressions::Expression;
-pub use validate::validate;
+pub use conform::{complete, conform, has_unknown};
+pub use expression::Expression;
+pub use read::{flag, text, texts};
 
 pub(crate) use node::message;
 
@@ -182,19 +173,7 @@ impl Schema {
     }
 }
 
-/// What is wrong with a new or changed schema of a whole object, beyond what [`check`] finds: its extensions, and the
-/// types and costs of its rules. A stored schema with such errors is still served.
-pub fn check_new(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
-    [extensions::check, rule_types::check, rule_costs::check]
-        .iter()
-        .flat_map(|check| check(schema, path))
-        .collect()
-}
-
 /// Whether a field belongs to every object that stands alone, whatever its schema says.
-fn is_common(name: &str) -> bool {
+pub fn is_common(name: &str) -> bool {
     matches!(name, "apiVersion" | "kind" | "metadata")
 }
-
-#[cfg(test)]
-mod tests;

@@ -17,7 +17,7 @@ const LARGEST_CACHE: usize = 1 << 20;
 static PATTERNS: Mutex<Vec<(String, Arc<Regex>)>> = Mutex::new(Vec::new());
 
 /// Compiles a pattern in Go's syntax; the error says why it is invalid.
-pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
+pub fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
     let mut patterns = PATTERNS.lock().unwrap_or_else(PoisonError::into_inner);
     let (pattern, compiled) = match patterns.iter().position(|(known, _)| known == pattern) {
         Some(at) => patterns.remove(at),
@@ -37,6 +37,6 @@ pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
 }
 
 /// Whether a text matches somewhere. A pattern that cannot be compiled was refused with its definition.
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     compile(pattern).is_ok_and(|pattern| pattern.is_match(text))
 }

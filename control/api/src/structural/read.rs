@@ -75,21 +75,21 @@ fn rules(schema: &Value) -> Rules {
         any_of: schemas("anyOf"),
         one_of: schemas("oneOf"),
         not: schema.get("not").filter(|not| not.is_object()).map(|not| Box::new(Schema::read(not))),
-        expressions: super::expressions::read(schema),
+        expressions: super::expression::read(schema),
     }
 }
 
 /// The texts of a list.
-pub(super) fn texts<'a>(schema: &'a Value, name: &str) -> impl Iterator<Item = &'a str> {
+pub fn texts<'a>(schema: &'a Value, name: &str) -> impl Iterator<Item = &'a str> {
     schema.get(name).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// A text; empty if it is missing.
-pub(super) fn text<'a>(schema: &'a Value, name: &str) -> &'a str {
+pub fn text<'a>(schema: &'a Value, name: &str) -> &'a str {
     schema.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Whether a keyword is `true`.
-pub(super) fn flag(schema: &Value, name: &str) -> bool {
+pub fn flag(schema: &Value, name: &str) -> bool {
     schema.get(name) == Some(&Value::Bool(true))
 }

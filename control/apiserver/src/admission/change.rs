@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::{Operation, Review};
 use crate::conversion;
-use crate::kinds;
 use crate::scale::{SCALE, scale_of, scaled};
-use crate::validation::view::text;
+use sampan_kinds as kinds;
+use sampan_kinds::validation::view::text;
 
 /// One pass of mutating webhooks or policies (`T`) over an object. It records which of them have to be called
 /// again, because they ask for reinvocation and the object was changed after their call.

@@ -5,10 +5,10 @@ use sampan_api::status::Status;
 use serde_json::Value;
 
 use super::{Operation, Plugin, Review};
-use crate::kinds::storage_parts::class_of;
 use crate::objects::ObjectReader;
-use crate::validation::resources::quantity_of;
-use crate::validation::view::{is_set, member, text, walk};
+use sampan_kinds::storage_parts::class_of;
+use sampan_kinds::validation::resources::quantity_of;
+use sampan_kinds::validation::view::{is_set, member, text, walk};
 
 const REFUSAL: &str = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::default_storage_class::newest;
 use super::{Operation, Plugin, Review};
 use crate::objects::ObjectReader;
-use crate::validation::view::{list, map, member, opt_text, part, set, walk};
+use sampan_kinds::validation::view::{list, map, member, opt_text, part, set, walk};
 
 pub(super) struct DefaultIngressClass {
     objects: ObjectReader,

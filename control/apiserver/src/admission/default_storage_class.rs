@@ -6,10 +6,10 @@ use sampan_api::status::Status;
 use serde_json::Value;
 
 use super::{Operation, Plugin, Review};
-use crate::kinds::storage_class::is_default;
-use crate::kinds::storage_parts::CLASS_ANNOTATION;
 use crate::objects::ObjectReader;
-use crate::validation::view::{member, part, set, walk};
+use sampan_kinds::storage_class::is_default;
+use sampan_kinds::storage_parts::CLASS_ANNOTATION;
+use sampan_kinds::validation::view::{member, part, set, walk};
 
 const PLACE: &str = "storage.k8s.io/storageclasses";
 

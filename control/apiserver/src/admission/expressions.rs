@@ -5,12 +5,12 @@
 
 use std::rc::Rc;
 
-use sampan_api::cel::{Answer, Budget, Fault, Program, Question, Rights, Val};
+use sampan_cel::{Answer, Budget, Fault, Program, Question, Rights, Val};
 use serde_json::Value;
 
 use super::Review;
 use crate::auth::{Attributes, Authorizer, Decision, UserInfo};
-use crate::validation::view::{list, text};
+use sampan_kinds::validation::view::{list, text};
 
 /// The maximum number of authorizer checks that the expressions of one policy or webhook may cause for one write.
 const MOST_QUESTIONS: usize = 64;

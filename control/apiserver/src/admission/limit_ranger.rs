@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::{Operation, Plugin, Review};
 use crate::objects::ObjectReader;
-use crate::validation::view::{list, map, member, text};
+use sampan_kinds::validation::view::{list, map, member, text};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 const CONTAINERS: [(&str, &str); 2] = [("containers", "container"), ("initContainers", "init container")];
@@ -91,7 +91,7 @@ fn fill(container: &mut Value, to: &str, amounts: &Map<String, Value>) -> Vec<St
     let added: Vec<String> = amounts.keys().filter(|name| missing(name)).cloned().collect();
     for name in &added {
         let amount = amounts.get(name).cloned().unwrap_or_default();
-        crate::validation::view::set(container, &["resources", to, name], amount);
+        sampan_kinds::validation::view::set(container, &["resources", to, name], amount);
     }
     added
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Operation, Review};
 use crate::objects::ObjectReader;
-use crate::validation::view::{list, part, text, texts};
+use sampan_kinds::validation::view::{list, part, text, texts};
 
 impl Operation {
     /// As rules and reviews spell it.

@@ -39,11 +39,11 @@ use serde_json::Value;
 
 use crate::auth::rbac::Roles;
 use crate::auth::{Authorizer, UserInfo};
-use crate::kinds::service_range::ServiceRanges;
 use crate::objects::ObjectReader;
 use crate::warnings::Warnings;
 use crate::webhook::WebhookClient;
 use policies::{ParamRights, Policies};
+use sampan_kinds::service_range::ServiceRanges;
 use webhooks::Webhooks;
 
 pub use shared_processes::IsWasm;

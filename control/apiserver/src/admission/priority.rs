@@ -7,9 +7,9 @@ use sampan_api::status::Status;
 use serde_json::{Value, json};
 
 use super::{Operation, Plugin, Review};
-use crate::kinds::priority_class::SYSTEM;
 use crate::objects::ObjectReader;
-use crate::validation::view::{int, is_set, member, opt_text, set, text};
+use sampan_kinds::priority_class::SYSTEM;
+use sampan_kinds::validation::view::{int, is_set, member, opt_text, set, text};
 
 const CLASSES: &str = "scheduling.k8s.io/priorityclasses";
 const DEFAULT_POLICY: &str = "PreemptLowerPriority";

@@ -4,7 +4,7 @@ use sampan_api::scheme::{Resource, split_api_version};
 use serde_json::{Map, Value, json};
 
 use super::{Operation, Review};
-use crate::validation::view::{set, text};
+use sampan_kinds::validation::view::{set, text};
 
 /// The `AdmissionRequest` without its objects. `resource` is the version in which the webhook or policy gets the
 /// object; `object` is the new object in that version, or the old one if there is no new one.

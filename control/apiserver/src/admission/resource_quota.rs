@@ -20,7 +20,7 @@ use super::{Operation, Plugin, Review};
 use crate::errors::storage_status;
 use crate::objects::ObjectReader;
 use crate::stored;
-use crate::validation::view::{member, set};
+use sampan_kinds::validation::view::{member, set};
 
 const PLACE: &str = "core/resourcequotas";
 

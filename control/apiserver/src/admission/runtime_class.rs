@@ -6,9 +6,9 @@ use sampan_api::status::Status;
 use serde_json::{Map, Value};
 
 use super::{Operation, Plugin, Review};
-use crate::kinds::runtime_class::overhead;
 use crate::objects::ObjectReader;
-use crate::validation::view::{list, map, member, same, set, text};
+use sampan_kinds::runtime_class::overhead;
+use sampan_kinds::validation::view::{list, map, member, same, set, text};
 
 const CLASSES: &str = "node.k8s.io/runtimeclasses";
 

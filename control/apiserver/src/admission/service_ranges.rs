@@ -9,9 +9,9 @@ use sampan_api::status::Status;
 use serde_json::Value;
 
 use super::{Operation, Plugin, Review};
-use crate::kinds::service_range::{PLACE, ServiceRanges, holds, ranges};
 use crate::objects::ObjectReader;
-use crate::validation::view::{member, text, texts};
+use sampan_kinds::service_range::{PLACE, ServiceRanges, holds, ranges};
+use sampan_kinds::validation::view::{member, text, texts};
 
 const GROUP: &str = "networking.k8s.io";
 

@@ -14,7 +14,7 @@ use sampan_api::status::Status;
 use serde_json::Value;
 
 use super::{Operation, Plugin, Review};
-use crate::validation::view::{is_set, list, member, text};
+use sampan_kinds::validation::view::{is_set, list, member, text};
 
 /// How long the look-ups for a pod may take together.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::Admission;
 use crate::auth::UserInfo;
-use crate::strategy::{Context, Part};
 use crate::warnings::Warnings;
+use sampan_kinds::strategy::{Context, Part};
 
 /// The manager that becomes the owner of the fields that a write sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

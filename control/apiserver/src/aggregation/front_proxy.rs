@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use crate::admission::{Admission, Author};
 use crate::remotes::{AUTHORITY, authentication, says};
 use crate::state::ServerState;
-use crate::strategy::Part;
-use crate::validation::view::{member, set, text};
+use sampan_kinds::strategy::Part;
+use sampan_kinds::validation::view::{member, set, text};
 
 const NAMESPACE: &str = "kube-system";
 const TOLD: &str = "extension-apiserver-authentication";

@@ -25,8 +25,8 @@ use crate::body::Body;
 use crate::cacher::{Selection, Start};
 use crate::remotes::Remote;
 use crate::state::ServerState;
-use crate::strategy::Part;
-use crate::validation::view::{int, list, member, set, text};
+use sampan_kinds::strategy::Part;
+use sampan_kinds::validation::view::{int, list, member, set, text};
 
 pub(crate) use front_proxy::publish;
 

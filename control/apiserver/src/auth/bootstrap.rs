@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::UserInfo;
 use crate::objects::ObjectReader;
-use crate::validation::view::{member, text};
+use sampan_kinds::validation::view::{member, text};
 
 const NAMESPACE: &str = "kube-system";
 const TYPE: &str = "bootstrap.kubernetes.io/token";

@@ -9,7 +9,7 @@ use ring::signature::{
 };
 use serde_json::Value;
 
-use crate::validation::view::text;
+use sampan_kinds::validation::view::text;
 
 /// Why a token is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

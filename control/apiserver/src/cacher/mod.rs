@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::errors::{storage_status, too_large_resource_version};
-use crate::strategy::Strategy;
+use sampan_kinds::strategy::Strategy;
 
 pub(crate) use object::{Object, TypeMeta};
 pub(crate) use selection::Selection;

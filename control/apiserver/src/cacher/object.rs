@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::packed::Packed;
 use super::texts::Texts;
-use crate::strategy::Strategy;
-use crate::validation::view::member;
+use sampan_kinds::strategy::Strategy;
+use sampan_kinds::validation::view::member;
 
 /// An object as of one revision, immutable and shared.
 ///

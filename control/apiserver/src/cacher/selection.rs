@@ -4,7 +4,7 @@ use sampan_api::selector::fields::{FieldSelector, Operator};
 use sampan_api::selector::labels::LabelSelector;
 
 use super::object::Object;
-use crate::strategy::Strategy;
+use sampan_kinds::strategy::Strategy;
 
 /// Which objects are wanted.
 #[derive(Clone, Debug, Default, PartialEq)]

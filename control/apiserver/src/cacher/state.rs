@@ -12,7 +12,7 @@ use super::object::Object;
 use super::pending::Pending;
 use super::selection::Selection;
 use super::watcher::{Delivery, Start, Subscription, Watchers};
-use crate::strategy::Strategy;
+use sampan_kinds::strategy::Strategy;
 
 /// At most so many past events are kept,
 const HISTORY_EVENTS: usize = 1024;
@@ -295,7 +295,7 @@ fn too_old(requested: u64, oldest: u64) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::{self, Settings};
+    use sampan_kinds::{self, Settings};
 
     #[test]
     fn old_history_is_dropped_except_for_the_newest_events() {

@@ -8,7 +8,7 @@ use super::object::Object;
 use super::queue::{self, Receiver, Sender};
 use super::selection::Selection;
 use super::state::{Cacher, Event};
-use crate::strategy::Strategy;
+use sampan_kinds::strategy::Strategy;
 
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,8 +22,8 @@ use crate::request::negotiate::{Include, Output, negotiate, negotiate_without_ta
 use crate::request::{Query, RequestInfo};
 use crate::respond;
 use crate::state::ServerState;
-use crate::strategy::{Context, Part};
 use crate::warnings::Warnings;
+use sampan_kinds::strategy::{Context, Part};
 
 /// A request that may be served.
 pub(crate) struct Call {

@@ -12,10 +12,10 @@ use serde_json::Value;
 use super::update;
 use crate::admission::Author;
 use crate::cacher::Selection;
-use crate::kinds::CLEANUP;
 use crate::registry::DeleteOptions;
 use crate::state::ServerState;
-use crate::strategy::Part;
+use sampan_kinds::CLEANUP;
+use sampan_kinds::strategy::Part;
 
 /// How soon to look again while finalizers hold objects.
 const RECHECK: Duration = Duration::from_secs(1);

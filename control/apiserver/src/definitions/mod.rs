@@ -25,9 +25,9 @@ use crate::cacher::{Cacher, Object, Page, Selection, Start};
 use crate::catalog::Catalog;
 use crate::request::RequestInfo;
 use crate::state::ServerState;
-use crate::strategy::Part;
 use cleanup::Cleanups;
 use names::{Subject, Verdict};
+use sampan_kinds::strategy::Part;
 
 const GROUP: &str = "apiextensions.k8s.io";
 const PLURAL: &str = "customresourcedefinitions";

@@ -10,7 +10,7 @@ use sampan_api::time;
 use serde_json::{Value, json};
 
 use super::Source;
-use crate::validation::view::{list, member, text, texts};
+use sampan_kinds::validation::view::{list, member, text, texts};
 
 /// Names by which a resource is asked for, and those by which its objects are known.
 const RESOURCES: [(&str, &str); 2] = [("plural", "PluralConflict"), ("singular", "SingularConflict")];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use crate::remotes::Remote;
-use crate::validation::view::{is_set, list, member, opt_text, text};
+use sampan_kinds::validation::view::{is_set, list, member, opt_text, text};
 
 /// Adds aggregated APIs to the `APIGroupList` of `/apis`.
 pub(super) fn add_groups(document: &mut Value, remotes: &[Arc<Remote>]) {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::cipher;
 use super::kms::Kms;
 use super::rules::{Key, MARK, Rule, Rules};
-use crate::validation::view::{list, text};
+use sampan_kinds::validation::view::{list, text};
 
 /// How long a call of a KMS plugin may take, unless the file says otherwise.
 const KMS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -112,7 +112,7 @@ fn kms(settings: &Value, earlier: &mut Vec<String>) -> Result<Key, String> {
         return Err("name: must be a string without ':' that is unique among kms providers".to_owned());
     }
     let timeout = settings.get("timeout").map_or(Some(KMS_TIMEOUT), |given| {
-        Duration::try_from(sampan_api::cel::duration(given.as_str()?)?).ok().filter(|time| !time.is_zero())
+        Duration::try_from(sampan_cel::duration(given.as_str()?)?).ok().filter(|time| !time.is_zero())
     });
     let kms = Kms::new(
         text(settings, "endpoint"),

@@ -13,12 +13,12 @@ use crate::admission::{Manager, Write};
 use crate::body::Body;
 use crate::call::{Call, Target};
 use crate::conversion;
-use crate::kinds;
 use crate::registry::Updated;
 use crate::request::decode::{self, Duplicates};
 use crate::request::options::{WriteOptions, invalid_options};
-use crate::strategy::Part;
-use crate::validation::view::{member, set};
+use sampan_kinds as kinds;
+use sampan_kinds::strategy::Part;
+use sampan_kinds::validation::view::{member, set};
 
 const MEDIA_TYPE: &str = "application/apply-patch+yaml";
 

@@ -15,8 +15,8 @@ use crate::call::{Call, Target};
 use crate::request::decode;
 use crate::request::options::WriteOptions;
 use crate::respond;
-use crate::strategy::Part;
-use crate::validation::view::{list, member, text};
+use sampan_kinds::strategy::Part;
+use sampan_kinds::validation::view::{list, member, text};
 
 const BINDING: (&str, &str, &str) = ("v1", "Binding", "io.k8s.api.core.v1.Binding");
 
@@ -45,7 +45,7 @@ pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<B
 }
 
 fn check(binding: &Value, name: &str) -> Result<(), Status> {
-    let errors = crate::kinds::pod::validation::binding(binding);
+    let errors = sampan_kinds::pod::validation::binding(binding);
     if errors.is_empty() {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::unstored::{self, Columns};
 use crate::body::Body;
 use crate::call::Call;
-use crate::validation::view::{list, text, walk};
+use sampan_kinds::validation::view::{list, text, walk};
 
 const PARTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::call::{Call, Target};
 use crate::request::Query;
-use crate::strategy::Part;
+use sampan_kinds::strategy::Part;
 
 /// Whether a subresource is for connections, which admission has to allow.
 pub(super) fn is_asked(subresource: &str) -> bool {

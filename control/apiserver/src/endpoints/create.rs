@@ -8,7 +8,7 @@ use crate::call::{Call, Target};
 use crate::conversion;
 use crate::request::decode;
 use crate::request::options::WriteOptions;
-use crate::strategy::Part;
+use sampan_kinds::strategy::Part;
 
 /// Creates the object of the body.
 pub(super) async fn create(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {

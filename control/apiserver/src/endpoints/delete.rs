@@ -14,7 +14,7 @@ use crate::registry::{DeleteOptions, Propagation};
 use crate::request::decode::{self, Decoded};
 use crate::request::options::{FieldValidation, ListOptions, invalid_options};
 use crate::respond;
-use crate::strategy::Part;
+use sampan_kinds::strategy::Part;
 
 const KIND: &str = "DeleteOptions";
 const SCHEMA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";

@@ -21,8 +21,8 @@ use crate::registry::{Consistency, DeleteOptions, ListRequest, Registry, check_p
 use crate::request::decode;
 use crate::request::options::WriteOptions;
 use crate::respond;
-use crate::strategy::{Context, Part};
-use crate::validation::view::{int, list, map, member, set, text};
+use sampan_kinds::strategy::{Context, Part};
+use sampan_kinds::validation::view::{int, list, map, member, set, text};
 
 const SCHEMA: &str = "io.k8s.api.policy.v1.Eviction";
 const VERSIONS: [&str; 2] = ["policy/v1", "policy/v1beta1"];

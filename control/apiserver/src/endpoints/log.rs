@@ -14,7 +14,7 @@ use crate::body::Body;
 use crate::call::Call;
 use crate::request::Query;
 use crate::respond;
-use crate::validation::pod_log::{self, LogBounds};
+use sampan_kinds::validation::pod_log::{self, LogBounds};
 
 /// How much of a node's refusal is passed on.
 const REFUSAL_LIMIT: usize = 10 << 10;

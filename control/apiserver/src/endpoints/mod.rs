@@ -37,7 +37,7 @@ use sampan_api::status::Status;
 
 use crate::body::Body;
 use crate::call::{Call, Target};
-use crate::strategy::Part;
+use sampan_kinds::strategy::Part;
 use websocket::Content;
 
 /// Serves a request for a resource.
@@ -50,7 +50,7 @@ pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> 
     if misplaced || !info.rest.is_empty() && info.subresource != "proxy" {
         return Err(Status::no_such_resource());
     }
-    if let Some(warning) = crate::kinds::old::warning(resource) {
+    if let Some(warning) = sampan_kinds::old::warning(resource) {
         call.warnings.add(warning);
     }
     // `OPTIONS` has no verb, so only users with all verbs get here.

@@ -14,11 +14,11 @@ use super::apply;
 use crate::body::Body;
 use crate::call::{Call, Target};
 use crate::conversion;
-use crate::kinds;
 use crate::request::decode::{self, Decoded, Duplicates};
 use crate::request::options::{FieldValidation, WriteOptions, invalid_options};
-use crate::strategy::Part;
 use crate::warnings::Warnings;
+use sampan_kinds as kinds;
+use sampan_kinds::strategy::Part;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {

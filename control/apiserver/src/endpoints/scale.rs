@@ -15,9 +15,9 @@ use crate::request::negotiate::Form;
 use crate::request::options::WriteOptions;
 use crate::respond;
 use crate::scale::{SCALE, places, scale_of, scaled};
-use crate::strategy::{Part, columns};
-use crate::validation::checks::{Errors, not_negative};
-use crate::validation::view::{int, member};
+use sampan_kinds::strategy::{Part, columns};
+use sampan_kinds::validation::checks::{Errors, not_negative};
+use sampan_kinds::validation::view::{int, member};
 
 /// Answers the scale of an object.
 pub(super) async fn get(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {

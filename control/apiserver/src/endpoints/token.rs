@@ -16,8 +16,8 @@ use crate::call::{Call, Target};
 use crate::request::decode;
 use crate::request::options::WriteOptions;
 use crate::respond;
-use crate::strategy::Part;
-use crate::validation;
+use sampan_kinds::strategy::Part;
+use sampan_kinds::validation;
 
 const REQUEST: (&str, &str, &str) =
     ("authentication.k8s.io/v1", "TokenRequest", "io.k8s.api.authentication.v1.TokenRequest");

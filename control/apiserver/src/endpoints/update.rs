@@ -13,7 +13,7 @@ use crate::registry::{Change, Updated};
 use crate::request::RequestInfo;
 use crate::request::decode;
 use crate::request::options::WriteOptions;
-use crate::strategy::Part;
+use sampan_kinds::strategy::Part;
 
 /// Replaces the object by the body's.
 pub(super) async fn update(call: &Call, target: Target<'_>, part: Part) -> Result<Response<Body>, Status> {

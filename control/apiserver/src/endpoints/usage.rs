@@ -21,7 +21,7 @@ use crate::body::Body;
 use crate::cacher::Page;
 use crate::call::{Call, Target};
 use crate::request::options::ListOptions;
-use crate::validation::view::{int, list as items, map, member, text, walk};
+use sampan_kinds::validation::view::{int, list as items, map, member, text, walk};
 
 /// The group of these resources.
 pub(super) const GROUP: &str = "metrics.k8s.io";

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::auth::UserInfo;
 use crate::request::RequestInfo;
-use crate::validation::view::{int, is_set, list, member, part, text, texts, walk};
+use sampan_kinds::validation::view::{int, is_set, list, member, part, text, texts, walk};
 
 /// The limits of a priority level. A request occupies one seat while it is processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,8 +184,8 @@ mod tests {
     use http::Method;
 
     use super::*;
-    use crate::kinds::flow_control::{levels, schemas};
     use crate::request::Query;
+    use sampan_kinds::flow_control::{levels, schemas};
 
     /// The default schemas and levels of every cluster, with their names as UIDs.
     fn usual() -> Classes {

@@ -13,7 +13,7 @@ use super::Registry;
 use crate::admission::Write;
 use crate::errors::storage_status;
 use crate::stored::ROOT;
-use crate::strategy::claims::{Claim, Draw};
+use sampan_kinds::strategy::claims::{Claim, Draw};
 
 /// The result of a write.
 pub(super) enum Put {

@@ -10,7 +10,7 @@ use super::claims::Put;
 use super::{Registry, set_type};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
-use crate::strategy::claims::Draw;
+use sampan_kinds::strategy::claims::Draw;
 
 /// How often a generated name is tried anew when it is taken.
 const NAME_ATTEMPTS: usize = 8;

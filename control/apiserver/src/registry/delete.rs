@@ -12,7 +12,7 @@ use super::{ATTEMPTS, Registry, Stored, back_off};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
 use crate::cacher::{Page, Selection};
-use crate::strategy::claims::Draw;
+use sampan_kinds::strategy::claims::Draw;
 
 /// How many objects of a collection are deleted at a time.
 const WORKERS: usize = 8;

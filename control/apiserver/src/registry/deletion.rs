@@ -6,7 +6,7 @@ use sampan_api::time;
 use serde_json::Value;
 
 use super::delete::{DeleteOptions, Propagation};
-use crate::strategy::{Context, Dependents, Strategy};
+use sampan_kinds::strategy::{Context, Dependents, Strategy};
 
 /// What is to be done.
 #[derive(Clone, Debug, PartialEq)]
@@ -104,8 +104,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::{self, Settings};
-    use crate::strategy::Part;
+    use sampan_kinds::strategy::Part;
+    use sampan_kinds::{self, Settings};
 
     fn strategy(plural: &str) -> std::sync::Arc<dyn Strategy> {
         kinds::all(&Settings::default()).into_iter().find(|(resource, _)| resource.is_core(plural)).unwrap().1

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use super::Registry;
 use crate::admission::{Manager, Write};
 use crate::conversion;
-use crate::strategy::Part;
+use sampan_kinds::strategy::Part;
 
 /// The versions of a kind, the requested one first of all.
 struct Served<'a>(&'a Resource);

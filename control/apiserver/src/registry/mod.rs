@@ -28,10 +28,10 @@ use crate::cacher::{Cacher, Caches, Object, TypeMeta};
 use crate::encryption::EncryptedStorage;
 use crate::errors::storage_status;
 use crate::stored::{ROOT, relative_key};
-use crate::strategy::Strategy;
-use crate::strategy::claims::Draw;
 use crate::webhook::WebhookClient;
 use claims::Put;
+use sampan_kinds::strategy::Strategy;
+use sampan_kinds::strategy::claims::Draw;
 
 pub(crate) use delete::{DeleteOptions, Propagation, check_preconditions};
 pub(crate) use list::{Consistency, ListRequest};

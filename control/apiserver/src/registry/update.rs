@@ -10,8 +10,8 @@ use super::managed::unchanged;
 use super::{ATTEMPTS, Registry, Stored, back_off, set_type};
 use crate::admission::{Manager, Operation, Review, Write};
 use crate::stored::relative_key;
-use crate::strategy::Part;
-use crate::strategy::claims::Draw;
+use sampan_kinds::strategy::Part;
+use sampan_kinds::strategy::claims::Draw;
 
 const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";

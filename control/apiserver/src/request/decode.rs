@@ -10,9 +10,9 @@ use sampan_api::status::Status;
 use sampan_api::strict;
 use serde_json::Value;
 
-use crate::kinds;
 use crate::request::options::FieldValidation;
 use crate::warnings::Warnings;
+use sampan_kinds as kinds;
 
 /// Definitions that are written in other words than those of today.
 const OLD_DEFINITIONS: &str = "apiextensions.k8s.io/v1beta1";

@@ -5,9 +5,9 @@ use sampan_api::scheme::Resource;
 use serde_json::{Map, Value, json};
 
 use crate::conversion;
-use crate::kinds::custom_resource::table as custom_table;
 use crate::request::negotiate::Include;
-use crate::strategy::Strategy;
+use sampan_kinds::custom_resource::table as custom_table;
+use sampan_kinds::strategy::Strategy;
 
 /// A table of objects (in the stored shape), without its list metadata.
 pub(crate) struct TableMaker<'a> {

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use crate::admission::{Admission, Author};
 use crate::auth::rbac::defaults;
-use crate::kinds::priority_class::SYSTEM;
-use crate::kinds::{self, api_service, flow_control, service_range};
 use crate::state::ServerState;
-use crate::strategy::Part;
-use crate::validation::view::set;
+use sampan_kinds::priority_class::SYSTEM;
+use sampan_kinds::strategy::Part;
+use sampan_kinds::validation::view::set;
+use sampan_kinds::{self, api_service, flow_control, service_range};
 
 /// Between two tries while the store does not take writes.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);

@@ -30,8 +30,6 @@ use crate::catalog::Catalog;
 use crate::definitions;
 use crate::encryption::{self, EncryptionError, EncryptionSettings};
 use crate::flow::Flows;
-use crate::kinds::service_range::ServiceRanges;
-use crate::kinds::{self, Settings};
 use crate::metrics;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
@@ -40,6 +38,8 @@ use crate::openapi::Documents;
 use crate::remotes::Remotes;
 use crate::state::{Figures, Pages, ServerState};
 use crate::webhook::WebhookClient;
+use sampan_kinds::service_range::ServiceRanges;
+use sampan_kinds::{self, Settings};
 use sampan_pki::{Pki, PkiError};
 
 pub use listener::{Handover, certificate_user};

@@ -8,7 +8,7 @@ use sampan_api::status::Status;
 use serde_json::{Value, json};
 
 use super::WebhookClient;
-use crate::validation::view::{list, member, text, walk};
+use sampan_kinds::validation::view::{list, member, text, walk};
 
 /// The timeout of a conversion.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,8 +82,8 @@ fn converted(answer: &Value, uid: &str, wanted: &str, asked: &[Value]) -> Result
         let mut metadata = member(old, "metadata").clone();
         for name in ["labels", "annotations"] {
             match walk(new, &["metadata", name]) {
-                Value::Null => drop(crate::validation::view::remove(&mut metadata, name)),
-                value => crate::validation::view::set(&mut metadata, &[name], value.clone()),
+                Value::Null => drop(sampan_kinds::validation::view::remove(&mut metadata, name)),
+                value => sampan_kinds::validation::view::set(&mut metadata, &[name], value.clone()),
             }
         }
         *meta::metadata_mut(&mut converted) = metadata.as_object().cloned().unwrap_or_default();

@@ -27,7 +27,7 @@ use crate::body::Body;
 use crate::http1;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
-use crate::validation::view::{int, opt_text, part, text};
+use sampan_kinds::validation::view::{int, opt_text, part, text};
 
 pub(crate) use trust::Proof;
 

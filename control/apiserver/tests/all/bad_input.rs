@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
-use sampan_api::cel::{Budget, Program, Val};
+use sampan_cel::{Budget, Program, Val};
 use serde_json::{Value, json};
 
 use crate::harness::{Answer, Cluster, cluster};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{
@@ -86,10 +86,15 @@ impl BucketSettings {
     pub const REGION: &'static str = "us-east-1";
 }
 
+/// The S3 client. Only [`Bucket::new`] names its type, so that a build without S3 has none of its code.
+trait Client: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> Client for T {}
+
 /// A folder of a bucket.
 #[derive(Clone)]
 pub struct Bucket {
-    store: Arc<AmazonS3>,
+    store: Arc<dyn Client>,
     bucket: String,
     folder: Path,
 }
@@ -110,6 +115,9 @@ impl std::fmt::Display for Bucket {
 impl Bucket {
     /// Checks the settings; asks nothing of the server yet.
     pub fn new(settings: &BucketSettings) -> Result<Self, BackupError> {
+        if cfg!(all(feature = "minimal", not(feature = "s3"))) {
+            return Err(BackupError::setting("this sampan was built without the Cargo feature `s3`"));
+        }
         let BucketSettings { endpoint, bucket, region, folder, .. } = settings;
         if bucket.is_empty() || bucket.contains('/') {
             return Err(BackupError::setting(format!("invalid bucket name \"{bucket}\"")));
@@ -244,7 +252,7 @@ struct Upload {
 }
 
 /// A multipart upload that has begun; it is aborted where it is dropped.
-struct Begun(Option<(Arc<AmazonS3>, Path, MultipartId)>);
+struct Begun(Option<(Arc<dyn Client>, Path, MultipartId)>);
 
 impl Begun {
     async fn abort(mut self) {
@@ -264,7 +272,7 @@ impl Drop for Begun {
 }
 
 /// Where this fails, the bucket's own rules for unfinished uploads are what is left.
-async fn abort(store: Arc<AmazonS3>, path: Path, id: MultipartId) {
+async fn abort(store: Arc<dyn Client>, path: Path, id: MultipartId) {
     if let Err(error) = within(store.abort_multipart(&path, &id)).await {
         tracing::warn!(%path, why = explain(&error), "failed to abort an unfinished S3 upload");
     }

@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sampan_gateway::streams::{self, Ask, Fault, Kind};
 use sampan_network::Overlay;
 use sampan_network::overlay::{MTU, Machine, PacketLinks};
 use sampan_transport::{Connection, Role, Stream, Target};
+use sampan_tunnel::streams::{self, Ask, Fault, Kind};
 use tokio::sync::{mpsc, watch};
 
 use crate::pods::deliver;

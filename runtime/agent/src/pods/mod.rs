@@ -1,4 +1,4 @@
-//! The node's part in connections between pods of different nodes (see [`sampan_gateway::streams`]): it
+//! The node's part in connections between pods of different nodes (see [`sampan_tunnel::streams`]): it
 //! connects to its own pods ([`deliver`]) and requests connections to those of others from their machines ([`direct`]) or
 //! from servers ([`lines`]).
 //! Datagrams are messages on such a stream ([`datagrams`]).
@@ -11,4 +11,4 @@ pub(crate) mod deliver;
 pub(crate) mod direct;
 pub(crate) mod lines;
 
-pub(crate) use sampan_gateway::streams::{Ask, Fault, Kind, PodRoute, ask, asked, carry, finish, go_on};
+pub(crate) use sampan_tunnel::streams::{Ask, Fault, Kind, PodRoute, ask, asked, carry, finish, go_on};

@@ -16,13 +16,13 @@ use rcgen::{
 use rustls::pki_types::PrivateKeyDer;
 use sampan_agent::{Agent, AgentConfig, Link, LinkConfig, NodeRouter, Timing};
 use sampan_apiserver::{ApiServer, Config, UserInfo};
-use sampan_gateway::{Gateway, ServerInfo, Servers, ServersView};
 use sampan_pki::{Pki, ServingNames};
 use sampan_store::{MemoryStore, Storage};
 use sampan_transport::{
     Clock, Connection, Credentials, Endpoint, EndpointConfig, Identity, KeyId, PeerTime, Purpose, Role, Skew,
     Stream, Target, TransportError, server_tls_config,
 };
+use sampan_tunnel::{ServerInfo, Servers, ServersView, TunnelServer};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -120,7 +120,7 @@ pub struct TestServer {
     pub name: String,
     pub key: KeyId,
     pub api: ApiServer,
-    pub gateway: Gateway,
+    pub tunnels: TunnelServer,
     pub endpoint: Endpoint,
     pub peers: Arc<Peers>,
     credentials: Credentials,
@@ -133,16 +133,16 @@ impl TestServer {
         let credentials = authority.credentials(Role::Server, name, &key);
         let key = KeyId::of_spki(&key.subject_public_key_info());
         let peers = Arc::new(Peers { view: watch::Sender::default(), own: Mutex::default() });
-        let gateway = Gateway::new(key, peers.clone());
+        let tunnels = TunnelServer::new(key, peers.clone());
         let pki = Arc::new(Pki::in_memory(ServingNames::new([], [])).unwrap());
         let mut config = Config::new(storage, pki, "127.0.0.1:6443");
-        config.nodes = Some(Arc::new(gateway.clone()));
+        config.nodes = Some(Arc::new(tunnels.clone()));
         let api = ApiServer::new(config).await.unwrap();
-        gateway.attach(api.clone());
+        tunnels.attach(api.clone());
         let endpoint = endpoint(credentials.clone(), "127.0.0.1:0".parse().unwrap());
         *peers.own.lock() = Some(endpoint.clone());
-        let task = tokio::spawn(accept(endpoint.clone(), gateway.clone()));
-        Self { name: name.into(), key, api, gateway, endpoint, peers, credentials, task }
+        let task = tokio::spawn(accept(endpoint.clone(), tunnels.clone()));
+        Self { name: name.into(), key, api, tunnels, endpoint, peers, credentials, task }
     }
 
     pub fn address(&self) -> String {
@@ -181,7 +181,7 @@ impl TestServer {
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
         *self.peers.own.lock() = Some(endpoint.clone());
-        self.task = tokio::spawn(accept(endpoint.clone(), self.gateway.clone()));
+        self.task = tokio::spawn(accept(endpoint.clone(), self.tunnels.clone()));
         self.endpoint = endpoint;
     }
 
@@ -209,24 +209,24 @@ impl TestServer {
 }
 
 /// The accept loop of a server.
-async fn accept(endpoint: Endpoint, gateway: Gateway) {
+async fn accept(endpoint: Endpoint, tunnels: TunnelServer) {
     while let Some(connection) = endpoint.accept().await {
-        let gateway = gateway.clone();
+        let tunnels = tunnels.clone();
         tokio::spawn(async move {
             match connection.peer().role {
-                Role::Node => gateway.serve(connection).await,
-                Role::Server => serve_peer(connection, gateway).await,
+                Role::Node => tunnels.serve(connection).await,
+                Role::Server => serve_peer(connection, tunnels).await,
             }
         });
     }
 }
 
-async fn serve_peer(connection: Connection, gateway: Gateway) {
+async fn serve_peer(connection: Connection, tunnels: TunnelServer) {
     while let Ok((purpose, stream)) = connection.accept().await {
-        let (gateway, connection) = (gateway.clone(), connection.clone());
+        let (tunnels, connection) = (tunnels.clone(), connection.clone());
         match purpose {
-            Purpose::Relay => drop(tokio::spawn(async move { gateway.serve_relay(stream).await })),
-            Purpose::Pod => drop(tokio::spawn(async move { gateway.serve_pod(stream, connection).await })),
+            Purpose::Relay => drop(tokio::spawn(async move { tunnels.serve_relay(stream).await })),
+            Purpose::Pod => drop(tokio::spawn(async move { tunnels.serve_pod(stream, connection).await })),
             _ => {}
         }
     }

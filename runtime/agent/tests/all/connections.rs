@@ -22,7 +22,7 @@ fn kubelet(text: &'static str) -> Router {
 
 async fn ask(server: &TestServer, node: &str, path: &str) -> Result<String, String> {
     let request = Request::get(path).body(Body::empty()).unwrap();
-    let answer = server.gateway.request(node, request).await.map_err(|error| error.to_string())?;
+    let answer = server.tunnels.request(node, request).await.map_err(|error| error.to_string())?;
     let body = answer.into_body().collect().await.map_err(|error| error.to_string())?;
     Ok(String::from_utf8(body.to_bytes().to_vec()).unwrap())
 }
@@ -71,11 +71,11 @@ async fn a_server_reaches_the_kubelet_through_the_nodes_connection() {
     assert_eq!(ask(&one, "n1", "/healthz").await.unwrap_err(), "node \"n1\" is not connected");
     let link = TestLink::start(&authority, "n1", vec![one.address()]);
     link.at(&one).await;
-    eventually("the gateway knows the node", || async { one.gateway.connected().pop() }).await;
+    eventually("the tunnel server knows the node", || async { one.tunnels.connected().pop() }).await;
     assert_eq!(ask(&one, "n1", "/healthz").await.unwrap(), "the node is still starting");
     link.router.connect(kubelet("well"));
     assert_eq!(ask(&one, "n1", "/healthz").await.unwrap(), "well");
-    let connected = one.gateway.connected();
+    let connected = one.tunnels.connected();
     assert_eq!(connected.len(), 1);
     assert_eq!((connected[0].node.as_str(), connected[0].quic), ("n1", true));
 }
@@ -86,7 +86,7 @@ async fn closing_a_nodes_second_connection_does_not_affect_the_first() {
     let [one] = servers(&authority, ["one"]).await;
     let (node, addresses) = (node_endpoint(&authority, "n1"), vec![one.address()]);
     let target = Target { addresses, role: Role::Server, key: Some(one.key), allow_tcp: false };
-    let since = || one.gateway.connected().pop().map(|connected| connected.since);
+    let since = || one.tunnels.connected().pop().map(|connected| connected.since);
     let kept = node.connect(&target).await.unwrap();
     let first = eventually("it is connected", || async { since() }).await;
     let given_up = node.connect(&target).await.unwrap();
@@ -166,7 +166,7 @@ async fn a_node_moves_to_the_leader_without_losing_its_connection() {
     link.at(&three).await;
     assert_eq!(link.link.state().borrow().generation, 1, "there always was a connection");
     eventually("old connections are closed", || async {
-        (one.gateway.connected().is_empty() && two.gateway.connected().is_empty()).then_some(())
+        (one.tunnels.connected().is_empty() && two.tunnels.connected().is_empty()).then_some(())
     })
     .await;
     assert_eq!(ask(&three, "n1", "/healthz").await.unwrap(), "well");

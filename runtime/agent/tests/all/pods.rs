@@ -70,7 +70,7 @@ async fn a_pod_is_reached_from_every_node_through_the_servers() {
     near.at(&one).await;
     other.at(&two).await;
     let own = NodeRouter::new("two");
-    two.gateway.connect_local(Arc::new(own.clone()));
+    two.tunnels.connect_local(Arc::new(own.clone()));
     let pod = serve(echo).await;
     open(&far.router, pod);
     open(&own, pod);
@@ -86,7 +86,7 @@ async fn a_pod_is_reached_from_every_node_through_the_servers() {
         let heard = timeout(TEST_TIMEOUT, talk(stream, &text)).await.expect("it is carried");
         assert!(heard == text, "{from:?} to {to}");
     }
-    assert_eq!(one.gateway.connected().len(), 2, "connections for pods are no nodes");
+    assert_eq!(one.tunnels.connected().len(), 2, "connections for pods are no nodes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,12 +98,12 @@ async fn clients_in_pods_reach_the_api_through_the_nodes_connection() {
     node.at(&one).await;
     let early = RemotePods::api(&node.router).await.err().map(|error| error.kind());
     assert_eq!(early, Some(io::ErrorKind::HostUnreachable));
-    one.gateway.open_api(serve(echo).await);
+    one.tunnels.open_api(serve(echo).await);
     let api = timeout(TEST_TIMEOUT, RemotePods::api(&node.router)).await.expect("an answer").unwrap();
     assert_eq!(talk(api, b"hello").await, b"hello");
     // A server's own node connects directly.
     let own = NodeRouter::new("one");
-    one.gateway.connect_local(Arc::new(own.clone()));
+    one.tunnels.connect_local(Arc::new(own.clone()));
     let own = RemotePods::api(&own).await.err().map(|error| error.kind());
     assert_eq!(own, Some(io::ErrorKind::Unsupported));
 }

@@ -17,7 +17,7 @@ fn kubelet(text: &'static str) -> Router {
 
 async fn ask(server: &TestServer, node: &str) -> Result<String, NodeError> {
     let request = Request::get("/healthz").body(Body::empty()).unwrap();
-    let answer = server.gateway.request(node, request).await?;
+    let answer = server.tunnels.request(node, request).await?;
     Ok(String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap())
 }
 
@@ -47,7 +47,7 @@ async fn a_servers_own_node_is_reached_from_the_other_servers() {
     set_servers(&[&one, &two], Some(&one));
     let local = NodeRouter::new("two");
     local.connect(kubelet("in process"));
-    two.gateway.connect_local(Arc::new(local));
+    two.tunnels.connect_local(Arc::new(local));
     assert_eq!(ask(&two, "two").await.unwrap(), "in process");
     assert_eq!(ask(&one, "two").await.unwrap(), "in process");
 }
@@ -69,5 +69,5 @@ async fn a_newer_connection_replaces_the_older_one() {
     tokio::time::timeout(TEST_TIMEOUT, shown).await.expect("it is closed").unwrap();
     drop(first);
     eventually("the second answers", || async { ask(&one, "n1").await.ok().filter(|t| t == "second") }).await;
-    assert_eq!(one.gateway.connected().len(), 1);
+    assert_eq!(one.tunnels.connected().len(), 1);
 }

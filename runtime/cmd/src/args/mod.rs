@@ -4,6 +4,8 @@ mod admin;
 mod bundle;
 mod cluster;
 mod dashboard;
+#[cfg(test)]
+mod flags;
 mod install;
 mod new;
 mod oidc;

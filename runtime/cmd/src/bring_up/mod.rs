@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sampan_wasm::images::Library;
+use sampan_images::Library;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use self::state::{State, text};
-use crate::commands::print;
 use crate::error::{CommandError, Doing};
-use crate::manifests::{Applied, Applier, Manifest, Notes, Refusal, Target, report, superfluous, union};
-use crate::sources::{Content, Module, Sources};
+use crate::output::print;
+use crate::sources::{Content, Module, Sources, report};
 pub(crate) use reach::NodeAddresses;
+use sampan_manifests::{Applied, Applier, Manifest, Notes, Refusal, Target, superfluous, union};
 
 /// The field manager's name.
 const MANAGER: &str = "sampan-dev";

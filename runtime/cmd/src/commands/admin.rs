@@ -13,8 +13,8 @@ use crate::args::{
     TokenCommand,
 };
 use crate::data_dir;
+use crate::data_dir::SERVER_FILE;
 use crate::error::{CommandError, Doing};
-use crate::server::SERVER_FILE;
 
 /// A client for the server with this data directory, and the directory.
 pub(crate) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), CommandError> {

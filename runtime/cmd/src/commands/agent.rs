@@ -19,9 +19,10 @@ use super::enrollment::{forget_removed, join};
 use crate::cluster_facts::ClusterFacts;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
-use crate::server::{self, Stop};
+use crate::server;
 use crate::settings::AgentSettings;
-use crate::{data_dir, kubeconfig_file, machine, manifests, node};
+use crate::stop::Stop;
+use crate::{data_dir, kubeconfig_file, machine, node};
 
 /// How long a component may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +40,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
     data_dir::prepare(&settings.node.data_dir)?;
-    let manifests = settings.node.data_dir.join(manifests::FOLDER);
+    let manifests = settings.node.data_dir.join(sampan_manifests::FOLDER);
     if manifests.exists() {
         tracing::warn!(path = %manifests.display(), "manifests are ignored: only servers apply them");
     }
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn certificates_come_from_where_the_servers_are_now() {
-        let server = |name: &str, key, address: &str| sampan_gateway::ServerInfo {
+        let server = |name: &str, key, address: &str| sampan_tunnel::ServerInfo {
             name: name.to_owned(),
             key: sampan_transport::KeyId([key; 32]),
             addresses: vec![address.to_owned()],

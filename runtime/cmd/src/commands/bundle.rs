@@ -7,8 +7,8 @@ use std::io::{BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use sampan_images::Library;
 use sampan_pki::MachineRole;
-use sampan_wasm::images::Library;
 use serde_json::{Value, json};
 
 use super::image;
@@ -16,7 +16,6 @@ use crate::args::{BundleArgs, BundleCommand, MakeArgs};
 use crate::bundle::{self, Contents, PrivateKey, PublicKey};
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
-use crate::manifests;
 use crate::registries::RegistriesFile;
 use crate::sources::{Content, Sources};
 
@@ -161,7 +160,7 @@ fn apply(file: &Path, key: &Path, data_dir: Option<PathBuf>) -> Result<String, C
         text.push_str("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
         return Ok(text);
     }
-    let folder = data_dir.join(manifests::FOLDER);
+    let folder = data_dir.join(sampan_manifests::FOLDER);
     let list = std::fs::read(staging.path().join(bundle::MANIFESTS)).doing(cannot)?;
     sampan_util::file::make_private_dir(&folder)
         .and_then(|()| {

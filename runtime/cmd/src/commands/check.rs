@@ -14,8 +14,9 @@ use sampan_wasm::Budget;
 use sampan_wasm::artifact::Compiler;
 
 use crate::args::CheckArgs;
+use crate::data_dir::SERVER_FILE;
 use crate::error::CommandError;
-use crate::server::SERVER_FILE;
+use crate::features::LINUX_CONTAINERS;
 use crate::settings::Mode;
 use crate::{data_dir, pod_settings};
 
@@ -240,6 +241,9 @@ fn pod(data_dir: &Path, budget: Budget) -> Finding {
 
 fn linux_containers() -> Finding {
     let what = "Linux containers";
+    if !LINUX_CONTAINERS.is_built {
+        return good(what, LINUX_CONTAINERS.missing());
+    }
     match sampan_linux::find(None) {
         Some(found) => good(what, format!("by the runtime at {}", found.path().display())),
         None => good(what, "no container runtime here that this user may use; WebAssembly pods need none"),

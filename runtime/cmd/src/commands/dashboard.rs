@@ -26,7 +26,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::args::DashboardArgs;
 use crate::error::{CommandError, Doing};
-use crate::server::{self, Stop};
+use crate::features::DASHBOARD;
+use crate::server;
+use crate::stop::Stop;
 use crate::{data_dir, logging, ui};
 
 /// How long a browser may take to send the headers of a request.
@@ -37,6 +39,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 const LARGEST: usize = 4 << 20;
 
 pub(super) fn run(args: DashboardArgs) -> Result<ExitCode, CommandError> {
+    DASHBOARD.require("sampan dashboard")?;
     logging::init("warn")?;
     let runtime = server::runtime()?;
     let outcome = runtime.block_on(serve(args));

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sampan_cri::{ImageInfo, ImageService as _, Progress};
+use sampan_images::{Library, LibraryError, VolumeLibrary};
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
+use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::{Engines, Tier};
-use sampan_wasm::images::{ImageStore, Library, LibraryError, VolumeLibrary};
 
 use crate::args::{ImageArgs, ImageCommand};
 use crate::data_dir;

@@ -17,7 +17,7 @@ pub(super) fn run(args: KubeconfigArgs) -> Result<ExitCode, CommandError> {
     };
     let server = match args.server {
         Some(server) => server,
-        None => std::fs::read_to_string(data_dir.join(crate::server::SERVER_FILE))
+        None => std::fs::read_to_string(data_dir.join(crate::data_dir::SERVER_FILE))
             .doing(missing)?
             .trim()
             .to_owned(),

@@ -19,6 +19,7 @@ use std::process::ExitCode;
 
 use crate::args::{Cli, Command};
 use crate::error::CommandError;
+use crate::output::print;
 use crate::server;
 use crate::settings::{AgentSettings, Settings};
 
@@ -44,12 +45,4 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Completions { shell } => completions::run(shell),
         Command::Compile { arguments } => Ok(sampan_wasm::compile_child_main(arguments)),
     }
-}
-
-/// Writes to standard output; a closed pipe is no error.
-pub(crate) fn print(text: &str) {
-    use std::io::Write;
-    let mut out = std::io::stdout().lock();
-    // If this fails, there is no way left to report it.
-    drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
 }

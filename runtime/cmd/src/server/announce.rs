@@ -4,10 +4,7 @@ use sampan_join::JoinService;
 
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
-use crate::{commands, ui};
-
-/// The file in the data directory with the API's URL of the last run.
-pub(crate) const SERVER_FILE: &str = "server";
+use crate::{output, ui};
 
 /// Prints the API's address and, at the cluster's first start, how other machines join.
 pub(super) async fn ready(
@@ -28,7 +25,7 @@ pub(super) async fn ready(
             false => "",
         };
         let page = if settings.ui { format!("  {url}{}\n", ui::PATH) } else { String::new() };
-        commands::print(&format!(
+        output::print(&format!(
             "The cluster is ready at {url}\n\n{page}  export KUBECONFIG={file}\n  kubectl get nodes\n{first_steps}\n\
              Ctrl-C stops it; the state stays in {}\n\n",
             settings.node.data_dir.display()
@@ -48,7 +45,7 @@ async fn how_to_join(settings: &Settings, url: &str, join: &JoinService) -> Resu
     let Some([server, agent]) = made else { return Ok(()) };
     let port = url.rsplit_once(':').map_or("6443", |(_, port)| port);
     let address = std::net::SocketAddr::new(super::names::advertised(settings), port.parse().unwrap_or(6443));
-    commands::print(&format!(
+    output::print(&format!(
         "Other machines join with these, within a day ('sampan token create' makes new ones):\n\n  \
          sampan server --server https://{address} --token {}\n  \
          sampan agent --server https://{address} --token {}\n",

@@ -10,11 +10,11 @@ use sampan_apiserver::{ApiServer, NodeConnector, UserInfo};
 use sampan_client::SharedInformers;
 use sampan_controllers::api_service::ApiService;
 use sampan_controllers::{ControllersConfig, NodeLifecycleConfig, Signer};
-use sampan_gateway::Gateway;
 use sampan_join::{JoinConfig, JoinService, RenewFrom, Renewer};
 use sampan_pki::{Identity, MachineRole, Pki};
 use sampan_scheduler::Scheduler;
 use sampan_transport::{ALPN, Clock};
+use sampan_tunnel::TunnelServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -28,8 +28,8 @@ use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::leading::while_leading;
 use crate::machine;
-use crate::manifests::Folder;
 use crate::settings::Settings;
+use sampan_manifests::Folder;
 
 /// How often a server checks whether its address has changed.
 const LOOK: Duration = Duration::from_secs(1);
@@ -68,7 +68,7 @@ impl ControlPlane {
         config.service_ranges = setup.facts.service_cidr.iter().collect();
         let store = Arc::clone(&setup.store);
         config.figures = Some(Arc::new(move || super::figures::text(&store)));
-        let (mut join, mut gateway) = (None, None);
+        let (mut join, mut tunnels) = (None, None);
         match &setup.machines {
             None => config.nodes = Some(Arc::new(local.clone())),
             Some(machines) => {
@@ -81,14 +81,14 @@ impl ControlPlane {
                 nodes.connect_local(Arc::new(local));
                 nodes.set_revocations(service.revocations());
                 config.nodes = Some(Arc::new(nodes.clone()) as Arc<dyn NodeConnector>);
-                (join, gateway) = (Some(service), Some(nodes));
+                (join, tunnels) = (Some(service), Some(nodes));
             }
         }
         let api = ApiServer::new(config).await.doing(|| "the API server cannot start".to_owned())?;
-        if let (Some(machines), Some(gateway)) = (&setup.machines, gateway) {
-            gateway.attach(api.clone());
-            gateway.open_api(listener.local_addr().doing(|| "the API's address cannot be read".to_owned())?);
-            drop(machines.gateway.set(gateway));
+        if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
+            tunnels.attach(api.clone());
+            tunnels.open_api(listener.local_addr().doing(|| "the API's address cannot be read".to_owned())?);
+            drop(machines.tunnels.set(tunnels));
         }
         drop(setup.waiting.lock().take());
         serve(components, &api, listener);
@@ -175,14 +175,14 @@ fn show_over_tcp(pki: &Pki, own: &Identity) {
 }
 
 /// The server's side of nodes' connections.
-fn nodes(components: &mut Components, setup: &ServerSetup, machines: &Machines) -> Gateway {
+fn nodes(components: &mut Components, setup: &ServerSetup, machines: &Machines) -> TunnelServer {
     let leader = setup.store.leadership().borrow().leader;
     let (view, seen) = watch::channel(group::seen(&setup.store, leader));
     let directory = Directory::new(seen, OtherServers::new(machines.endpoint.clone()));
     let store = Arc::clone(&setup.store);
     components.start("view of the servers", STOP_TIMEOUT, |shutdown| group::follow(store, view, shutdown));
     let key = sampan_transport::KeyId(machines.key.0);
-    Gateway::new(key, Arc::new(directory))
+    TunnelServer::new(key, Arc::new(directory))
 }
 
 /// Renews this machine's certificate before it expires; the API server renews its own.

@@ -16,6 +16,7 @@ use super::setup::ServerSetup;
 use super::{STOP_TIMEOUT, etcd_urls, storage};
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
+use crate::features::ETCD;
 use crate::settings::Settings;
 
 /// The organisation in a client certificate that gives full access.
@@ -33,7 +34,7 @@ pub(super) async fn start(
     // Leases must expire even if only another server serves the etcd API.
     components.start("leases", STOP_TIMEOUT, |shutdown| async move { keeper.run(shutdown).await });
     let store = Arc::clone(&setup.store);
-    let Some(address) = settings.etcd_listen else {
+    let Some(address) = settings.etcd_listen.filter(|_| ETCD.is_built) else {
         components
             .start("no etcd API", STOP_TIMEOUT, |shutdown| etcd_urls::publish(store, || None, shutdown));
         return Ok(());

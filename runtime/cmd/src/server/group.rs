@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use sampan_gateway::{ServerInfo, Servers, ServersView};
 use sampan_join::{KeyId, Member, MemberState, Membership, MembershipError};
 use sampan_raft::{MemberId, RaftStore};
 use sampan_store::Level;
 use sampan_transport::{Purpose, Stream, TransportError};
+use sampan_tunnel::{ServerInfo, Servers, ServersView};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

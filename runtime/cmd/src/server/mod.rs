@@ -20,7 +20,6 @@ mod own_node;
 mod peers;
 mod setup;
 mod snapshots;
-mod stop;
 mod waiting;
 
 use std::process::ExitCode;
@@ -33,12 +32,11 @@ use tokio::net::TcpListener;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
+use crate::stop::Stop;
 use crate::{bring_up, data_dir, kubeconfig_file, listen};
-pub(crate) use announce::SERVER_FILE;
 use control_plane::ControlPlane;
 use own_node::OwnNode;
 use setup::ServerSetup;
-pub(crate) use stop::Stop;
 
 /// How long a component of the control plane may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

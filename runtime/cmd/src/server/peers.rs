@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use sampan_apiserver::Handover;
-use sampan_gateway::{Gateway, ServerInfo};
 use sampan_raft::RaftStore;
 use sampan_transport::{ALPN, Connection, Endpoint, KeyId, Purpose, Role, Stream, Target, TransportError};
+use sampan_tunnel::{ServerInfo, TunnelServer};
 use tokio_util::sync::CancellationToken;
 
 /// Connections to other servers for everything except Raft: one each, and another one each for pods, whose slow
@@ -51,7 +51,7 @@ impl OtherServers {
 pub(super) async fn accept(
     endpoint: Endpoint,
     store: Arc<RaftStore>,
-    gateway: Arc<OnceLock<Gateway>>,
+    tunnels: Arc<OnceLock<TunnelServer>>,
     shutdown: CancellationToken,
 ) {
     loop {
@@ -60,11 +60,11 @@ pub(super) async fn accept(
             () = shutdown.cancelled() => None,
         };
         let Some(connection) = accepted else { return };
-        let (store, gateway) = (Arc::clone(&store), Arc::clone(&gateway));
+        let (store, tunnels) = (Arc::clone(&store), Arc::clone(&tunnels));
         sampan_util::spawn(async move {
-            match (connection.peer().role, gateway.get()) {
-                (Role::Server, _) => serve_server(connection, &store, &gateway).await,
-                (Role::Node, Some(gateway)) => gateway.serve(connection).await,
+            match (connection.peer().role, tunnels.get()) {
+                (Role::Server, _) => serve_server(connection, &store, &tunnels).await,
+                (Role::Node, Some(tunnels)) => tunnels.serve(connection).await,
                 (Role::Node, None) => connection.close("this server is still starting"),
             }
         });
@@ -72,7 +72,7 @@ pub(super) async fn accept(
 }
 
 /// Serves the streams of another server until its connection ends.
-async fn serve_server(connection: Connection, store: &Arc<RaftStore>, gateway: &OnceLock<Gateway>) {
+async fn serve_server(connection: Connection, store: &Arc<RaftStore>, tunnels: &OnceLock<TunnelServer>) {
     while let Ok((purpose, stream)) = connection.accept().await {
         match purpose {
             Purpose::Raft | Purpose::RaftSnapshot | Purpose::Forward => {
@@ -80,18 +80,18 @@ async fn serve_server(connection: Connection, store: &Arc<RaftStore>, gateway: &
                 sampan_util::spawn(async move { store.serve_stream(purpose, stream, &peer).await });
             }
             // The store itself refuses former members; they learn of their removal from the refusal.
-            Purpose::Relay => match gateway.get().cloned() {
-                Some(gateway) if gateway.refusal(connection.peer()).is_none() => {
-                    sampan_util::spawn(async move { gateway.serve_relay(stream).await });
+            Purpose::Relay => match tunnels.get().cloned() {
+                Some(tunnels) if tunnels.refusal(connection.peer()).is_none() => {
+                    sampan_util::spawn(async move { tunnels.serve_relay(stream).await });
                 }
                 _ => drop(stream),
             },
-            Purpose::Pod => match gateway.get().cloned() {
-                Some(gateway) if gateway.refusal(connection.peer()).is_none() => {
+            Purpose::Pod => match tunnels.get().cloned() {
+                Some(tunnels) if tunnels.refusal(connection.peer()).is_none() => {
                     // This side only opens streams; the accepting side limits their number.
                     connection.carry_many();
                     let connection = connection.clone();
-                    sampan_util::spawn(async move { gateway.serve_pod(stream, connection).await });
+                    sampan_util::spawn(async move { tunnels.serve_pod(stream, connection).await });
                 }
                 _ => drop(stream),
             },

@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sampan_gateway::Gateway;
 use sampan_join::{Enrollment, JoinToken, Joined, KeyId, MachineKey, enroll, join_members, prepare_server};
 use sampan_pki::{MachineRole, Pki};
 use sampan_raft::{Member, NoPeers, Peers, QuicPeers, RaftConfig, RaftStore, Start, Timing};
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
+use sampan_tunnel::TunnelServer;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +57,7 @@ pub(super) struct Machines {
     /// The machine's certificates; taken by the task that renews them.
     pub(super) joined: Mutex<Option<Joined>>,
     /// Serves nodes' connections, once the API is ready.
-    pub(super) gateway: Arc<OnceLock<Gateway>>,
+    pub(super) tunnels: Arc<OnceLock<TunnelServer>>,
     /// Connections are accepted as soon as the store is open: otherwise a group of
     /// which all members start at the same time could never elect a leader.
     accepting: CancellationToken,
@@ -66,7 +66,7 @@ pub(super) struct Machines {
 impl Machines {
     fn accept(&self, store: &Arc<RaftStore>) {
         let (endpoint, store) = (self.endpoint.clone(), Arc::clone(store));
-        sampan_util::spawn(peers::accept(endpoint, store, Arc::clone(&self.gateway), self.accepting.clone()));
+        sampan_util::spawn(peers::accept(endpoint, store, Arc::clone(&self.tunnels), self.accepting.clone()));
     }
 }
 
@@ -347,7 +347,7 @@ impl Opening<'_> {
             addresses: names::for_machines(self.settings, self.port),
             sealing_keys,
             joined: Mutex::new(Some(joined)),
-            gateway: Arc::default(),
+            tunnels: Arc::default(),
             accepting: CancellationToken::new(),
         })
     }

@@ -14,7 +14,7 @@ pub(crate) use project::{FILE, Module};
 use self::project::Project;
 use self::stamps::Stamps;
 use crate::error::CommandError;
-use crate::manifests::{self, Manifest};
+use sampan_manifests::{self as manifests, Manifest, Mistake};
 
 /// How often the files are checked for changes.
 const LOOK: Duration = Duration::from_millis(500);
@@ -77,10 +77,10 @@ impl Sources {
             self.paths.iter().zip(&projects).flat_map(|(path, project)| places(path, project.as_ref()));
         let mut loaded = manifests::load(&places.collect::<Vec<_>>());
         if !loaded.mistakes.is_empty() {
-            return Err(manifests::report(&loaded.mistakes));
+            return Err(report(&loaded.mistakes));
         }
         for file in &loaded.others {
-            crate::commands::print(&format!(
+            crate::output::print(&format!(
                 "{} is skipped: it contains no Kubernetes object\n",
                 file.display()
             ));
@@ -151,6 +151,16 @@ fn name_images(value: &mut Value, modules: &[Module]) {
         Value::Array(items) => items.iter_mut().for_each(|item| name_images(item, modules)),
         _ => {}
     }
+}
+
+/// An error with all mistakes, a line each.
+#[allow(clippy::print_stderr, reason = "the command line's own voice")]
+pub(crate) fn report(mistakes: &[Mistake]) -> CommandError {
+    mistakes.iter().for_each(|mistake| eprintln!("{mistake}"));
+    CommandError::new(match mistakes.len() {
+        1 => "there is an error in the manifests".to_owned(),
+        count => format!("there are {count} errors in the manifests"),
+    })
 }
 
 #[cfg(test)]

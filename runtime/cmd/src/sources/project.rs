@@ -71,7 +71,7 @@ impl Project {
         }
         let wrong = || file.display().to_string();
         let text = text::read(&file).doing(wrong)?;
-        let read = serde_saphyr::from_str::<Self>(&crate::manifests::without_empty_documents(&text));
+        let read = serde_saphyr::from_str::<Self>(&sampan_manifests::without_empty_documents(&text));
         // Only the first line: the others quote the text around the error.
         let read = read.map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned());
         let mut project = read.doing(wrong)?;
@@ -91,7 +91,7 @@ impl Project {
 impl Image {
     fn build(&self, folder: &Path) -> Result<Module, CommandError> {
         if let Some(command) = &self.build {
-            crate::commands::print(&format!("{}: {command}\n", self.name));
+            crate::output::print(&format!("{}: {command}\n", self.name));
             let failed = || format!("image {}: '{command}' failed", self.name);
             let status = Command::new("sh")
                 .args(["-c", command])

@@ -35,8 +35,10 @@ async fn an_agent_takes_files_as_they_are_saved_and_names_the_flag_for_a_port_in
     let url = format!("https://{}.invalid:6443", "x".repeat(64));
     let mut lost = Machine::agent("b", &["--server", &url, "--token-file", &token]);
     lost.spawn();
-    until("the cause", &lost, || async { lost.errors().contains("failed to resolve the host name").then_some(()) })
-        .await;
+    until("the cause", &lost, || async {
+        lost.errors().contains("failed to resolve the host name").then_some(())
+    })
+    .await;
 }
 
 #[test]

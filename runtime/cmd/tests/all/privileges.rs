@@ -5,9 +5,12 @@ use std::ffi::CStr;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::ptr::null;
 
-use rustix::thread::{CapabilitySet, capabilities, remove_capability_from_bounding_set, set_capabilities};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind_recursive, mount_change, mount_remount};
+use rustix::thread::{
+    CapabilitySet, UnshareFlags, capabilities, remove_capability_from_bounding_set, set_capabilities,
+    unshare_unsafe,
+};
 
 /// See the module's description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,21 +61,11 @@ impl Privileges {
 }
 
 /// Moves the calling thread into a mount namespace in which a directory is read-only.
-#[allow(unsafe_code, reason = "the standard library has no namespaces and mounts")]
+#[allow(unsafe_code, reason = "`unshare` could also give the thread a table of descriptors of its own")]
 fn mount_read_only(directory: &CStr) -> io::Result<()> {
-    let check = |result| if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
-    let (root, directory) = (c"/".as_ptr(), directory.as_ptr());
-    // SAFETY: all pointers are null or point to C strings, and the thread keeps its file descriptors.
-    unsafe {
-        check(libc::unshare(libc::CLONE_NEWNS))?;
-        check(libc::mount(null(), root, null(), libc::MS_REC | libc::MS_SLAVE, null()))?;
-        check(libc::mount(directory, directory, null(), libc::MS_BIND | libc::MS_REC, null()))?;
-        check(libc::mount(
-            null(),
-            directory,
-            null(),
-            libc::MS_BIND | libc::MS_REMOUNT | libc::MS_RDONLY,
-            null(),
-        ))
-    }
+    // SAFETY: the thread keeps its file descriptors.
+    unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
+    mount_change(c"/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
+    mount_bind_recursive(directory, directory)?;
+    Ok(mount_remount(directory, MountFlags::BIND | MountFlags::RDONLY, c"")?)
 }

@@ -7,8 +7,7 @@ use std::process::Command;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::{Api, ListParams, LogParams, Patch, PatchParams};
-use rustix::fs::{Mode, OFlags};
-use rustix::ioctl::{Getter, Setter, ioctl, opcode};
+use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 use serde_json::json;
 
 use crate::cluster::{Cluster, is_ready, restarts_of, sampan};
@@ -44,16 +43,11 @@ async fn a_pod_follows_its_config_map_and_decides_whether_it_is_ready() {
 }
 
 /// A new pseudo-terminal: the far end of the line, and the port's path.
-#[allow(unsafe_code, reason = "the requests for pseudo-terminals")]
 fn serial_line() -> (File, String) {
-    let far = rustix::fs::open("/dev/ptmx", OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())
-        .unwrap();
-    // SAFETY: TIOCSPTLCK reads an integer, and TIOCGPTN writes one.
-    let number = unsafe {
-        ioctl(&far, Setter::<{ opcode::write::<i32>(b'T', 0x31) }, i32>::new(0)).unwrap();
-        ioctl(&far, Getter::<{ opcode::read::<u32>(b'T', 0x30) }, u32>::new()).unwrap()
-    };
-    (far.into(), format!("/dev/pts/{number}"))
+    let far = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    unlockpt(&far).unwrap();
+    let port = ptsname(&far, Vec::new()).unwrap().into_string().unwrap();
+    (far.into(), port)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

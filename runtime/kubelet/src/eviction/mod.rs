@@ -6,11 +6,9 @@
 //! [`manager`] acts.
 
 pub(crate) mod manager;
-mod pressures;
 mod rank;
 mod state;
 pub(crate) mod storage;
 pub mod thresholds;
 
-pub use pressures::Pressures;
 pub use thresholds::Eviction;

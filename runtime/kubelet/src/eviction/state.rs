@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::Pressures;
 use super::thresholds::{Eviction, Signal, Threshold};
 use crate::node::machine::{Disk, Memory};
+use crate::pod::pressures::Pressures;
 
 /// A measurement of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::NodeCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::eviction::Pressures;
+use crate::pod::pressures::Pressures;
 
 /// The measurements.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

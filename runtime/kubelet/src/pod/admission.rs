@@ -11,7 +11,7 @@ use super::resize::Refusal;
 use super::resources::{self, Amounts};
 use super::spec;
 use super::state::Verdict;
-use crate::eviction::Pressures;
+use crate::pod::pressures::Pressures;
 
 /// The node's state, as far as admission needs it.
 #[derive(Clone, Debug, Default)]

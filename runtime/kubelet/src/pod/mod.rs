@@ -12,6 +12,7 @@ pub mod health;
 pub mod ledger;
 pub mod phase;
 pub mod plan;
+pub mod pressures;
 pub mod resize;
 pub mod resources;
 pub mod restart;

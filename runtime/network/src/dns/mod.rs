@@ -17,7 +17,7 @@ mod upstream;
 pub mod zone;
 
 #[cfg(test)]
-pub(crate) mod testing;
+mod testing;
 
 pub use custom::Custom;
 pub use machine::Machine;

@@ -12,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::server::Sockets;
 use super::zone::{Objects, Zone};
-use super::{Custom, Machine, Resolver};
 use crate::service::{CachedService, CachedSlice};
 
 pub(super) fn name(text: &str) -> Name {
@@ -31,16 +30,6 @@ pub(super) fn soa(owner: &str, ttl: u32, minimum: u32) -> Record {
 pub(super) fn zone() -> Zone {
     let ranges = ["10.42.0.0/16", "10.43.0.0/16"].map(|range| range.parse().unwrap());
     Zone::new("cluster.local", Some("10.43.0.10".parse().unwrap()), ranges.to_vec(), 7).unwrap()
-}
-
-/// A resolver that has these hosts and sends no queries to other resolvers.
-pub(crate) fn knowing(hosts: &str) -> Arc<Resolver> {
-    let nowhere = std::path::Path::new("/nonexistent");
-    let machine = Arc::new(Machine::new(nowhere, nowhere));
-    let resolver = Resolver::new(zone(), None, Arc::new(Fixed::default()), machine);
-    let entry = ("names.override".to_owned(), format!("hosts {{\n{hosts}\n}}"));
-    resolver.customise(Custom::parse(&std::collections::BTreeMap::from([entry])));
-    Arc::new(resolver)
 }
 
 /// Services and slices that do not change.

@@ -131,7 +131,7 @@ impl Half {
 
 /// Copies in both directions until both sides have ended. When one side ends its stream, the end is passed on to the
 /// other side, which may continue to send.
-pub(crate) async fn both_ways<A, B>(a: &mut A, b: &mut B) -> io::Result<()>
+pub async fn both_ways<A, B>(a: &mut A, b: &mut B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin + ?Sized,
     B: AsyncRead + AsyncWrite + Unpin + ?Sized,

@@ -11,7 +11,7 @@ use crate::ProxyConfig;
 use crate::service::{At, Front, PortName, Protocol};
 
 /// Without the permission for ports below 1024, the port plus this number is opened instead (as in k3s).
-pub(crate) const UNPRIVILEGED: u16 = 10_000;
+pub const UNPRIVILEGED: u16 = 10_000;
 
 /// The sockets of each front, by address.
 #[derive(Default)]

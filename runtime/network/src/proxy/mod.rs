@@ -42,23 +42,24 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use crate::dns::Resolver;
-use crate::ingress::PortRef;
 use crate::overlay::Routed;
 use crate::remote::{BoxedStream, RemotePods};
+use crate::service::PortRef;
 use crate::service::{
     At, CachedService, CachedSlice, Changes, Endpoint, Front, Place, PortName, Protocol, ServicePort,
     ServiceTable, Via,
 };
 use crate::threads::Threads;
 use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
-pub(crate) use copy::both_ways;
+pub use copy::both_ways;
 use fronts::Fronts;
-pub(crate) use fronts::UNPRIVILEGED;
+pub use fronts::UNPRIVILEGED;
 use offload::Offload;
 pub use offload::ProxyMode;
 use relays::Relays;
 use sockets::Sockets;
-pub(crate) use sockets::{listen, reset_on_close};
+pub use sockets::listen;
+pub(crate) use sockets::reset_on_close;
 use tcp::Dialled;
 use udp::Flows;
 use waiting::Asked;
@@ -281,12 +282,12 @@ impl Proxy {
     }
 
     /// The threads that forward connections.
-    pub(crate) fn threads(&self) -> &Threads {
+    pub fn threads(&self) -> &Threads {
         &self.0.threads
     }
 
     /// The handler in this process that serves an endpoint.
-    pub(crate) fn handler(&self, endpoint: &Endpoint) -> Option<LocalHandler> {
+    pub fn handler(&self, endpoint: &Endpoint) -> Option<LocalHandler> {
         self.0.is_own_pod(endpoint).then(|| self.0.config.local_pods.handler(endpoint.address))?
     }
 

@@ -26,12 +26,12 @@ impl Inner {
 
 impl Proxy {
     /// Takes the descriptors for a request of the ingress to a service.
-    pub(crate) fn take_connection(&self, service: &PortName) -> Option<Lease> {
+    pub fn take_connection(&self, service: &PortName) -> Option<Lease> {
         self.0.take_descriptors(service, PER_CONNECTION)
     }
 
     /// A new share of the node's descriptors.
-    pub(crate) fn new_share(&self) -> Share {
+    pub fn new_share(&self) -> Share {
         self.0.config.descriptors.share()
     }
 }

@@ -108,7 +108,7 @@ const KEEP_ALIVE: Duration = Duration::from_mins(1);
 const UNREAD_MS: u32 = 120_000;
 
 /// Opens a non-blocking socket for connections.
-pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket(address, SocketType::STREAM)?;
     // Connections of an earlier listener may still exist.
     sockopt::set_socket_reuseaddr(&socket, true)?;

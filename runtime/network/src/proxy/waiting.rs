@@ -15,7 +15,7 @@ use sampan_resources::Lease;
 
 use super::sockets::reset_on_close;
 use super::{Inner, Proxy};
-use crate::ingress::PortRef;
+use crate::service::PortRef;
 use crate::service::{Front, PortName, ServicePort, ServiceTable};
 
 /// The longest time that a client waits.

@@ -136,3 +136,12 @@ impl fmt::Display for PortName {
         if self.port.is_empty() { Ok(()) } else { write!(f, ":{}", self.port) }
     }
 }
+
+/// A service's port, as an ingress names it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum PortRef {
+    /// By its number.
+    Number(u16),
+    /// By its name.
+    Name(String),
+}

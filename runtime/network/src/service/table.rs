@@ -9,7 +9,7 @@ use sampan_client::ObjectKey;
 
 use super::build::{Known, Port};
 use super::{CachedService, CachedSlice, Front, PortName, Protocol, ServicePort};
-use crate::ingress::PortRef;
+use crate::service::PortRef;
 
 /// The effects of a change.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -20,62 +20,15 @@ use tokio::sync::Semaphore;
 
 use super::child::Mode;
 use super::entries::{Entries, engine_name};
-use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor};
+use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor, ModuleBytes, ModuleSource};
 use crate::engine::{EngineClass, Engines};
-use crate::together::{Joined, Stage, Together};
+use sampan_images::single_flight::{Joined, SingleFlight, Stage};
 
 /// From this size on a module is compiled alone: the compiler takes some thirty times as much memory.
 const LARGE: u64 = 4 << 20;
 
 /// One module is compiled at a time for each so many bytes of the machine's memory.
 const MEMORY_PER_COMPILER: u64 = 512 << 20;
-
-/// Where a module's bytes are.
-#[derive(Clone, Debug)]
-pub enum ModuleBytes {
-    /// In this program, as a Zstandard frame that states their number.
-    Embedded(&'static [u8]),
-    /// In a file that does not change.
-    File(PathBuf),
-    /// In memory.
-    Memory(Bytes),
-}
-
-impl ModuleBytes {
-    /// The bytes.
-    ///
-    /// # Errors
-    /// Those of the file system.
-    pub fn read(&self) -> io::Result<Vec<u8>> {
-        match self {
-            Self::Embedded(bytes) => zstd::decode_all(*bytes),
-            Self::File(path) => std::fs::read(path),
-            Self::Memory(bytes) => Ok(bytes.to_vec()),
-        }
-    }
-
-    /// Their number; zero if the file cannot be read.
-    pub(crate) fn len(&self) -> u64 {
-        match self {
-            Self::Embedded(bytes) => {
-                zstd::zstd_safe::get_frame_content_size(bytes).ok().flatten().unwrap_or(0)
-            }
-            Self::File(path) => std::fs::metadata(path).map_or(0, |found| found.len()),
-            Self::Memory(bytes) => bytes.len() as u64,
-        }
-    }
-}
-
-/// A module that can be compiled.
-#[derive(Clone, Debug)]
-pub struct ModuleSource {
-    /// The digest of its bytes.
-    pub digest: Digest,
-    /// How it is run.
-    pub flavor: Flavor,
-    /// Its bytes.
-    pub bytes: ModuleBytes,
-}
 
 type Outcome = Result<ArtifactKind, ArtifactError>;
 
@@ -123,7 +76,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct ArtifactCache {
     inner: Arc<Inner>,
-    underway: Arc<Together<Digest, Outcome>>,
+    underway: Arc<SingleFlight<Digest, Outcome>>,
 }
 
 impl ArtifactCache {
@@ -265,7 +218,7 @@ impl Inner {
             let engine = if job == Job::Baseline {
                 inner.engines.baseline().ok_or(io::ErrorKind::Unsupported)?
             } else {
-                inner.engines.get(flavor.engine_class())
+                inner.engines.get(EngineClass::from(flavor))
             };
             let loaded = verified.load(engine, flavor).or_else(|error| match flavor {
 // The compiler may have found asynchronous functions in it.

@@ -16,7 +16,7 @@ use super::child::Mode;
 use super::{ArtifactError, Digest, ModuleBytes, ModuleSource};
 use super::{child, count, footprint};
 use crate::engine::Tier;
-use crate::together::Stage;
+use sampan_images::single_flight::Stage;
 
 /// The time limit for one module.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(15 * 60);

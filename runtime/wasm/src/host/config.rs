@@ -5,28 +5,21 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 
-use wasmtime::component::{ComponentType, Lower};
+use sampan_images::{SPIN_TEMPLATE, SPIN_VARIABLE};
+use wasmtime::Result;
+use wasmtime::component::{Accessor, HasSelf};
 
-use super::{Instance, blocking, function};
+use super::bindings::compat::fermyon::spin::variables::{self as spin_v2, Error as SpinError};
+use super::bindings::compat::spin::variables::variables as spin_v3;
+use super::bindings::sdk::wasi::config::store::{self, Error};
+use super::blocking;
 use crate::container::Container;
 use crate::fs::inside;
+use crate::guest::Guest;
 use crate::launch::Launch;
 
-/// The prefix of the environment variables that set the variables of a Spin application, as in Spin.
-pub(crate) const SPIN_VARIABLE: &str = "SPIN_VARIABLE_";
-/// The prefix of the environment variables with the templates of a Spin component's variables.
-pub(crate) const SPIN_TEMPLATE: &str = "SPIN_TEMPLATE_";
 /// The most bytes that a call returns.
 const MAX_BYTES: usize = 4 << 20;
-
-#[derive(ComponentType, Lower)]
-#[component(variant)]
-enum Error {
-    #[component(name = "upstream")]
-    Upstream(String),
-    #[component(name = "io")]
-    Io(String),
-}
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
@@ -36,20 +29,6 @@ impl From<io::Error> for Error {
             Self::Upstream(error.to_string())
         }
     }
-}
-
-#[derive(ComponentType, Lower)]
-#[component(variant)]
-#[allow(dead_code, reason = "the interface has these cases")]
-enum SpinError {
-    #[component(name = "invalid-name")]
-    InvalidName(String),
-    #[component(name = "undefined")]
-    Undefined(String),
-    #[component(name = "provider")]
-    Provider(String),
-    #[component(name = "other")]
-    Other(String),
 }
 
 /// The sources of a container's configuration. Blocking.
@@ -145,23 +124,28 @@ async fn variable(container: &Container, name: String) -> Result<String, SpinErr
     value.ok_or(SpinError::Undefined(name))
 }
 
-pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    function!(instance, "get", |guest, key: String| get(guest.container(), key).await.map_err(Error::from))?;
-    function!(instance, "get-all", |guest| {
-        let launch = guest.container().launched()?.clone();
-        blocking(move || Sources::of(&launch)?.all()).await.map_err(Error::from)
-    })
+impl store::Host for Guest {
+    async fn get(&mut self, key: String) -> Result<Result<Option<String>, Error>> {
+        Ok(get(self.container(), key).await.map_err(Error::from))
+    }
+
+    async fn get_all(&mut self) -> Result<Result<Vec<(String, String)>, Error>> {
+        let launch = self.container().launched()?.clone();
+        Ok(blocking(move || Sources::of(&launch)?.all()).await.map_err(Error::from))
+    }
 }
 
-pub(super) fn define_spin_v2(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    function!(instance, "get", |guest, name: String| variable(guest.container(), name).await)
+impl spin_v2::Host for Guest {
+    async fn get(&mut self, name: String) -> Result<Result<String, SpinError>> {
+        Ok(variable(self.container(), name).await)
+    }
 }
 
-pub(super) fn define_spin_v3(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    instance.func_wrap_concurrent("get", |accessor, (name,): (String,)| {
-        Box::pin(async move {
-            let container = accessor.with(|mut access| access.get().container().clone());
-            Ok((variable(&container, name).await,))
-        })
-    })
+impl spin_v3::Host for Guest {}
+
+impl spin_v3::HostWithStore<Guest> for HasSelf<Guest> {
+    async fn get(host: &Accessor<Guest, Self>, name: String) -> Result<Result<String, SpinError>> {
+        let container = host.with(|mut access| access.get().container().clone());
+        Ok(variable(&container, name).await)
+    }
 }

@@ -8,10 +8,13 @@ use sampan_cri::ContainerEvent;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use wasmtime_wasi::p2::{Pollable, subscribe};
+use wasmtime::Result;
+use wasmtime::component::{Accessor, HasSelf, Resource};
+use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
 
-use super::Instance;
+use super::bindings::sdk::sampan::lifecycle::{readiness, shutdown};
 use crate::container::Container;
+use crate::guest::Guest;
 
 /// The least time between two reports of a container's readiness: each may cause a write to the API.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -77,37 +80,41 @@ impl Pollable for Requested {
     }
 }
 
-pub(super) fn define_shutdown(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    instance.func_wrap("requested", |store, (): ()| Ok((store.data().container().stop.is_cancelled(),)))?;
-    instance.func_wrap("grace-left", |store, (): ()| {
-        let host = store.data().container().host.as_ref();
+impl shutdown::Host for Guest {
+    async fn requested(&mut self) -> Result<bool> {
+        Ok(self.container().stop.is_cancelled())
+    }
+
+    async fn grace_left(&mut self) -> Result<Option<u64>> {
+        let host = self.container().host.as_ref();
         let left = host.and_then(|host| host.lifecycle.state.lock().killed_at).map(|at| at - Instant::now());
-        Ok((left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),))
-    })?;
-    instance.func_wrap("subscribe", |mut store, (): ()| {
-        let requested = Requested(store.data().container().stop.clone());
-        let table = store.data_mut().table();
-        let resource = table.push(requested)?;
-        Ok((subscribe(table, resource)?,))
-    })?;
-    instance.func_wrap_concurrent("wait", |accessor, (): ()| {
-        Box::pin(async move {
-            let stop = accessor.with(|mut access| access.get().container().stop.clone());
-            stop.cancelled().await;
-            Ok(())
-        })
-    })
+        Ok(left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)))
+    }
+
+    async fn subscribe(&mut self) -> Result<Resource<DynPollable>> {
+        let requested = Requested(self.container().stop.clone());
+        let resource = self.table().push(requested)?;
+        subscribe(self.table(), resource)
+    }
 }
 
-pub(super) fn define_readiness(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    instance.func_wrap("set-ready", |store, (ready,): (bool,)| {
-        let container = store.data().container();
+impl shutdown::HostWithStore<Guest> for HasSelf<Guest> {
+    async fn wait(host: &Accessor<Guest, Self>) -> Result<()> {
+        let stop = host.with(|mut access| access.get().container().stop.clone());
+        stop.cancelled().await;
+        Ok(())
+    }
+}
+
+impl readiness::Host for Guest {
+    async fn set_ready(&mut self, ready: bool) -> Result<()> {
+        let container = self.container();
         let Some(host) = &container.host else {
             wasmtime::bail!("the container's own program does not import sampan:lifecycle/readiness");
         };
         host.lifecycle.declare(ready, container);
         Ok(())
-    })
+    }
 }
 
 #[cfg(test)]

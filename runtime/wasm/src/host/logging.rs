@@ -3,36 +3,18 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use wasmtime::component::{ComponentType, Lift};
 use wasmtime_wasi::cli::WasiCliView as _;
 use wasmtime_wasi::p2::bindings::cli::stderr::Host as _;
 
-use super::{Instance, config};
+use super::bindings::sdk::wasi::logging::logging::{self, Level};
+use super::config;
 use crate::container::Container;
+use crate::guest::Guest;
 
 /// The names of the levels, in their order.
 const NAMES: [&str; 7] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "CRITICAL", "OFF"];
 /// How long `LOG_LEVEL` is cached.
 const MAX_AGE: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, ComponentType, Lift)]
-#[component(enum)]
-#[repr(u8)]
-#[allow(dead_code, reason = "guests construct them")]
-enum Level {
-    #[component(name = "trace")]
-    Trace,
-    #[component(name = "debug")]
-    Debug,
-    #[component(name = "info")]
-    Info,
-    #[component(name = "warn")]
-    Warn,
-    #[component(name = "error")]
-    Error,
-    #[component(name = "critical")]
-    Critical,
-}
 
 /// The lowest level that a container writes, and when that was read.
 #[derive(Default)]
@@ -57,20 +39,17 @@ async fn threshold(container: &Container) -> usize {
     level
 }
 
-pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    instance.func_wrap_async("log", |mut store, (level, context, message): (Level, String, String)| {
-        Box::new(async move {
-            let guest = store.data_mut();
-            if (level as usize) < threshold(guest.container()).await {
-                return Ok(());
-            }
-            let name = NAMES.get(level as usize).copied().unwrap_or_default();
-            let colon = if context.is_empty() { "" } else { ": " };
-            let line = format!("{name} {context}{colon}{}\n", message.trim_end());
-            let stderr = guest.cli().get_stderr()?;
-            // The interface cannot report that the stream is closed.
-            let _ = guest.table().delete(stderr)?.blocking_write_and_flush(line.into()).await;
-            Ok(())
-        })
-    })
+impl logging::Host for Guest {
+    async fn log(&mut self, level: Level, context: String, message: String) -> wasmtime::Result<()> {
+        if (level as usize) < threshold(self.container()).await {
+            return Ok(());
+        }
+        let name = NAMES.get(level as usize).copied().unwrap_or_default();
+        let colon = if context.is_empty() { "" } else { ": " };
+        let line = format!("{name} {context}{colon}{}\n", message.trim_end());
+        let stderr = self.cli().get_stderr()?;
+        // The interface cannot report that the stream is closed.
+        let _ = self.table().delete(stderr)?.blocking_write_and_flush(line.into()).await;
+        Ok(())
+    }
 }

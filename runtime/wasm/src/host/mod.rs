@@ -2,6 +2,7 @@
 //!
 //! An interface is defined when an image that imports it is linked, so that other images do not pay for it.
 
+pub(crate) mod bindings;
 mod config;
 mod device;
 mod lifecycle;
@@ -16,9 +17,10 @@ use std::io;
 use sampan_cri::ContainerEvent;
 use tokio::sync::{broadcast, oneshot};
 use wasmtime::component::types::ComponentItem;
-use wasmtime::component::{Component, InstancePre, Linker, LinkerInstance, Resource, ResourceType};
+use wasmtime::component::{Component, HasSelf, InstancePre, Linker, LinkerInstance, Resource, ResourceType};
 
-pub(crate) use self::config::{SPIN_TEMPLATE, SPIN_VARIABLE};
+use self::bindings::compat::{self, fermyon, spin};
+use self::bindings::sdk::{sampan, wasi};
 use crate::account::heap::Owner;
 use crate::guest::Guest;
 use crate::program::{Program, Run};
@@ -29,34 +31,50 @@ type Define = fn(&mut Instance<'_>) -> wasmtime::Result<()>;
 const SHUTDOWN: &str = "sampan:lifecycle/shutdown@0.1.0";
 const READINESS: &str = "sampan:lifecycle/readiness@0.1.0";
 
+/// The function that defines a generated interface.
+macro_rules! define {
+    ($($interface:ident)::+ $(, $options:expr)?) => {
+        |instance| $($interface)::+::add_to_linker_instance::<_, HasSelf<Guest>>(instance, $($options,)? |guest| guest)
+    };
+}
+
 /// The interfaces by their import names. Versions of drafts match only exactly.
 const INTERFACES: &[(&str, Define)] = &[
-    ("fermyon:spin/key-value@2.0.0", store::spin::define_v2),
-    ("fermyon:spin/variables@2.0.0", config::define_spin_v2),
-    ("sampan:device/gpio@0.1.0", device::gpio::define),
-    ("sampan:device/grants@0.1.0", device::define_grants),
-    ("sampan:device/i2c-bus@0.1.0", device::i2c::define_open),
-    ("sampan:device/serial@0.1.0", device::serial::define),
-    (READINESS, lifecycle::define_readiness),
-    (SHUTDOWN, lifecycle::define_shutdown),
-    ("sampan:tls/client@0.1.0", tls::define),
-    ("sampan:toolbox/container", toolbox::define),
-    ("spin:key-value/key-value@3.0.0", store::spin::define_v3),
-    ("spin:variables/variables@3.0.0", config::define_spin_v3),
-    ("wasi:config/runtime@0.2.0-draft", config::define),
-    ("wasi:config/store@0.2.0-draft", config::define),
-    ("wasi:config/store@0.2.0-draft-2024-09-27", config::define),
-    ("wasi:config/store@0.2.0-rc.1", config::define),
-    ("wasi:i2c/i2c@0.2.0-draft", device::i2c::define),
-    ("wasi:keyvalue/atomics@0.2.0-draft", store::wasi::define_atomics_v1),
-    ("wasi:keyvalue/atomics@0.2.0-draft2", store::wasi::define_atomics_v2),
-    ("wasi:keyvalue/batch@0.2.0-draft", store::wasi::define_batch_v1),
-    ("wasi:keyvalue/batch@0.2.0-draft2", store::wasi::define_batch_v2),
-    ("wasi:keyvalue/store@0.2.0-draft", store::wasi::define_store_v1),
-    ("wasi:keyvalue/store@0.2.0-draft2", store::wasi::define_store_v2),
-    ("wasi:logging/logging", logging::define),
-    ("wasi:logging/logging@0.1.0-draft", logging::define),
+    ("fermyon:spin/key-value@2.0.0", define!(fermyon::spin::key_value)),
+    ("fermyon:spin/variables@2.0.0", define!(fermyon::spin::variables)),
+    ("sampan:device/gpio@0.1.0", define!(sampan::device::gpio)),
+    ("sampan:device/grants@0.1.0", define!(sampan::device::grants)),
+    ("sampan:device/i2c-bus@0.1.0", define!(sampan::device::i2c_bus)),
+    ("sampan:device/serial@0.1.0", define!(sampan::device::serial)),
+    (READINESS, define!(sampan::lifecycle::readiness)),
+    (
+        SHUTDOWN,
+        define!(
+            sampan::lifecycle::shutdown,
+            sampan::lifecycle::shutdown::LinkOptions::default().wasip3(true)
+        ),
+    ),
+    ("sampan:tls/client@0.1.0", define!(sampan::tls::client)),
+    ("sampan:toolbox/container", define!(bindings::toolbox::sampan::toolbox::container)),
+    ("spin:key-value/key-value@3.0.0", define!(spin::key_value::key_value)),
+    ("spin:variables/variables@3.0.0", define!(spin::variables::variables)),
+    ("wasi:config/runtime@0.2.0-draft", CONFIG),
+    ("wasi:config/store@0.2.0-draft", CONFIG),
+    ("wasi:config/store@0.2.0-draft-2024-09-27", CONFIG),
+    ("wasi:config/store@0.2.0-rc.1", CONFIG),
+    ("wasi:i2c/i2c@0.2.0-draft", define!(wasi::i2c::i2c)),
+    ("wasi:keyvalue/atomics@0.2.0-draft", define!(compat::wasi::keyvalue::atomics)),
+    ("wasi:keyvalue/atomics@0.2.0-draft2", define!(wasi::keyvalue::atomics)),
+    ("wasi:keyvalue/batch@0.2.0-draft", define!(compat::wasi::keyvalue::batch)),
+    ("wasi:keyvalue/batch@0.2.0-draft2", define!(wasi::keyvalue::batch)),
+    ("wasi:keyvalue/store@0.2.0-draft", define!(compat::wasi::keyvalue::store)),
+    ("wasi:keyvalue/store@0.2.0-draft2", define!(wasi::keyvalue::store)),
+    ("wasi:logging/logging", LOGGING),
+    ("wasi:logging/logging@0.1.0-draft", LOGGING),
 ];
+/// These have the same functions in all their versions.
+const CONFIG: Define = define!(wasi::config::store);
+const LOGGING: Define = define!(wasi::logging::logging);
 
 /// Which of these interfaces a program imports.
 #[derive(Clone, Copy, Default)]
@@ -128,31 +146,15 @@ fn define_trap(
             instance.func_new_concurrent(name, move |_, _, _, _| Box::pin(std::future::ready(trap())))
         }
         ComponentItem::ComponentFunc(_) => instance.func_new(name, move |_, _, _, _| trap()),
-        ComponentItem::Resource(_) => define_resource::<()>(instance, name),
+        ComponentItem::Resource(_) => instance.resource(name, ResourceType::host::<()>(), |_, _| Ok(())),
         _ => Ok(()),
     }
 }
 
-/// Defines a resource whose values are in the guest's table.
-fn define_resource<T: 'static>(instance: &mut Instance<'_>, name: &str) -> wasmtime::Result<()> {
-    // A function pointer, so that wasmtime's generic code is compiled once for all resources.
-    let delete: fn(wasmtime::StoreContextMut<'_, Guest>, u32) -> wasmtime::Result<()> =
-        |mut store, index| Ok(store.data_mut().table().delete(Resource::<T>::new_own(index)).map(drop)?);
-    instance.resource(name, ResourceType::host::<T>(), delete)
+/// Removes a resource that the guest has dropped from its table.
+fn delete<T: 'static>(guest: &mut Guest, resource: Resource<T>) -> wasmtime::Result<()> {
+    Ok(guest.table().delete(resource).map(drop)?)
 }
-
-/// Defines a function for which the guest waits. The body is asynchronous, and `?` in it ends the guest.
-macro_rules! function {
-    ($instance:expr, $name:expr, |$guest:ident $(, $argument:ident: $type:ty)*| $body:expr) => {
-        $instance.func_wrap_async($name, |mut store, ($($argument,)*): ($($type,)*)| {
-            Box::new(async move {
-                let $guest = store.data_mut();
-                Ok(($body,))
-            })
-        })
-    };
-}
-use function;
 
 /// Puts a new resource into the guest's table; an error is passed on to the guest.
 fn give<T: Send + 'static, E>(

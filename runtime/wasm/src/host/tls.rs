@@ -4,10 +4,12 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 
 use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::rustls::pki_types::ServerName;
+use wasmtime::Result;
 use wasmtime::component::Resource;
 
-use super::{Instance, define_resource, give};
-use crate::tls::Settings;
+use super::bindings::sdk::sampan::tls::client::{self, Session, Settings};
+use super::{delete, give};
+use crate::guest::Guest;
 
 /// The most bytes that one call takes in each direction.
 const MAX_BYTES: usize = 64 << 10;
@@ -48,16 +50,27 @@ fn exchange(
     Ok((decrypted, outgoing, !tls.is_handshaking()))
 }
 
-pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    define_resource::<ClientConnection>(instance, "session")?;
-    instance.func_wrap("[static]session.open", |mut store, (server, settings): (String, Settings)| {
-        Ok((give(store.data_mut(), connection(server, &settings))?,))
-    })?;
-    instance.func_wrap(
-        "[method]session.exchange",
-        |mut store, (session, received, plain): (Resource<ClientConnection>, Vec<u8>, Vec<u8>)| {
-            let session = store.data_mut().table().get_mut(&session)?;
-            Ok((exchange(session, &received, &plain).map_err(|error| error.to_string()),))
-        },
-    )
+impl client::Host for Guest {}
+
+impl client::HostSession for Guest {
+    async fn open(
+        &mut self,
+        server: String,
+        settings: Settings,
+    ) -> Result<Result<Resource<Session>, String>> {
+        give(self, connection(server, &settings))
+    }
+
+    async fn exchange(
+        &mut self,
+        session: Resource<Session>,
+        received: Vec<u8>,
+        plain: Vec<u8>,
+    ) -> Result<Result<(Vec<u8>, Vec<u8>, bool), String>> {
+        Ok(exchange(self.table().get_mut(&session)?, &received, &plain).map_err(|error| error.to_string()))
+    }
+
+    async fn drop(&mut self, resource: Resource<Session>) -> Result<()> {
+        delete(self, resource)
+    }
 }

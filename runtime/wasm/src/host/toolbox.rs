@@ -3,45 +3,19 @@
 
 use std::io;
 
-use wasmtime::component::{ComponentType, Lower};
+use wasmtime::Result;
 
-use super::{Instance, blocking, function};
+use super::bindings::toolbox::sampan::toolbox::container::{self, Facts, Mount, Tls};
+use super::blocking;
 use crate::container::Container;
 use crate::exec::commands::MAIN;
 use crate::fs::Preopen;
+use crate::guest::Guest;
 use crate::outgoing::NextRequest;
 use crate::tls::Settings;
 
 /// The user of a container with `runAsNonRoot` and without `runAsUser`.
 const NOBODY: i64 = 65_534;
-
-#[derive(ComponentType, Lower)]
-#[component(record)]
-struct Facts {
-    user: i64,
-    group: i64,
-    groups: Vec<i64>,
-    addresses: Vec<String>,
-    uptime: u64,
-    #[component(name = "memory-limit")]
-    memory_limit: u64,
-    #[component(name = "memory-used")]
-    memory_used: u64,
-    programs: Vec<(u32, String)>,
-}
-
-#[derive(ComponentType, Lower)]
-#[component(record)]
-struct Mount {
-    path: String,
-    #[component(name = "read-only")]
-    read_only: bool,
-    #[component(name = "in-memory")]
-    in_memory: bool,
-    size: u64,
-    used: u64,
-    available: u64,
-}
 
 fn facts(container: &Container) -> io::Result<Facts> {
     let identity = &container.config.linux;
@@ -84,18 +58,35 @@ fn end(container: &Container, number: u32, signal: u8) -> bool {
     true
 }
 
-pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    instance.func_wrap("own-number", |store, (): ()| Ok((store.data().number,)))?;
-    instance.func_wrap("describe", |store, (): ()| Ok((facts(store.data().container())?,)))?;
-    instance.func_wrap("end", |store, (number, signal): (u32, u8)| {
-        Ok((end(store.data().container(), number, signal),))
-    })?;
-    instance.func_wrap("prepare-request", |mut store, (host, tls): (Option<String>, Option<Settings>)| {
-        let prepared = NextRequest::new(host, tls.as_ref());
-        Ok((prepared.map(|next| store.data_mut().outgoing.next = Some(next)),))
-    })?;
-    function!(instance, "mounts", |guest| {
-        let launch = guest.container().launched()?.clone();
-        blocking(move || Ok(launch.files.preopens.iter().filter_map(mount).collect::<Vec<_>>())).await?
-    })
+impl container::Host for Guest {
+    async fn own_number(&mut self) -> Result<u32> {
+        Ok(self.number)
+    }
+
+    async fn describe(&mut self) -> Result<Facts> {
+        Ok(facts(self.container())?)
+    }
+
+    async fn mounts(&mut self) -> Result<Vec<Mount>> {
+        let launch = self.container().launched()?.clone();
+        Ok(blocking(move || Ok(launch.files.preopens.iter().filter_map(mount).collect())).await?)
+    }
+
+    async fn end(&mut self, number: u32, signal: u8) -> Result<bool> {
+        Ok(end(self.container(), number, signal))
+    }
+
+    async fn prepare_request(
+        &mut self,
+        host: Option<String>,
+        tls: Option<Tls>,
+    ) -> Result<Result<(), String>> {
+        let tls = tls.map(|Tls { authorities, identity, alpn, insecure }| Settings {
+            authorities,
+            identity,
+            alpn,
+            insecure,
+        });
+        Ok(NextRequest::new(host, tls.as_ref()).map(|next| self.outgoing.next = Some(next)))
+    }
 }

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Inner;
-use crate::artifact::Digest;
 use crate::command;
 use crate::container::Container;
 use crate::exec::file::{self, Executable};
@@ -25,6 +24,7 @@ use crate::pipe::Pipe;
 use crate::program::{Program, Run};
 use crate::stdin::Stdin;
 use crate::toolbox;
+use sampan_images::Digest;
 
 /// How many bytes are copied at a time.
 const PIECE: usize = 32 << 10;
@@ -232,12 +232,12 @@ impl Inner {
     }
 
     async fn toolbox(&self) -> Result<Arc<Program>, String> {
-        if let Some(program) = self.programs.linked(toolbox::IMAGE) {
+        if let Some(program) = self.programs.linked(sampan_images::TOOLBOX) {
             self.recent.keep(&program);
             return Ok(program);
         }
-        let artifact = self.artifacts.named(toolbox::IMAGE).await?;
-        self.link(toolbox::IMAGE, &artifact)
+        let artifact = self.artifacts.named(sampan_images::TOOLBOX).await?;
+        self.link(sampan_images::TOOLBOX, &artifact)
     }
 
     fn link(&self, key: &str, artifact: &crate::artifact::Artifact) -> Result<Arc<Program>, String> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sampan_cri::{ContainerConfig, ContainerRuntime as _};
+use sampan_wasm::ImageStore;
 use sampan_wasm::engine::{Engines, Tier};
-use sampan_wasm::images::ImageStore;
 use sampan_wasm::{RuntimeConfig, WasmRuntime};
 
 use super::compile::{MEMORY, own_arguments, process};

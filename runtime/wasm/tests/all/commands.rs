@@ -1,7 +1,7 @@
 //! How commands start and end.
 
 use sampan_cri::{ContainerResources, ContainerRuntime as _, RuntimeError};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 
 use super::node::{Node, container};
 use super::text;

@@ -7,12 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use sampan_wasm::artifact::{
-    ArtifactCache, ArtifactError, Compiler, CompilerProcess, Digest, Flavor, ModuleBytes, ModuleSource,
-    compile_child, detect,
-};
+use sampan_images::Library;
+use sampan_images::{Digest, Flavor, ModuleBytes, ModuleSource, detect};
+use sampan_wasm::artifact::{ArtifactCache, ArtifactError, Compiler, CompilerProcess, compile_child};
 use sampan_wasm::engine::{Engines, Tier};
-use sampan_wasm::images::Library;
 
 use super::images::module;
 

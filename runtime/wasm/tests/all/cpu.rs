@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use sampan_cri::{ContainerId, ContainerResources, ContainerRuntime as _};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 
 use super::node::{Node, Pod, TEST_TIMEOUT, container};
 use super::text;

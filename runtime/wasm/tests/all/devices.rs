@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 use rustix::termios::{ControlModes, tcgetattr};
 use sampan_cri::Device;
 
@@ -18,16 +19,11 @@ fn grant(guest: &mut Guest, name: &str, host_path: PathBuf) {
 }
 
 /// A new pseudo-terminal: the far end of the line, and the port's path.
-#[allow(unsafe_code, reason = "the C library's functions for pseudo-terminals")]
 fn line() -> (File, PathBuf) {
-    let far = File::options().read(true).write(true).custom_flags(libc::O_NOCTTY).open("/dev/ptmx").unwrap();
-    let (descriptor, mut number) = (far.as_raw_fd(), 0_u32);
-    // SAFETY: the descriptor is open, and TIOCGPTN writes an unsigned integer.
-    assert_eq!(
-        unsafe { (libc::unlockpt(descriptor), libc::ioctl(descriptor, libc::TIOCGPTN, &mut number)) },
-        (0, 0)
-    );
-    (far, format!("/dev/pts/{number}").into())
+    let far = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    unlockpt(&far).unwrap();
+    let port = ptsname(&far, Vec::new()).unwrap().into_string().unwrap();
+    (far.into(), port.into())
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use sampan_cri::{ContainerConfig, ContainerRuntime as _, Mount, RuntimeError};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 
 use super::node::{Node, container};
 use super::text;

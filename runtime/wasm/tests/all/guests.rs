@@ -5,8 +5,9 @@ use std::fs;
 use sampan_cri::{
     ContainerConfig, ContainerPort, ContainerResources, ContainerRuntime as _, ImageService as _, Mount,
 };
-use sampan_wasm::artifact::{Compiler, Flavor, detect};
-use sampan_wasm::images::ImageStore;
+use sampan_images::{Flavor, detect};
+use sampan_wasm::ImageStore;
+use sampan_wasm::artifact::Compiler;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full};
 use sampan_cri::{ContainerConfig, ContainerPort, ContainerResources, ContainerRuntime as _, RuntimeError};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

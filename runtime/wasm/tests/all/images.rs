@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageService as _};
-use sampan_wasm::artifact::{Compiler, Digest, Flavor};
+use sampan_images::{Digest, Flavor};
+use sampan_images::{Held, Library, LibraryError};
+use sampan_wasm::ImageStore;
+use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
-use sampan_wasm::images::{Held, ImageStore, Library, LibraryError};
 use serde_json::{Value, json};
 
 use super::oci::{self, Layout, tar, with};

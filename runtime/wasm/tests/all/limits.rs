@@ -10,8 +10,8 @@ use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, ContainerRuntime as _, ContainerState, EventStream,
     MemoryVolumes, Mount, Streams,
 };
+use sampan_images::Flavor;
 use sampan_resources::{Memory, Pool};
-use sampan_wasm::artifact::Flavor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -1,8 +1,8 @@
 //! The logs of guests' output.
 
 use sampan_cri::ContainerRuntime as _;
+use sampan_images::Flavor;
 use sampan_wasm::Rotation;
-use sampan_wasm::artifact::Flavor;
 
 use super::node::{Node, container};
 use super::text;

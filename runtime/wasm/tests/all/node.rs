@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use sampan_cri::*;
-use sampan_wasm::artifact::{Artifact, ArtifactKind, Digest, Flavor, ImageConfig, detect, engine_class};
+use sampan_images::{Digest, Flavor, ImageConfig, detect};
+use sampan_wasm::artifact::{Artifact, ArtifactKind, engine_class};
 use sampan_wasm::engine::Engines;
 use sampan_wasm::{ArtifactSource, RuntimeConfig, WasmRuntime};
 use wasmtime::Module;

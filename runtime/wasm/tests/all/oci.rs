@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use sampan_wasm::artifact::Digest;
+use sampan_images::Digest;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sampan_cri::{ContainerRuntime as _, ContainerState};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 
 use super::node::{Node, container};
 use super::text;

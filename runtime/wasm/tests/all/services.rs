@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
 use sampan_cri::{DnsConfig, PodRef};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 use sampan_wasm::{PodConnectivity, ResolveError};
 
 use super::node::{Node, container};

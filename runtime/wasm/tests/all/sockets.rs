@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use sampan_cri::ContainerConfig;
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 
 use super::node::{Node, container};
 use super::text;

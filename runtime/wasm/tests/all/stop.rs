@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use sampan_cri::{ContainerRuntime as _, ContainerState};
-use sampan_wasm::artifact::Flavor;
+use sampan_images::Flavor;
 
 use super::node::{Node, TEST_TIMEOUT, container};
 use super::text;

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sampan_cri::ImageService as _;
+use sampan_images::{Library, Registries, Registry, VolumeLibrary};
+use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
-use sampan_wasm::images::{ImageStore, Library, Registries, Registry, VolumeLibrary};
 use serde_json::{Value, json};
 
 use super::images::module;

@@ -6,7 +6,7 @@ use sampan_api::meta::ObjectMeta;
 use serde_json::Value;
 
 use super::policy::{Level, Rules};
-use crate::validation::view::{flag, int, is_set, list, member, opt_text, part, text, texts};
+use sampan_kinds::validation::view::{flag, int, is_set, list, member, opt_text, part, text, texts};
 
 /// A pod or a pod's template.
 #[derive(Clone, Copy)]

@@ -14,9 +14,9 @@ use serde_json::Value;
 
 use super::{Operation, Plugin, Review};
 use crate::objects::ObjectReader;
-use crate::validation::view::{list, member, part, text, walk};
 use checks::{Violation, describe, violations};
 use policy::{Level, Policy, Rules};
+use sampan_kinds::validation::view::{list, member, part, text, walk};
 
 const PODS: &str = "core/pods";
 

@@ -1,6 +1,6 @@
 //! Evaluates the expressions of a policy for a write. No I/O: the caller passes the results of authorizer checks.
 
-use sampan_api::cel::{Budget, Fault, Rights, Val};
+use sampan_cel::{Budget, Fault, Rights, Val};
 use serde_json::Value;
 
 use super::policy::{Mutation, Terms, Validation};

@@ -24,9 +24,9 @@ use super::request::request;
 use super::{Review, matching};
 use crate::auth::Authorizer;
 use crate::objects::ObjectReader;
-use crate::validation::view::{list, member, part, text};
 use judge::{Judgement, Refusal};
 use policy::{Binding, Mutation, Policy};
+use sampan_kinds::validation::view::{list, member, part, text};
 
 pub(super) use params::ParamRights;
 

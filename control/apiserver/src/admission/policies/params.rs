@@ -14,7 +14,7 @@ use crate::admission::matching::has_labels;
 use crate::admission::{Plugin, Review};
 use crate::auth::{Attributes, Authorizer, Decision};
 use crate::objects::ObjectReader;
-use crate::validation::view::{member, opt_text, part, text};
+use sampan_kinds::validation::view::{member, opt_text, part, text};
 
 /// The parameter objects with which a policy is evaluated for a write in a namespace, once for each. If the binding
 /// has no `paramRef`, the policy is evaluated once, without parameters. The inner error says what is wrong with the

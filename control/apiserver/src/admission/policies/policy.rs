@@ -1,11 +1,11 @@
 //! Policies and bindings, parsed.
 
-use sampan_api::cel::{Budget, Fault, Program, Rights, Val};
 use sampan_api::meta::ObjectMeta;
+use sampan_cel::{Budget, Fault, Program, Rights, Val};
 use serde_json::Value;
 
 use crate::admission::expressions::{Conditions, Facts};
-use crate::validation::view::{list, member, opt_text, text, texts};
+use sampan_kinds::validation::view::{list, member, opt_text, text, texts};
 
 /// A `ValidatingAdmissionPolicy` or `MutatingAdmissionPolicy`.
 pub(super) struct Policy {

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use sampan_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::validation::view::{is_set, map, member, opt_text, part, text, texts};
+use sampan_kinds::validation::view::{is_set, map, member, opt_text, part, text, texts};
 
 /// A webhook's answer.
 #[derive(Debug, Default, PartialEq)]

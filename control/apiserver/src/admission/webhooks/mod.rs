@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use sampan_api::cel::Budget;
 use sampan_api::patch;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
+use sampan_cel::Budget;
 use serde_json::Value;
 
 use super::change::{Round, changed, shown};
@@ -23,9 +23,9 @@ use super::request::request;
 use super::{Review, matching};
 use crate::auth::Authorizer;
 use crate::objects::ObjectReader;
-use crate::validation::view::{int, list, text};
 use crate::webhook::WebhookClient;
 use exchange::Answer;
+use sampan_kinds::validation::view::{int, list, text};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 const MUTATING: &str = "admissionregistration.k8s.io/mutatingwebhookconfigurations";

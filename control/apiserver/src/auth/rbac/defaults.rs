@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::add_ons;
 use super::policy::{Rule, beyond};
-use crate::validation::view::{list, map, member, set, walk};
+use sampan_kinds::validation::view::{list, map, member, set, walk};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 /// The annotation that, if `false`, keeps a default role or binding as an administrator has changed it.

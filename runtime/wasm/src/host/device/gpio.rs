@@ -6,10 +6,13 @@ use std::sync::Arc;
 
 use sampan_resources::Lease;
 use tokio::io::unix::AsyncFd;
-use wasmtime::component::{ComponentType, Lift, Lower, Resource};
+use wasmtime::Result;
+use wasmtime::component::Resource;
 
 use super::{kernel, message, open, read, register};
-use crate::host::{Instance, blocking, define_resource, function, give};
+use crate::guest::Guest;
+use crate::host::bindings::sdk::sampan::device::gpio::{self, Bias, Edge, Mode, Settings};
+use crate::host::{blocking, delete, give};
 
 // `GPIO_V2_LINE_FLAG_*`.
 const ACTIVE_LOW: u64 = 1 << 1;
@@ -24,57 +27,8 @@ const BIAS_DISABLED: u64 = 1 << 10;
 const EVENT_BYTES: usize = 48;
 const RISING_EDGE: u32 = 1;
 
-#[derive(Clone, Copy, PartialEq, ComponentType, Lift)]
-#[component(enum)]
-#[repr(u8)]
-#[allow(dead_code, reason = "guests construct them")]
-enum Mode {
-    #[component(name = "input")]
-    Input,
-    #[component(name = "edges")]
-    Edges,
-    #[component(name = "output")]
-    Output,
-    #[component(name = "open-drain")]
-    OpenDrain,
-}
-
-#[derive(Clone, Copy, PartialEq, ComponentType, Lift)]
-#[component(enum)]
-#[repr(u8)]
-#[allow(dead_code, reason = "guests construct them")]
-enum Bias {
-    #[component(name = "unchanged")]
-    Unchanged,
-    #[component(name = "disabled")]
-    Disabled,
-    #[component(name = "pull-up")]
-    PullUp,
-    #[component(name = "pull-down")]
-    PullDown,
-}
-
-#[derive(Clone, Copy, ComponentType, Lift)]
-#[component(record)]
-struct Settings {
-    mode: Mode,
-    bias: Bias,
-    #[component(name = "active-low")]
-    active_low: bool,
-    initial: bool,
-    #[component(name = "debounce-micros")]
-    debounce_micros: u32,
-}
-
-#[derive(ComponentType, Lower)]
-#[component(record)]
-struct Edge {
-    active: bool,
-    nanos: u64,
-    sequence: u32,
-}
-
-struct Line {
+#[allow(unreachable_pub, reason = "the generated bindings export it")]
+pub struct Line {
     file: Arc<AsyncFd<File>>,
     mode: Mode,
     _descriptor: Lease,
@@ -108,36 +62,44 @@ fn edge(event: &[u8]) -> Option<Edge> {
     })
 }
 
-pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    define_resource::<Line>(instance, "line")?;
-    function!(instance, "[static]line.open", |guest, name: String, offset: u32, settings: Settings| {
-        let file =
-            open(guest.container(), &name, Box::new(move |chip| request(&chip, offset, settings))).await;
-        let file = file.and_then(|(file, descriptor)| Ok((register(file)?, descriptor)));
-        give(
-            guest,
-            file.map(|(file, descriptor)| Line {
-                file: Arc::new(file),
-                mode: settings.mode,
-                _descriptor: descriptor,
-            }),
-        )?
-    })?;
-    // These calls block if the chip is behind a slow bus.
-    function!(instance, "[method]line.get", |guest, line: Resource<Line>| {
-        let file = guest.table().get(&line)?.file.clone();
-        blocking(move || kernel::get_line(file.get_ref())).await.map_err(message)
-    })?;
-    function!(instance, "[method]line.set", |guest, line: Resource<Line>, active: bool| {
-        let file = guest.table().get(&line)?.file.clone();
-        blocking(move || kernel::set_line(file.get_ref(), active)).await.map_err(message)
-    })?;
-    function!(instance, "[method]line.next-edge", |guest, line: Resource<Line>, millis: u32| {
-        match guest.table().get(&line)? {
+impl gpio::Host for Guest {}
+
+impl gpio::HostLine for Guest {
+    async fn open(
+        &mut self,
+        name: String,
+        offset: u32,
+        settings: Settings,
+    ) -> Result<Result<Resource<Line>, String>> {
+        let opened =
+            open(self.container(), &name, Box::new(move |chip| request(&chip, offset, settings))).await;
+        let line = opened.and_then(|(file, descriptor)| {
+            Ok(Line { file: Arc::new(register(file)?), mode: settings.mode, _descriptor: descriptor })
+        });
+        give(self, line)
+    }
+
+    // This call and the next block if the chip is behind a slow bus.
+    async fn get(&mut self, line: Resource<Line>) -> Result<Result<bool, String>> {
+        let file = self.table().get(&line)?.file.clone();
+        Ok(blocking(move || kernel::get_line(file.get_ref())).await.map_err(message))
+    }
+
+    async fn set(&mut self, line: Resource<Line>, active: bool) -> Result<Result<(), String>> {
+        let file = self.table().get(&line)?.file.clone();
+        Ok(blocking(move || kernel::set_line(file.get_ref(), active)).await.map_err(message))
+    }
+
+    async fn next_edge(&mut self, line: Resource<Line>, millis: u32) -> Result<Result<Option<Edge>, String>> {
+        Ok(match self.table().get(&line)? {
             Line { file, mode: Mode::Edges, .. } => {
                 read(file, EVENT_BYTES, millis).await.map(|event| edge(&event))
             }
             _ => Err("the line was not opened in the mode `edges`".to_owned()),
-        }
-    })
+        })
+    }
+
+    async fn drop(&mut self, resource: Resource<Line>) -> Result<()> {
+        delete(self, resource)
+    }
 }

@@ -5,50 +5,26 @@ use std::io;
 use std::sync::Arc;
 
 use sampan_resources::Lease;
-use wasmtime::component::{ComponentType, Lift, Lower, Resource};
+use wasmtime::Result;
+use wasmtime::component::Resource;
 
 use super::kernel::{self, Message};
 use super::open;
-use crate::host::{Instance, blocking, define_resource, function, give};
+use crate::guest::Guest;
+use crate::host::bindings::sdk::sampan::device::i2c_bus;
+use crate::host::bindings::sdk::wasi::i2c::i2c::{self, ErrorCode as Error, NoAcknowledgeSource, Operation};
+use crate::host::{blocking, delete, give};
 
 /// The kernel's limits for one transaction.
 const MAX_MESSAGES: usize = 42;
 const MAX_MESSAGE_BYTES: usize = 8192;
 const MAX_ADDRESS: u16 = 0x3ff;
 
-#[derive(Clone, Copy, PartialEq, ComponentType, Lower)]
-#[component(enum)]
-#[repr(u8)]
-#[allow(dead_code, reason = "the interface has these cases")]
-enum Unacknowledged {
-    #[component(name = "address")]
-    Address,
-    #[component(name = "data")]
-    Data,
-    #[component(name = "unknown")]
-    Unknown,
-}
-
-#[derive(ComponentType, Lower)]
-#[component(variant)]
-enum Error {
-    #[component(name = "bus")]
-    Bus,
-    #[component(name = "arbitration-loss")]
-    ArbitrationLoss,
-    #[component(name = "no-acknowledge")]
-    NoAcknowledge(Unacknowledged),
-    #[component(name = "overrun")]
-    Overrun,
-    #[component(name = "other")]
-    Other,
-}
-
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         match error.raw_os_error() {
-            Some(libc::ENXIO) => Self::NoAcknowledge(Unacknowledged::Address),
-            Some(libc::EREMOTEIO) => Self::NoAcknowledge(Unacknowledged::Unknown),
+            Some(libc::ENXIO) => Self::NoAcknowledge(NoAcknowledgeSource::Address),
+            Some(libc::EREMOTEIO) => Self::NoAcknowledge(NoAcknowledgeSource::Unknown),
             Some(libc::EAGAIN) => Self::ArbitrationLoss,
             Some(libc::EIO | libc::EBUSY | libc::ETIMEDOUT) => Self::Bus,
             _ => Self::Other,
@@ -56,16 +32,11 @@ impl From<io::Error> for Error {
     }
 }
 
-#[derive(ComponentType, Lift)]
-#[component(variant)]
-enum Operation {
-    #[component(name = "read")]
-    Read(u64),
-    #[component(name = "write")]
-    Write(Vec<u8>),
-}
-
-struct Bus(Arc<File>, #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease);
+#[allow(unreachable_pub, reason = "the generated bindings export it")]
+pub struct Bus(
+    Arc<File>,
+    #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
+);
 
 /// Adjacent operations in the same direction are one message: the interface allows no start condition between them.
 fn messages(operations: &[Operation]) -> Result<Vec<Message>, Error> {
@@ -113,26 +84,39 @@ impl Bus {
     }
 }
 
-pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    use Operation::{Read, Write};
-    define_resource::<Bus>(instance, "i2c")?;
-    function!(
-        instance,
-        "[method]i2c.transaction",
-        |guest, bus: Resource<Bus>, to: u16, all: Vec<Operation>| {
-            guest.table().get(&bus)?.transaction(to, &all).await
-        }
-    )?;
-    function!(instance, "[method]i2c.read", |guest, bus: Resource<Bus>, to: u16, length: u64| {
-        guest.table().get(&bus)?.transfer(to, &[Read(length)]).await
-    })?;
-    function!(instance, "[method]i2c.write", |guest, bus: Resource<Bus>, to: u16, bytes: Vec<u8>| {
-        guest.table().get(&bus)?.transfer(to, &[Write(bytes)]).await.map(drop)
-    })?;
-    let name = "[method]i2c.write-read";
-    function!(instance, name, |guest, bus: Resource<Bus>, to: u16, bytes: Vec<u8>, length: u64| {
-        guest.table().get(&bus)?.transfer(to, &[Write(bytes), Read(length)]).await
-    })
+impl i2c::Host for Guest {}
+
+impl i2c::HostI2c for Guest {
+    async fn transaction(
+        &mut self,
+        bus: Resource<Bus>,
+        to: u16,
+        operations: Vec<Operation>,
+    ) -> Result<Result<Vec<Vec<u8>>, Error>> {
+        Ok(self.table().get(&bus)?.transaction(to, &operations).await)
+    }
+
+    async fn read(&mut self, bus: Resource<Bus>, to: u16, length: u64) -> Result<Result<Vec<u8>, Error>> {
+        Ok(self.table().get(&bus)?.transfer(to, &[Operation::Read(length)]).await)
+    }
+
+    async fn write(&mut self, bus: Resource<Bus>, to: u16, bytes: Vec<u8>) -> Result<Result<(), Error>> {
+        Ok(self.table().get(&bus)?.transfer(to, &[Operation::Write(bytes)]).await.map(drop))
+    }
+
+    async fn write_read(
+        &mut self,
+        bus: Resource<Bus>,
+        to: u16,
+        bytes: Vec<u8>,
+        length: u64,
+    ) -> Result<Result<Vec<u8>, Error>> {
+        Ok(self.table().get(&bus)?.transfer(to, &[Operation::Write(bytes), Operation::Read(length)]).await)
+    }
+
+    async fn drop(&mut self, resource: Resource<Bus>) -> Result<()> {
+        delete(self, resource)
+    }
 }
 
 fn check(file: File) -> io::Result<File> {
@@ -143,9 +127,9 @@ fn check(file: File) -> io::Result<File> {
     }
 }
 
-pub(crate) fn define_open(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    function!(instance, "open", |guest, name: String| {
-        let file = open(guest.container(), &name, Box::new(check)).await;
-        give(guest, file.map(|(file, descriptor)| Bus(Arc::new(file), descriptor)))?
-    })
+impl i2c_bus::Host for Guest {
+    async fn open(&mut self, name: String) -> Result<Result<Resource<Bus>, String>> {
+        let opened = open(self.container(), &name, Box::new(check)).await;
+        give(self, opened.map(|(file, descriptor)| Bus(Arc::new(file), descriptor)))
+    }
 }

@@ -14,8 +14,10 @@ use sampan_resources::Lease;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::{Instance, blocking};
+use super::bindings::sdk::sampan::device::grants;
+use super::blocking;
 use crate::container::Container;
+use crate::guest::Guest;
 
 /// Opens a granted device by its path in the container or by its resource, and lets `prepare` set it up. The lease
 /// counts the descriptor in the container's account.
@@ -73,11 +75,11 @@ fn message(error: io::Error) -> String {
     error.to_string()
 }
 
-pub(super) fn define_grants(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    instance.func_wrap("devices", |store, (): ()| {
-        let devices = store.data().container().config.devices.iter();
-        let devices =
-            devices.map(|device| (device.resource.clone(), device.container_path.display().to_string()));
-        Ok((devices.collect::<Vec<_>>(),))
-    })
+impl grants::Host for Guest {
+    async fn devices(&mut self) -> wasmtime::Result<Vec<(String, String)>> {
+        let devices = self.container().config.devices.iter();
+        Ok(devices
+            .map(|device| (device.resource.clone(), device.container_path.display().to_string()))
+            .collect())
+    }
 }

@@ -8,52 +8,16 @@ use rustix::termios::{self, ControlModes, InputModes, OptionalActions, QueueSele
 use sampan_resources::Lease;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use wasmtime::component::{ComponentType, Lift, Resource};
+use wasmtime::Result;
+use wasmtime::component::Resource;
 
 use super::{message, open, read, register};
-use crate::host::{Instance, define_resource, function, give};
+use crate::guest::Guest;
+use crate::host::bindings::sdk::sampan::device::serial::{self, FlowControl, Parity, Settings};
+use crate::host::{delete, give};
 
 /// The size of the kernel's buffer for received bytes.
 const MAX_READ_BYTES: u32 = 4096;
-
-#[derive(Clone, Copy, PartialEq, ComponentType, Lift)]
-#[component(enum)]
-#[repr(u8)]
-#[allow(dead_code, reason = "guests construct them")]
-enum Parity {
-    #[component(name = "none")]
-    None,
-    #[component(name = "even")]
-    Even,
-    #[component(name = "odd")]
-    Odd,
-}
-
-#[derive(Clone, Copy, PartialEq, ComponentType, Lift)]
-#[component(enum)]
-#[repr(u8)]
-#[allow(dead_code, reason = "guests construct them")]
-enum FlowControl {
-    #[component(name = "none")]
-    None,
-    #[component(name = "rts-cts")]
-    RtsCts,
-    #[component(name = "xon-xoff")]
-    XonXoff,
-}
-
-#[derive(ComponentType, Lift)]
-#[component(record)]
-struct Settings {
-    baud: u32,
-    #[component(name = "data-bits")]
-    data_bits: u8,
-    parity: Parity,
-    #[component(name = "stop-bits")]
-    stop_bits: u8,
-    #[component(name = "flow-control")]
-    flow_control: FlowControl,
-}
 
 impl Settings {
     fn control_modes(&self) -> io::Result<ControlModes> {
@@ -99,7 +63,8 @@ impl Settings {
 }
 
 /// An open port; it has no file only while it is dropped.
-struct Port(
+#[allow(unreachable_pub, reason = "the generated bindings export it")]
+pub struct Port(
     Option<AsyncFd<File>>,
     #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
 );
@@ -128,20 +93,32 @@ async fn write(file: &AsyncFd<File>, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    define_resource::<Port>(instance, "port")?;
-    function!(instance, "[static]port.open", |guest, name: String, settings: Settings| {
-        let file = open(guest.container(), &name, Box::new(move |file| settings.prepare(file))).await;
-        give(guest, file.and_then(|(file, descriptor)| Ok(Port(Some(register(file)?), descriptor))))?
-    })?;
-    function!(instance, "[method]port.read", |guest, port: Resource<Port>, max: u32, millis: u32| {
-        read(guest.table().get(&port)?.file()?, max.min(MAX_READ_BYTES) as usize, millis).await
-    })?;
-    function!(instance, "[method]port.write", |guest, port: Resource<Port>, bytes: Vec<u8>, millis: u32| {
-        let writing = write(guest.table().get(&port)?.file()?, &bytes);
+impl serial::Host for Guest {}
+
+impl serial::HostPort for Guest {
+    async fn open(&mut self, name: String, settings: Settings) -> Result<Result<Resource<Port>, String>> {
+        let opened = open(self.container(), &name, Box::new(move |file| settings.prepare(file))).await;
+        give(self, opened.and_then(|(file, descriptor)| Ok(Port(Some(register(file)?), descriptor))))
+    }
+
+    async fn read(&mut self, port: Resource<Port>, max: u32, millis: u32) -> Result<Result<Vec<u8>, String>> {
+        Ok(read(self.table().get(&port)?.file()?, max.min(MAX_READ_BYTES) as usize, millis).await)
+    }
+
+    async fn write(
+        &mut self,
+        port: Resource<Port>,
+        bytes: Vec<u8>,
+        millis: u32,
+    ) -> Result<Result<(), String>> {
+        let writing = write(self.table().get(&port)?.file()?, &bytes);
         let written = tokio::time::timeout(Duration::from_millis(millis.into()), writing).await;
-        written.map_err(io::Error::from).flatten().map_err(message)
-    })
+        Ok(written.map_err(io::Error::from).flatten().map_err(message))
+    }
+
+    async fn drop(&mut self, resource: Resource<Port>) -> Result<()> {
+        delete(self, resource)
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Key-value stores in the container's own files, so that a volume decides how long they last and who shares them.
 //!
-//! [`Bucket`] has the operations, `files` the format on disk; `wasi` and `spin` translate the interfaces.
+//! [`Bucket`] has the operations, `files` the format on disk; the other modules translate the interfaces.
 
 mod files;
-pub(super) mod spin;
+mod spin;
 pub(super) mod wasi;
+mod wasi_draft;
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -12,11 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Instance, blocking, define_resource, function, give};
+use wasmtime::component::Resource;
+
+use super::{blocking, give};
 use crate::container::Container;
 use crate::fs::inside;
+use crate::guest::Guest;
 use crate::launch::Launch;
-use wasmtime::component::{Lower, Resource};
 
 /// How long a write waits for other writers.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +30,8 @@ type Entry = (String, Option<Vec<u8>>);
 
 /// A store. It holds no open file; its directory is created by the first write.
 #[derive(Clone)]
-struct Bucket {
+#[allow(unreachable_pub, reason = "the generated bindings export it")]
+pub struct Bucket {
     launch: Arc<Launch>,
     /// Its directory in the container.
     path: Arc<Path>,
@@ -123,27 +127,67 @@ impl Bucket {
     }
 }
 
-/// Defines the resource and the functions that `wasi:keyvalue` and Spin 2 have in common; `E` is their error.
-fn define_common<E>(instance: &mut Instance<'_>, resource: &str, open: &str) -> wasmtime::Result<()>
-where
-    E: From<io::Error> + Lower + 'static,
-{
-    let method = |name: &str| format!("[method]{resource}.{name}");
-    define_resource::<Bucket>(instance, resource)?;
-    instance.func_wrap(open, |mut store, (name,): (String,)| {
-        let opened = Bucket::open(store.data().container(), &name);
-        Ok((give(store.data_mut(), opened.map_err(E::from))?,))
-    })?;
-    function!(instance, &method("get"), |guest, bucket: Resource<Bucket>, key: String| {
-        guest.table().get(&bucket)?.get(key).await.map_err(E::from)
-    })?;
-    function!(instance, &method("set"), |guest, bucket: Resource<Bucket>, key: String, value: Vec<u8>| {
-        guest.table().get(&bucket)?.write(vec![(key, Some(value))]).await.map_err(E::from)
-    })?;
-    function!(instance, &method("delete"), |guest, bucket: Resource<Bucket>, key: String| {
-        guest.table().get(&bucket)?.write(vec![(key, None)]).await.map_err(E::from)
-    })?;
-    function!(instance, &method("exists"), |guest, bucket: Resource<Bucket>, key: String| {
-        guest.table().get(&bucket)?.exists(key).await.map_err(E::from)
-    })
+/// The methods that the stores of `wasi:keyvalue` and Spin 2 have in common, with their interface's `Error`.
+macro_rules! common_methods {
+    () => {
+        async fn get(
+            &mut self,
+            bucket: Resource<Bucket>,
+            key: String,
+        ) -> Result<Result<Option<Vec<u8>>, Error>> {
+            Ok(self.table().get(&bucket)?.get(key).await.map_err(Error::from))
+        }
+
+        async fn set(
+            &mut self,
+            bucket: Resource<Bucket>,
+            key: String,
+            value: Vec<u8>,
+        ) -> Result<Result<(), Error>> {
+            Ok(self.table().get(&bucket)?.write(vec![(key, Some(value))]).await.map_err(Error::from))
+        }
+
+        async fn delete(&mut self, bucket: Resource<Bucket>, key: String) -> Result<Result<(), Error>> {
+            Ok(self.table().get(&bucket)?.write(vec![(key, None)]).await.map_err(Error::from))
+        }
+
+        async fn exists(&mut self, bucket: Resource<Bucket>, key: String) -> Result<Result<bool, Error>> {
+            Ok(self.table().get(&bucket)?.exists(key).await.map_err(Error::from))
+        }
+
+        async fn drop(&mut self, bucket: Resource<Bucket>) -> Result<()> {
+            crate::host::delete(self, bucket)
+        }
+    };
+}
+use common_methods;
+
+/// The methods that both drafts of `wasi:keyvalue/batch` have in common.
+macro_rules! batch_writes {
+    () => {
+        async fn set_many(
+            &mut self,
+            bucket: Resource<Bucket>,
+            pairs: Vec<(String, Vec<u8>)>,
+        ) -> Result<Result<(), Error>> {
+            let entries = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+            Ok(self.table().get(&bucket)?.write(entries).await.map_err(Error::from))
+        }
+
+        async fn delete_many(
+            &mut self,
+            bucket: Resource<Bucket>,
+            keys: Vec<String>,
+        ) -> Result<Result<(), Error>> {
+            let entries = keys.into_iter().map(|key| (key, None)).collect();
+            Ok(self.table().get(&bucket)?.write(entries).await.map_err(Error::from))
+        }
+    };
+}
+use batch_writes;
+
+/// Opens a store as a resource of the guest.
+fn open<E: From<io::Error>>(guest: &mut Guest, name: &str) -> wasmtime::Result<Result<Resource<Bucket>, E>> {
+    let opened = Bucket::open(guest.container(), name);
+    give(guest, opened.map_err(E::from))
 }

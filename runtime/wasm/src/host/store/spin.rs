@@ -2,24 +2,14 @@
 
 use std::io;
 
-use wasmtime::component::{Accessor, ComponentType, FutureReader, Lift, Lower, Resource, StreamReader};
+use wasmtime::Result;
+use wasmtime::component::{Accessor, FutureReader, HasSelf, Resource, StreamReader};
 
-use super::{Bucket, define_common, files};
+use super::{Bucket, common_methods, files, open};
 use crate::guest::Guest;
-use crate::host::{Instance, define_resource, function, give};
-
-#[derive(ComponentType, Lift, Lower)]
-#[component(variant)]
-enum Error {
-    #[component(name = "store-table-full")]
-    StoreTableFull,
-    #[component(name = "no-such-store")]
-    NoSuchStore,
-    #[component(name = "access-denied")]
-    AccessDenied,
-    #[component(name = "other")]
-    Other(String),
-}
+use crate::host::bindings::compat::fermyon::spin::key_value::{self as v2, Error};
+use crate::host::bindings::compat::spin::key_value::key_value as v3;
+use crate::host::delete;
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
@@ -34,49 +24,73 @@ async fn all_keys(bucket: &Bucket) -> Result<Vec<String>, Error> {
     }
 }
 
-pub(crate) fn define_v2(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    define_common::<Error>(instance, "store", "[static]store.open")?;
-    function!(instance, "[method]store.get-keys", |guest, bucket: Resource<Bucket>| {
-        all_keys(guest.table().get(&bucket)?).await
-    })
+impl v2::Host for Guest {}
+
+impl v2::HostStore for Guest {
+    common_methods!();
+
+    async fn open(&mut self, name: String) -> Result<Result<Resource<Bucket>, Error>> {
+        open(self, &name)
+    }
+
+    async fn get_keys(&mut self, bucket: Resource<Bucket>) -> Result<Result<Vec<String>, Error>> {
+        Ok(all_keys(self.table().get(&bucket)?).await)
+    }
 }
 
-fn bucket(host: &Accessor<Guest>, store: &Resource<Bucket>) -> wasmtime::Result<Bucket> {
+type Host = Accessor<Guest, HasSelf<Guest>>;
+
+fn bucket(host: &Host, store: &Resource<Bucket>) -> Result<Bucket> {
     host.with(|mut access| Ok(access.get().table().get(store)?.clone()))
 }
 
-pub(crate) fn define_v3(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    define_resource::<Bucket>(instance, "store")?;
-    instance.func_wrap_concurrent("[static]store.open", |host, (name,): (String,)| {
-        Box::pin(async move {
-            host.with(|mut access| {
-                let opened = Bucket::open(access.get().container(), &name);
-                Ok((give(access.get(), opened.map_err(Error::from))?,))
-            })
+impl v3::Host for Guest {}
+
+impl v3::HostStore for Guest {
+    async fn drop(&mut self, store: Resource<Bucket>) -> Result<()> {
+        delete(self, store)
+    }
+}
+
+impl v3::HostStoreWithStore<Guest> for HasSelf<Guest> {
+    async fn open(host: &Host, name: String) -> Result<Result<Resource<Bucket>, Error>> {
+        host.with(|mut access| open(access.get(), &name))
+    }
+
+    async fn get(
+        host: &Host,
+        store: Resource<Bucket>,
+        key: String,
+    ) -> Result<Result<Option<Vec<u8>>, Error>> {
+        Ok(bucket(host, &store)?.get(key).await.map_err(Error::from))
+    }
+
+    async fn set(
+        host: &Host,
+        store: Resource<Bucket>,
+        key: String,
+        value: Vec<u8>,
+    ) -> Result<Result<(), Error>> {
+        Ok(bucket(host, &store)?.write(vec![(key, Some(value))]).await.map_err(Error::from))
+    }
+
+    async fn delete(host: &Host, store: Resource<Bucket>, key: String) -> Result<Result<(), Error>> {
+        Ok(bucket(host, &store)?.write(vec![(key, None)]).await.map_err(Error::from))
+    }
+
+    async fn exists(host: &Host, store: Resource<Bucket>, key: String) -> Result<Result<bool, Error>> {
+        Ok(bucket(host, &store)?.exists(key).await.map_err(Error::from))
+    }
+
+    async fn get_keys(
+        host: &Host,
+        store: Resource<Bucket>,
+    ) -> Result<(StreamReader<String>, FutureReader<Result<(), Error>>)> {
+        let mut keys = Vec::new();
+        let end = all_keys(&bucket(host, &store)?).await.map(|all| keys = all);
+        let end = std::future::ready(Result::<_>::Ok(end));
+        host.with(|mut access| {
+            Ok((StreamReader::new(&mut access, keys)?, FutureReader::new(&mut access, end)?))
         })
-    })?;
-    instance.func_wrap_concurrent("[method]store.get", |host, (store, key)| {
-        Box::pin(async move { Ok((bucket(host, &store)?.get(key).await.map_err(Error::from),)) })
-    })?;
-    instance.func_wrap_concurrent("[method]store.set", |host, (store, key, value)| {
-        let entries = vec![(key, Some(value))];
-        Box::pin(async move { Ok((bucket(host, &store)?.write(entries).await.map_err(Error::from),)) })
-    })?;
-    instance.func_wrap_concurrent("[method]store.delete", |host, (store, key)| {
-        let entries = vec![(key, None)];
-        Box::pin(async move { Ok((bucket(host, &store)?.write(entries).await.map_err(Error::from),)) })
-    })?;
-    instance.func_wrap_concurrent("[method]store.exists", |host, (store, key)| {
-        Box::pin(async move { Ok((bucket(host, &store)?.exists(key).await.map_err(Error::from),)) })
-    })?;
-    instance.func_wrap_concurrent("[method]store.get-keys", |host, (store,)| {
-        Box::pin(async move {
-            let mut keys = Vec::new();
-            let end = all_keys(&bucket(host, &store)?).await.map(|all| keys = all);
-            let end = std::future::ready(wasmtime::Result::<_>::Ok(end));
-            host.with(|mut access| {
-                Ok(((StreamReader::new(&mut access, keys)?, FutureReader::new(&mut access, end)?),))
-            })
-        })
-    })
+    }
 }

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress, PullCredentials};
+use sampan_images::{Registries, Registry, Timeouts};
+use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
-use sampan_wasm::images::{ImageStore, Registries, Registry, Timeouts};
 use serde_json::json;
 
 use self::mock::{Mock, Reply};
@@ -138,7 +139,7 @@ async fn what_an_image_is_for_is_learnt_without_its_layers() {
     let (files, command) =
         (tar(&[("app.wasm", &module(1))]), |program: &str| json!({"Entrypoint": [program]}));
     let directory = tempfile::tempdir().unwrap();
-    let library = Arc::new(sampan_wasm::images::Library::open(directory.path()).unwrap());
+    let library = Arc::new(sampan_images::Library::open(directory.path()).unwrap());
     let registry = Registry::new(Arc::new(|| Registries::parse("")));
     let mock = Mock::start(&layout, |_, reply| reply).await;
     let image = mock.image("some:v1");
@@ -150,12 +151,12 @@ async fn what_an_image_is_for_is_learnt_without_its_layers() {
     ] {
         layout.index(std::slice::from_ref(&made));
         let before = mock.paths().len();
-        let found = sampan_wasm::images::is_for_wasm(&library, &registry, &image, &[]).await.unwrap();
+        let found = sampan_images::is_for_wasm(&library, &registry, &image, &[]).await.unwrap();
         assert_eq!((found, mock.paths().len() - before), (wasm, asked), "{made}");
     }
-    let own = sampan_wasm::images::is_for_wasm(&library, &registry, "sampan/hello", &[]).await;
+    let own = sampan_images::is_for_wasm(&library, &registry, "sampan/hello", &[]).await;
     assert!(own.unwrap(), "it is in the program");
-    assert!(sampan_wasm::images::is_for_wasm(&library, &registry, "localhost:1/none", &[]).await.is_err());
+    assert!(sampan_images::is_for_wasm(&library, &registry, "localhost:1/none", &[]).await.is_err());
     assert_eq!(std::fs::read_dir(directory.path().join("blobs/sha256")).unwrap().count(), 0);
 }
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use sampan_cri::ImageService as _;
-use sampan_wasm::artifact::Digest;
+use sampan_images::Digest;
 use serde_json::Value;
 
 use super::super::images::module;

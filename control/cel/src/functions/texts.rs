@@ -1,0 +1,235 @@
+//! Texts: parts, forms, patterns.
+
+use crate::eval::Fault;
+use crate::operators::number;
+use crate::value::{Items, Val};
+use sampan_api::field::go_quote;
+use sampan_api::names;
+use sampan_api::structural::{formats, patterns};
+
+use super::string;
+
+pub(super) const NAMES: &[&str] = &[
+    "charAt",
+    "contains",
+    "endsWith",
+    "find",
+    "findAll",
+    "format",
+    "format.byte",
+    "format.date",
+    "format.datetime",
+    "format.dns1035Label",
+    "format.dns1123Label",
+    "format.dns1123Subdomain",
+    "format.labelValue",
+    "format.named",
+    "format.qualifiedName",
+    "format.uri",
+    "format.uuid",
+    "indexOf",
+    "join",
+    "jsonpatch.escapeKey",
+    "lastIndexOf",
+    "lowerAscii",
+    "matches",
+    "replace",
+    "reverse",
+    "size",
+    "split",
+    "startsWith",
+    "strings.quote",
+    "substring",
+    "trim",
+    "upperAscii",
+    "validate",
+];
+
+const NAMED: [&str; 9] = [
+    "byte",
+    "date",
+    "datetime",
+    "dns1035Label",
+    "dns1123Label",
+    "dns1123Subdomain",
+    "labelValue",
+    "qualifiedName",
+    "uuid",
+];
+
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+    let bounds = |at: i64| Fault::new(format!("index out of range: {at}"));
+    Ok(Some(match (name, arguments) {
+        ("size", [Val::Text(text)]) => length(text.chars().count()),
+        ("size", [Val::Bytes(bytes)]) => length(bytes.len()),
+        ("contains", [Val::Text(text), Val::Text(part)]) => Val::Bool(text.contains(&**part)),
+        ("startsWith", [Val::Text(text), Val::Text(part)]) => Val::Bool(text.starts_with(&**part)),
+        ("endsWith", [Val::Text(text), Val::Text(part)]) => Val::Bool(text.ends_with(&**part)),
+        ("matches", [Val::Text(text), Val::Text(pattern)]) => Val::Bool(compile(pattern)?.is_match(text)),
+        ("find", [Val::Text(text), Val::Text(pattern)]) => {
+            Val::text(compile(pattern)?.find(text).map_or("", |found| found.as_str()))
+        }
+        ("findAll", [Val::Text(text), Val::Text(pattern), rest @ ..]) => {
+            let most = count(rest)?;
+            Val::list(
+                compile(pattern)?.find_iter(text).take(most).map(|found| Val::text(found.as_str())).collect(),
+            )
+        }
+        ("lowerAscii", [Val::Text(text)]) => Val::text(text.to_ascii_lowercase()),
+        ("upperAscii", [Val::Text(text)]) => Val::text(text.to_ascii_uppercase()),
+        ("trim", [Val::Text(text)]) => Val::text(text.trim()),
+        ("reverse", [Val::Text(text)]) => Val::text(text.chars().rev().collect::<String>()),
+        ("strings.quote", [Val::Text(text)]) => Val::text(go_quote(text)),
+        ("charAt", [Val::Text(text), Val::Int(at)]) => {
+            let index = usize::try_from(*at).map_err(|_| bounds(*at))?;
+            match text.chars().nth(index) {
+                Some(character) => Val::text(character),
+                None if text.chars().count() == index => Val::text(""),
+                None => return Err(bounds(*at)),
+            }
+        }
+        ("indexOf" | "lastIndexOf", [Val::Text(text), Val::Text(part)]) => {
+            let found = if name == "indexOf" { text.find(&**part) } else { text.rfind(&**part) };
+            let before = found.and_then(|at| text.get(..at));
+            before.map_or(Val::Int(-1), |before| length(before.chars().count()))
+        }
+        ("substring", [Val::Text(text), Val::Int(from), rest @ ..]) => {
+            let all = text.chars().count();
+            let to = match rest {
+                [] => all,
+                [Val::Int(to)] => usize::try_from(*to).map_err(|_| bounds(*to))?,
+                _ => return Ok(None),
+            };
+            let start = usize::try_from(*from).map_err(|_| bounds(*from))?;
+            if start > to || to > all {
+                return Err(bounds(*from));
+            }
+            Val::text(text.chars().skip(start).take(to - start).collect::<String>())
+        }
+        ("replace", [Val::Text(text), Val::Text(from), Val::Text(to), rest @ ..]) => {
+            Val::text(text.replacen(&**from, to, count(rest)?))
+        }
+        ("split", [Val::Text(text), Val::Text(by), rest @ ..]) => split(text, by, count(rest)?),
+        ("join", [Val::List(items), rest @ ..]) => join(items, rest)?,
+        ("jsonpatch.escapeKey", [Val::Text(key)]) => Val::text(key.replace('~', "~0").replace('/', "~1")),
+        ("format", [Val::Text(pattern), Val::List(items)]) => Val::text(format(pattern, items)?),
+        _ => return Ok(named(name, arguments)),
+    }))
+}
+
+fn length(count: usize) -> Val<'static> {
+    Val::Int(i64::try_from(count).unwrap_or(i64::MAX))
+}
+
+/// How many at most; less than nothing is all.
+fn count(rest: &[Val<'_>]) -> Result<usize, Fault> {
+    match rest {
+        [] => Ok(usize::MAX),
+        [Val::Int(most)] => Ok(usize::try_from(*most).unwrap_or(usize::MAX)),
+        _ => Err(Fault::no_overload()),
+    }
+}
+
+fn compile(pattern: &str) -> Result<std::sync::Arc<regex::Regex>, Fault> {
+    patterns::compile(pattern).map_err(|why| Fault::new(format!("error parsing regexp: {why}")))
+}
+
+fn split<'a>(text: &str, by: &str, most: usize) -> Val<'a> {
+    let parts: Vec<Val<'a>> = match (by, most) {
+        (_, 0) => Vec::new(),
+        ("", _) => text.chars().take(most).map(Val::text).collect(),
+        _ => text.splitn(most, by).map(Val::text).collect(),
+    };
+    Val::list(parts)
+}
+
+fn join<'a>(items: &Items<'a>, rest: &[Val<'a>]) -> Result<Val<'a>, Fault> {
+    let between = match rest {
+        [] => "",
+        [Val::Text(between)] => &**between,
+        _ => return Err(Fault::no_overload()),
+    };
+    let texts: Option<Vec<String>> =
+        items.iter().map(|item| matches!(item, Val::Text(_)).then(|| string(&item)).flatten()).collect();
+    texts.map(|texts| Val::text(texts.join(between))).ok_or_else(Fault::no_overload)
+}
+
+/// `%s`, `%d`, `%.2f` and their like.
+fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
+    let (mut out, mut rest, mut items) = (String::new(), pattern.chars().peekable(), items.iter());
+    while let Some(c) = rest.next() {
+        if c != '%' {
+            out.push(c);
+            continue;
+        }
+        if rest.next_if_eq(&'%').is_some() {
+            out.push('%');
+            continue;
+        }
+        let mut precision = String::new();
+        if rest.next_if_eq(&'.').is_some() {
+            while let Some(digit) = rest.next_if(char::is_ascii_digit) {
+                precision.push(digit);
+            }
+        }
+        let item = items.next().ok_or_else(|| Fault::new("format argument index out of range"))?;
+        let places = precision.parse().map_or(6, |places: u8| places.into());
+        let shown = match (rest.next(), &item) {
+            (Some('s'), item) => show(item),
+            (Some('d'), Val::Int(_) | Val::Uint(_)) => string(&item),
+            (Some('f'), item) => number(item).map(|number| format!("{number:.places$}")),
+            (Some('e'), item) => number(item).map(|number| format!("{number:.places$e}")),
+            (Some('x'), Val::Int(number)) => Some(format!("{number:x}")),
+            (Some('X'), Val::Int(number)) => Some(format!("{number:X}")),
+            (Some('b'), Val::Int(number)) => Some(format!("{number:b}")),
+            (Some('o'), Val::Int(number)) => Some(format!("{number:o}")),
+            _ => None,
+        };
+        out.push_str(
+            &shown.ok_or_else(|| Fault::new("format argument is not valid for its formatting clause"))?,
+        );
+    }
+    Ok(out)
+}
+
+/// Any value, as `%s` has it.
+fn show(value: &Val<'_>) -> Option<String> {
+    match value {
+        Val::List(items) => {
+            let shown: Option<Vec<String>> = items.iter().map(|item| show(&item)).collect();
+            Some(format!("[{}]", shown?.join(", ")))
+        }
+        Val::Map(fields) => {
+            let entry =
+                |(key, value): (Val<'_>, Val<'_>)| Some(format!("{}: {}", show(&key)?, show(&value)?));
+            let shown: Option<Vec<String>> = fields.iter().map(entry).collect();
+            Some(format!("{{{}}}", shown?.join(", ")))
+        }
+        Val::Null => Some("null".to_owned()),
+        value => string(value),
+    }
+}
+
+/// Named forms, and whether a text has one: what is wrong with it, or nothing.
+fn named<'a>(name: &str, arguments: &[Val<'a>]) -> Option<Val<'a>> {
+    let find = |name: &str| NAMED.into_iter().find(|known| *known == name).map(Val::Format);
+    match (name, arguments) {
+        ("format.named", [Val::Text(name)]) => Some(Val::maybe(find(name))),
+        ("format.uri", []) => Some(Val::Format("uri")),
+        ("validate", [Val::Format(form), Val::Text(text)]) => {
+            let complaints = match *form {
+                "dns1035Label" => names::is_dns1035_label(text),
+                "dns1123Label" => names::is_dns1123_label(text),
+                "dns1123Subdomain" => names::is_dns1123_subdomain(text),
+                "labelValue" => names::is_label_value(text),
+                "qualifiedName" => names::is_qualified_name(text),
+                form if formats::is(form, text) => Vec::new(),
+                form => vec![format!("invalid {form}")],
+            };
+            let complaints = Some(complaints).filter(|complaints| !complaints.is_empty());
+            Some(Val::maybe(complaints.map(|all| Val::list(all.into_iter().map(Val::text).collect()))))
+        }
+        (name, []) => name.strip_prefix("format.").and_then(find),
+        _ => None,
+    }
+}

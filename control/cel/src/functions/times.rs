@@ -1,0 +1,112 @@
+//! Moments and lengths of time.
+
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::eval::Fault;
+use crate::value::Val;
+use sampan_api::time;
+
+pub(super) const NAMES: &[&str] = &[
+    "duration",
+    "getDate",
+    "getDayOfMonth",
+    "getDayOfWeek",
+    "getDayOfYear",
+    "getFullYear",
+    "getHours",
+    "getMilliseconds",
+    "getMinutes",
+    "getMonth",
+    "getSeconds",
+    "timestamp",
+];
+
+/// Units of Go's durations, longer names first, in nanoseconds.
+const UNITS: [(&str, f64); 7] =
+    [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
+
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+    Ok(match (name, arguments) {
+        ("timestamp", [Val::Text(text)]) => {
+            let parsed = time::parse(text);
+            Some(Val::Time(
+                parsed.ok_or_else(|| Fault::new("type conversion error from 'string' to 'timestamp'"))?,
+            ))
+        }
+        ("timestamp", [Val::Int(seconds)]) => {
+            let at = Timestamp::from_second(*seconds).map_err(|_| Fault::new("timestamp overflow"));
+            Some(Val::Time(at?))
+        }
+        ("timestamp", [Val::Time(at)]) => Some(Val::Time(*at)),
+        ("duration", [Val::Text(text)]) => {
+            let parsed = duration(text);
+            Some(Val::Duration(
+                parsed.ok_or_else(|| Fault::new("type conversion error from 'string' to 'duration'"))?,
+            ))
+        }
+        ("duration", [Val::Duration(length)]) => Some(Val::Duration(*length)),
+        (name, [Val::Time(at)]) => part(name, *at, TimeZone::UTC).map(Val::Int),
+        (name, [Val::Time(at), Val::Text(zone)]) => {
+            let zone = sampan_api::cron::time_zone(zone)
+                .or_else(|| jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(&**zone).ok())
+                .ok_or_else(|| Fault::new(format!("unknown time zone {zone}")))?;
+            part(name, *at, zone).map(Val::Int)
+        }
+        (name, [Val::Duration(length)]) => {
+            let whole = match name {
+                "getHours" => length.as_hours(),
+                "getMinutes" => length.as_mins(),
+                "getSeconds" => length.as_secs(),
+                "getMilliseconds" => i64::try_from(length.as_millis()).unwrap_or(i64::MAX),
+                _ => return Ok(None),
+            };
+            Some(Val::Int(whole))
+        }
+        _ => None,
+    })
+}
+
+fn part(name: &str, at: Timestamp, zone: TimeZone) -> Option<i64> {
+    let at = at.to_zoned(zone);
+    Some(match name {
+        "getFullYear" => at.year().into(),
+        "getMonth" => i64::from(at.month()) - 1,
+        "getDate" => at.day().into(),
+        "getDayOfMonth" => i64::from(at.day()) - 1,
+        "getDayOfWeek" => at.weekday().to_sunday_zero_offset().into(),
+        "getDayOfYear" => i64::from(at.day_of_year()) - 1,
+        "getHours" => at.hour().into(),
+        "getMinutes" => at.minute().into(),
+        "getSeconds" => at.second().into(),
+        "getMilliseconds" => at.millisecond().into(),
+        _ => return None,
+    })
+}
+
+/// A length of time as Go writes it: `1h30m`, `-1.5s`.
+pub fn duration(text: &str) -> Option<SignedDuration> {
+    let (negative, mut rest) = match text.strip_prefix('-') {
+        Some(rest) => (true, rest),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if rest == "0" {
+        return Some(SignedDuration::ZERO);
+    }
+    if rest.is_empty() {
+        return None;
+    }
+    let mut nanos = 0.0;
+    while !rest.is_empty() {
+        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (digits, unit) = rest.split_at_checked(end)?;
+        let (name, factor) = UNITS.into_iter().find(|(name, _)| {
+            // `m` begins `ms` as well.
+            unit.strip_prefix(name).is_some_and(|after| !after.starts_with(|c: char| c.is_alphabetic()))
+        })?;
+        nanos += digits.parse::<f64>().ok()? * factor;
+        rest = unit.strip_prefix(name)?;
+    }
+    let length = SignedDuration::try_from_secs_f64(nanos / 1e9).ok()?;
+    Some(if negative { -length } else { length })
+}

@@ -1,0 +1,184 @@
+//! Tests of the table and the statuses that gateways and routes lead to.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use sampan_api::gateway::*;
+
+use super::plan::{Observed, Plan, plan};
+
+const NOW: &str = "2026-01-02T00:00:00Z";
+
+fn listener(name: &str, protocol: &str, port: u16, more: Value) -> Value {
+    let mut listener = json!({"name": name, "protocol": protocol, "port": port});
+    for (name, value) in more.as_object().unwrap() {
+        listener[name] = value.clone();
+    }
+    listener
+}
+
+fn gateway(listeners: Vec<Value>) -> Value {
+    json!({"metadata": {"namespace": "infra", "name": "gw", "generation": 2},
+        "spec": {"gatewayClassName": "sampan", "listeners": listeners}})
+}
+
+fn route(name: &str, spec: Value) -> Value {
+    let mut route = json!({"metadata": {"namespace": "apps", "name": name, "creationTimestamp": NOW},
+        "spec": {"parentRefs": [{"name": "gw", "namespace": "infra"}]}});
+    for (name, value) in spec.as_object().unwrap() {
+        route["spec"][name] = value.clone();
+    }
+    route
+}
+
+fn planned(gateways: &[Value], routes: &[Value], grants: &[Value]) -> Plan {
+    plan(&Observed {
+        classes: &[json!({"metadata": {"name": "sampan"}, "spec": {"controllerName": CONTROLLER}})],
+        gateways,
+        routes,
+        grants,
+        has_port: &|_, name, port| name != "none" && port == 80,
+        has_secret: &|_, name| name == "cert",
+        labels: &|namespace| BTreeMap::from([("name".to_owned(), namespace.to_owned())]),
+        addresses: &["192.0.2.1".to_owned()],
+        now: NOW,
+    })
+}
+
+fn all() -> Value {
+    json!({"allowedRoutes": {"namespaces": {"from": "All"}}})
+}
+
+fn to(service: &str) -> Value {
+    json!([{"name": service, "port": 80}])
+}
+
+/// The conditions as text: `Accepted=False/Reason` and so on.
+fn conditions(conditions: &Value) -> String {
+    let all = conditions.as_array().unwrap().iter();
+    let shown =
+        all.map(|one| format!("{}={}/{}", one["type"], one["status"], one["reason"]).replace('"', ""));
+    shown.collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_route_is_attached_and_its_nearest_rules_come_first() {
+    let route = route(
+        "web",
+        json!({"hostnames": ["a.b", "*.c"], "rules": [
+            {"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "backendRefs": to("all")},
+            {"matches": [{"path": {"type": "PathPrefix", "value": "/api"}, "method": "GET",
+                "headers": [{"name": "x", "value": "1"}]}], "backendRefs": to("api"),
+             "timeouts": {"request": "1m30s"}},
+        ]}),
+    );
+    let plan = planned(&[gateway(vec![listener("http", "HTTP", 80, all())])], &[route], &[]);
+    let shown: Vec<_> = plan
+        .table
+        .rules
+        .iter()
+        .map(|rule| (rule.host.as_str(), rule.backends[0].service.as_str(), rule.timeout))
+        .collect();
+    let limit = Some(90_000);
+    assert_eq!(
+        shown,
+        [("a.b", "api", limit), ("a.b", "all", None), ("*.c", "api", limit), ("*.c", "all", None)]
+    );
+    let status = &plan.gateways[0].status;
+    assert_eq!(conditions(&status["conditions"]), "Accepted=True/Accepted Programmed=True/Programmed");
+    assert_eq!(status["listeners"][0]["attachedRoutes"], 1);
+    assert_eq!(status["addresses"][0]["value"], "192.0.2.1");
+    let parents = &plan.routes[0].status["parents"];
+    assert_eq!(
+        conditions(&parents[0]["conditions"]),
+        "Accepted=True/Accepted ResolvedRefs=True/ResolvedRefs"
+    );
+}
+
+#[test]
+fn a_status_that_is_held_already_is_not_written_again() {
+    let mut gateway = gateway(vec![listener("http", "HTTP", 80, all())]);
+    let mut route = route("web", json!({"rules": [{"backendRefs": to("all")}]}));
+    let first = planned(std::slice::from_ref(&gateway), std::slice::from_ref(&route), &[]);
+    gateway["status"] = first.gateways[0].status.clone();
+    route["status"] = first.routes[0].status.clone();
+    let second = planned(&[gateway], &[route], &[]);
+    assert_eq!((second.gateways, second.routes), (vec![], vec![]));
+    assert_eq!(second.table, first.table);
+}
+
+#[test]
+fn what_cannot_be_served_says_why() {
+    let of = |route: &Value, listeners: Vec<Value>| {
+        let plan = planned(&[gateway(listeners)], std::slice::from_ref(route), &[]);
+        let rules = plan.table.rules.len();
+        (conditions(&plan.routes[0].status["parents"][0]["conditions"]), rules)
+    };
+    let plain = route("web", json!({"hostnames": ["a.b"], "rules": [{"backendRefs": to("x")}]}));
+    let resolved = "ResolvedRefs=True/ResolvedRefs";
+    let http = |more| vec![listener("http", "HTTP", 80, more)];
+    assert_eq!(of(&plain, http(json!({}))), (format!("Accepted=False/NotAllowedByListeners {resolved}"), 0));
+    let mut elsewhere = all();
+    elsewhere["hostname"] = json!("c.d");
+    let none = format!("Accepted=False/NoMatchingListenerHostname {resolved}");
+    assert_eq!(of(&plain, http(elsewhere)), (none, 0));
+    let selected = |name: &str| {
+        json!({"allowedRoutes": {"namespaces": {"from": "Selector",
+        "selector": {"matchLabels": {"name": name}}}}})
+    };
+    assert_eq!(of(&plain, http(selected("apps"))), (format!("Accepted=True/Accepted {resolved}"), 1));
+    assert_eq!(of(&plain, http(selected("other"))).1, 0);
+    let lost = route("web", json!({"rules": [{"backendRefs": to("none")}]}));
+    let (shown, rules) = of(&lost, http(all()));
+    assert_eq!((shown.as_str(), rules), ("Accepted=True/Accepted ResolvedRefs=False/BackendNotFound", 1));
+    let mirror = json!({"rules": [{"filters": [{"type": "RequestMirror"}], "backendRefs": to("x")}]});
+    assert_eq!(
+        of(&route("web", mirror), http(all())).0,
+        format!("Accepted=False/UnsupportedValue {resolved}")
+    );
+}
+
+#[test]
+fn certificates_come_from_secrets_that_the_gateway_may_use() {
+    let with = |reference: Value| {
+        let mut more = all();
+        more["tls"] = json!({"certificateRefs": [reference]});
+        listener("https", "HTTPS", 443, more)
+    };
+    let grant = json!({"metadata": {"namespace": "safe"}, "spec": {
+        "from": [{"group": GROUP, "kind": "Gateway", "namespace": "infra"}],
+        "to": [{"group": "", "kind": "Secret"}]}});
+    for (reference, grants, expected) in [
+        (json!({"name": "cert"}), vec![], "True/ResolvedRefs"),
+        (json!({"name": "lost"}), vec![], "False/InvalidCertificateRef"),
+        (json!({"name": "cert", "namespace": "safe"}), vec![], "False/RefNotPermitted"),
+        (json!({"name": "cert", "namespace": "safe"}), vec![grant], "True/ResolvedRefs"),
+    ] {
+        let plan = planned(&[gateway(vec![with(reference.clone())])], &[], &grants);
+        let shown = conditions(&plan.gateways[0].status["listeners"][0]["conditions"]);
+        assert!(shown.contains(&format!("ResolvedRefs={expected}")), "{reference}: {shown}");
+        assert_eq!(plan.table.certificates.len(), usize::from(expected.starts_with("True")));
+    }
+}
+
+#[test]
+fn filters_are_read() {
+    let spec = json!({"rules": [
+        {"filters": [
+            {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "a", "value": "1"}], "remove": ["b"]}},
+            {"type": "URLRewrite", "urlRewrite": {"hostname": "in", "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/v2"}}},
+        ], "backendRefs": [{"name": "x", "port": 80, "weight": 9}, {"name": "y", "port": 80}]},
+        {"matches": [{"path": {"value": "/old"}}],
+         "filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 301}}]},
+    ]});
+    let plan = planned(&[gateway(vec![listener("http", "HTTP", 80, all())])], &[route("web", spec)], &[]);
+    let [old, rest] = plan.table.rules.as_slice() else { panic!("{:?}", plan.table.rules) };
+    let redirect = old.redirect.as_ref().unwrap();
+    assert_eq!((redirect.scheme.as_deref(), redirect.status), (Some("https"), 301));
+    assert_eq!(rest.changes.request.set, [("a".to_owned(), "1".to_owned())]);
+    assert_eq!(rest.changes.path, Some(NewPath::Prefix("/v2".into())));
+    assert_eq!(rest.backends.iter().map(|backend| backend.weight).collect::<Vec<_>>(), [9, 1]);
+    let text = serde_json::to_string(&plan.table).unwrap();
+    assert_eq!(serde_json::from_str::<Table>(&text).unwrap(), plan.table);
+}

@@ -1,0 +1,11 @@
+//! Defaults of the ports of endpoint slices.
+
+use sampan_api::defaults::fill::{self, Object, each};
+
+/// Fills in what is missing.
+pub fn apply(object: &mut Object) {
+    for port in each(object, "ports") {
+        fill::absent(port, "name", "");
+        fill::absent(port, "protocol", "TCP");
+    }
+}

@@ -1,0 +1,56 @@
+//! What every node may know of a pod: whose it is, where it is, its labels, and the names of its ports. Nodes hold
+//! their own pods to network policies by it.
+
+use serde_json::{Map, Value, json};
+
+use crate::validation::view::{list, member, part};
+
+/// A pod as other nodes see it. What runs in it, and with what, stays behind.
+pub fn view(pod: &Value) -> Value {
+    let containers: Vec<Value> = list(member(pod, "spec"), "containers")
+        .iter()
+        .map(|container| pick(container, &["name", "ports"]))
+        .collect();
+    let mut spec = pick(member(pod, "spec"), &["hostNetwork", "nodeName"]);
+    if let Some(spec) = spec.as_object_mut() {
+        spec.insert("containers".to_owned(), containers.into());
+    }
+    let metadata =
+        ["creationTimestamp", "deletionTimestamp", "labels", "name", "namespace", "resourceVersion", "uid"];
+    json!({
+        "apiVersion": member(pod, "apiVersion"),
+        "kind": member(pod, "kind"),
+        "metadata": pick(member(pod, "metadata"), &metadata),
+        "spec": spec,
+        "status": pick(member(pod, "status"), &["phase", "podIP", "podIPs"]),
+    })
+}
+
+/// The members of these names that are there.
+fn pick(from: &Value, names: &[&str]) -> Value {
+    let members = names.iter().filter_map(|name| Some(((*name).to_owned(), part(from, name)?.clone())));
+    Value::Object(members.collect::<Map<_, _>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_do_not_show_what_runs_in_a_pod() {
+        let pod = json!({
+            "apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": "a", "labels": {"b": "c"}, "annotations": {"last-applied": "secret"}},
+            "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i", "env": [{"name": "PASSWORD", "value": "secret"}],
+                "ports": [{"name": "http", "containerPort": 80}]}], "volumes": [{"name": "secret"}]},
+            "status": {"podIP": "10.42.0.7", "phase": "Running", "message": "secret"},
+        });
+        let seen = view(&pod);
+        assert!(!seen.to_string().contains("secret"), "{seen}");
+        assert_eq!(seen["spec"]["containers"][0]["ports"][0]["name"], "http");
+        assert_eq!(
+            (&seen["status"]["podIP"], &seen["metadata"]["labels"]["b"]),
+            (&json!("10.42.0.7"), &json!("c"))
+        );
+    }
+}

@@ -1,0 +1,409 @@
+//! Applies an object as `kubectl apply` does, with the same annotation, so that both
+//! can be used for the same objects.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use http::{Method, Request, StatusCode};
+use http_body_util::BodyExt as _;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
+use kube::client::Body;
+use parking_lot::Mutex;
+use sampan_api::patch::three_way;
+use sampan_api::schema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+/// kubectl's annotation with the object that was applied last.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// How long temporary errors (a conflict, a new namespace without its service account) are retried.
+const RETRY_FOR: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(50);
+/// Kinds whose objects can hardly be changed; they are deleted and created again instead.
+const REPLACED: [&str; 2] = ["Pod", "Job"];
+
+/// An object by its address in the API.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Target {
+    pub api_version: String,
+    pub kind: String,
+    /// `None` for objects of the whole cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    pub name: String,
+    /// The kind in URLs.
+    pub(crate) plural: String,
+}
+
+impl Target {
+    /// Its path in the API.
+    fn path(&self) -> String {
+        format!("{}/{}", self.collection(), self.name)
+    }
+
+    fn collection(&self) -> String {
+        let root = if self.api_version.contains('/') { "/apis" } else { "/api" };
+        let version = &self.api_version;
+        let namespace = self.namespace.as_ref().map(|namespace| format!("/namespaces/{namespace}"));
+        format!("{root}/{version}{}/{}", namespace.unwrap_or_default(), self.plural)
+    }
+}
+
+/// `deployment.apps/web`, as kubectl calls it.
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.kind.to_lowercase())?;
+        if let Some((group, _)) = self.api_version.split_once('/') {
+            write!(f, ".{group}")?;
+        }
+        write!(f, "/{}", self.name)
+    }
+}
+
+/// The result of applying an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Created,
+    Configured,
+    Unchanged,
+    /// It could not be changed, so it was deleted and created again.
+    Replaced,
+}
+
+impl std::fmt::Display for Outcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Created => "created",
+            Self::Configured => "configured",
+            Self::Unchanged => "unchanged",
+            Self::Replaced => "replaced",
+        })
+    }
+}
+
+/// Why the API refused a request.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    code: u16,
+    reason: String,
+    message: String,
+}
+
+impl Refusal {
+    fn new(message: impl Into<String>) -> Self {
+        Self { code: 0, reason: String::new(), message: message.into() }
+    }
+
+    /// Whether the error may be temporary.
+    fn passes(&self) -> bool {
+        matches!(self.code, 429 | 500..)
+            || matches!(self.reason.as_str(), "Conflict" | "AlreadyExists")
+            // A new namespace has no default service account yet.
+            || (self.code == 403 && self.message.contains("error looking up service account"))
+    }
+}
+
+/// A response of the API.
+struct Answer {
+    object: Value,
+    warnings: Vec<String>,
+}
+
+/// Applies objects.
+pub struct Applier {
+    client: kube::Client,
+    manager: &'static str,
+    resources: Mutex<HashMap<String, Vec<APIResource>>>,
+}
+
+impl Applier {
+    /// An applier with the field manager `manager`.
+    pub fn new(client: kube::Client, manager: &'static str) -> Self {
+        Self { client, manager, resources: Mutex::default() }
+    }
+
+    /// Creates or changes the object; also returns the API's warnings.
+    pub async fn apply(&self, object: &Value) -> Result<(Target, Outcome, Vec<String>), Refusal> {
+        let target = self.target(object).await?;
+        let until = Instant::now() + RETRY_FOR;
+        loop {
+            match self.attempt(&target, object).await {
+                Err(refusal) if refusal.passes() && Instant::now() < until => tokio::time::sleep(PAUSE).await,
+                Err(refusal) => return Err(refusal),
+                Ok((outcome, warnings)) => return Ok((target, outcome, warnings)),
+            }
+        }
+    }
+
+    /// Checks the object with a dry run, as far as that is possible before the objects that it needs
+    /// exist. Changes nothing.
+    ///
+    /// # Errors
+    /// With the reason for the refusal.
+    pub async fn check(&self, object: &Value) -> Result<(), Refusal> {
+        let target = self.target(object).await?;
+        let noted = noted(object);
+        let answer = match self.get(&target).await? {
+            None => self.write(Method::POST, &target.collection(), &noted, "&dryRun=All").await,
+            // Objects of these kinds are replaced if they cannot be changed.
+            Some(_) if REPLACED.contains(&target.kind.as_str()) => return Ok(()),
+            Some(live) => {
+                self.write(Method::PUT, &target.path(), &merged(&noted, &live), "&dryRun=All").await
+            }
+        };
+        match answer {
+            Err(refusal) if matches!(refusal.code, 400 | 422) => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
+    async fn attempt(&self, target: &Target, object: &Value) -> Result<(Outcome, Vec<String>), Refusal> {
+        let noted = noted(object);
+        let Some(live) = self.get(target).await? else {
+            let made = self.create(target, &noted).await?;
+            return Ok((Outcome::Created, made.warnings));
+        };
+        if live.pointer("/metadata/deletionTimestamp").is_some() {
+            self.wait_deleted(target).await?;
+            let made = self.create(target, &noted).await?;
+            return Ok((Outcome::Created, made.warnings));
+        }
+        let wanted = merged(&noted, &live);
+        if wanted == live {
+            return Ok((Outcome::Unchanged, Vec::new()));
+        }
+        match self.write(Method::PUT, &target.path(), &wanted, "").await {
+            Ok(answer) => {
+                let version = |object: &Value| object.pointer("/metadata/resourceVersion").cloned();
+                let same = version(&answer.object) == version(&live);
+                Ok((if same { Outcome::Unchanged } else { Outcome::Configured }, answer.warnings))
+            }
+            Err(refusal) if refusal.code == 422 && REPLACED.contains(&target.kind.as_str()) => {
+                self.delete(target).await?;
+                self.wait_deleted(target).await?;
+                let made = self.create(target, &noted).await?;
+                Ok((Outcome::Replaced, made.warnings))
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The live object, if it exists.
+    pub async fn get(&self, target: &Target) -> Result<Option<Value>, Refusal> {
+        match self.call(Method::GET, &target.path(), None).await {
+            Ok(answer) => Ok(Some(answer.object)),
+            Err(refusal) if refusal.code == 404 => Ok(None),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Objects of the core group in a namespace, by a selector.
+    pub async fn list(
+        &self,
+        namespace: &str,
+        plural: &str,
+        by: &str,
+        selector: &str,
+    ) -> Result<Vec<Value>, Refusal> {
+        let selector = percent_encoding::utf8_percent_encode(selector, percent_encoding::NON_ALPHANUMERIC);
+        let path = format!("/api/v1/namespaces/{namespace}/{plural}?{by}={selector}");
+        let mut list = self.call(Method::GET, &path, None).await?.object;
+        match list.get_mut("items").map(Value::take) {
+            Some(Value::Array(items)) => Ok(items),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    async fn create(&self, target: &Target, object: &Value) -> Result<Answer, Refusal> {
+        self.write(Method::POST, &target.collection(), object, "").await
+    }
+
+    /// Sends an object; `options` are added to those of all writes.
+    async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        object: &Value,
+        options: &str,
+    ) -> Result<Answer, Refusal> {
+        let manager = self.manager;
+        let path = format!("{path}?fieldManager={manager}&fieldValidation=Strict{options}");
+        self.call(method, &path, Some(object)).await
+    }
+
+    /// Deletes the object and its dependents. A missing object is no error.
+    pub async fn delete(&self, target: &Target) -> Result<(), Refusal> {
+        let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
+        match self.call(Method::DELETE, &target.path(), Some(&options)).await {
+            Err(refusal) if refusal.code != 404 => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until an object that is being deleted does not exist any more.
+    async fn wait_deleted(&self, target: &Target) -> Result<(), Refusal> {
+        const MAX_WAIT: Duration = Duration::from_secs(90);
+        let until = Instant::now() + MAX_WAIT;
+        while self.get(target).await?.is_some() {
+            if Instant::now() >= until {
+                return Err(Refusal::new("the object is being deleted, but still exists"));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Finds an object's address in the API.
+    pub(super) async fn target(&self, object: &Value) -> Result<Target, Refusal> {
+        let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let (api_version, kind, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
+        let resource = self.resource(&api_version, &kind).await?;
+        let namespace = match text("/metadata/namespace") {
+            _ if !resource.namespaced => None,
+            none if none.is_empty() => Some("default".to_owned()),
+            namespace => Some(namespace),
+        };
+        Ok(Target { api_version, kind, namespace, name, plural: resource.name })
+    }
+
+    async fn resource(&self, api_version: &str, kind: &str) -> Result<APIResource, Refusal> {
+        let of_kind = |all: &[APIResource]| {
+            all.iter().find(|resource| resource.kind == kind && !resource.name.contains('/')).cloned()
+        };
+        if let Some(found) = self.resources.lock().get(api_version).and_then(|all| of_kind(all)) {
+            return Ok(found);
+        }
+        let all = if api_version.contains('/') {
+            self.client.list_api_group_resources(api_version).await
+        } else {
+            self.client.list_core_api_resources(api_version).await
+        };
+        let all = match all {
+            Ok(all) => all.resources,
+            Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
+            Err(error) => return Err(Refusal::new(sampan_util::error::chain(&error))),
+        };
+        let found = of_kind(&all);
+        self.resources.lock().insert(api_version.to_owned(), all);
+        found.ok_or_else(|| Refusal::new(format!("no kind {kind:?} in version {api_version:?} here")))
+    }
+
+    async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, Refusal> {
+        let failed = |error: &dyn std::error::Error| Refusal::new(sampan_util::error::chain(error));
+        let bytes = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(Body::from(bytes))
+            .map_err(|error| failed(&error))?;
+        let response = self.client.send(request).await.map_err(|error| failed(&error))?;
+        let (head, body) = response.into_parts();
+        let bytes = body.collect().await.map_err(|error| failed(&error))?.to_bytes();
+        let object: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        if head.status >= StatusCode::BAD_REQUEST {
+            return Err(refusal(head.status, &object));
+        }
+        let warnings = head.headers.get_all(http::header::WARNING).iter();
+        let warnings = warnings.filter_map(|value| warning(value.to_str().ok()?)).collect();
+        Ok(Answer { object, warnings })
+    }
+}
+
+fn refusal(code: StatusCode, status: &Value) -> Refusal {
+    let text = |key: &str| status.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let message = match text("message") {
+        none if none.is_empty() => format!("the API returned {code}"),
+        message => message,
+    };
+    Refusal { code: code.as_u16(), reason: text("reason"), message }
+}
+
+/// The text of a warning header, `299 - "text"`.
+fn warning(header: &str) -> Option<String> {
+    let text = header.split_once('"')?.1.rsplit_once('"')?.0;
+    Some(text.replace("\\\"", "\"").replace("\\\\", "\\"))
+}
+
+/// The object with kubectl's annotation.
+fn noted(object: &Value) -> Value {
+    let mut object = object.clone();
+    let note = {
+        if let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut)
+        {
+            annotations.remove(LAST_APPLIED);
+        }
+        super::outline::note(&object)
+    };
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        match metadata.entry("annotations").or_insert_with(|| json!({})) {
+            Value::Object(annotations) => drop(annotations.insert(LAST_APPLIED.to_owned(), note.into())),
+            none => *none = json!({ LAST_APPLIED: note }),
+        }
+    }
+    object
+}
+
+/// The live object with the changes of the manifest.
+fn merged(noted: &Value, live: &Value) -> Value {
+    let text = |key: &str| noted.get(key).and_then(Value::as_str).unwrap_or_default();
+    let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
+    let note = live.pointer("/metadata/annotations").and_then(|all| all.get(LAST_APPLIED));
+    let before = note.and_then(|note| serde_json::from_str(note.as_str()?).ok()).unwrap_or_default();
+    three_way::merge(schema::kind(group, version, text("kind")), &before, noted, live)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn targets_have_the_paths_and_names_of_kubernetes() {
+        let target = |api_version: &str, namespace: Option<&str>| Target {
+            api_version: api_version.into(),
+            kind: "Deployment".into(),
+            namespace: namespace.map(Into::into),
+            name: "web".into(),
+            plural: "deployments".into(),
+        };
+        let apps = target("apps/v1", Some("shop"));
+        assert_eq!(apps.path(), "/apis/apps/v1/namespaces/shop/deployments/web");
+        assert_eq!(apps.to_string(), "deployment.apps/web");
+        assert_eq!(target("v1", None).path(), "/api/v1/deployments/web");
+        assert_eq!(target("v1", None).to_string(), "deployment/web");
+    }
+
+    #[test]
+    fn the_applied_object_is_stored_as_kubectl_does() {
+        let file =
+            json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"x": "1"}});
+        let first = noted(&file);
+        let note = first["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap();
+        assert_eq!(serde_json::from_str::<Value>(note).unwrap(), file);
+        assert!(note.ends_with('\n'));
+        // kubectl's output can be applied again.
+        let mut bare = first.clone();
+        bare["metadata"]["annotations"] = json!({});
+        assert_eq!(noted(&first), noted(&bare));
+
+        let mut live = first.clone();
+        live["metadata"]["uid"] = json!("u");
+        assert_eq!(merged(&first, &live), live);
+        let changed = noted(
+            &json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"y": "1"}}),
+        );
+        assert_eq!(merged(&changed, &live)["data"], json!({"y": "1"}));
+    }
+
+    #[test]
+    fn warnings_are_read() {
+        assert_eq!(
+            warning(r#"299 - "unknown field \"spec.x\"""#).as_deref(),
+            Some(r#"unknown field "spec.x""#)
+        );
+        assert_eq!(warning("299 - none"), None);
+    }
+}

@@ -1,0 +1,134 @@
+//! Finds and reads manifests: the given files, and the YAML and JSON files in the given folders.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use sampan_util::text;
+
+use super::documents::{self, Manifest, Mistake, Place};
+
+/// All objects of files and folders.
+#[derive(Debug, Default)]
+pub(crate) struct Loaded {
+    pub manifests: Vec<Manifest>,
+    pub mistakes: Vec<Mistake>,
+    /// Files in folders that have no Kubernetes object.
+    pub others: Vec<PathBuf>,
+}
+
+/// Reads the files, and the folders with all subfolders.
+pub fn load(paths: &[PathBuf]) -> Loaded {
+    let mut loaded = Loaded::default();
+    for path in paths {
+        if path.is_dir() {
+            let before = loaded.manifests.len() + loaded.mistakes.len();
+            folder(path, &mut loaded);
+            if loaded.manifests.len() + loaded.mistakes.len() == before {
+                loaded.fail(path, "has no .yaml, .yml or .json file with a Kubernetes object");
+            }
+        } else {
+            file(path, Named::Yes, &mut loaded);
+        }
+    }
+    loaded
+}
+
+/// Whether a file was named by the user, or found in a folder.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Named {
+    Yes,
+    No,
+}
+
+fn folder(path: &Path, loaded: &mut Loaded) {
+    match entries(path) {
+        Ok(entries) => {
+            for entry in entries {
+                if entry.is_dir() {
+                    folder(&entry, loaded);
+                } else if is_manifest(&entry) {
+                    file(&entry, Named::No, loaded);
+                }
+            }
+        }
+        Err(error) => loaded.fail(path, &format!("cannot be read: {error}")),
+    }
+}
+
+/// The entries of a folder, sorted by name, without hidden ones, which belong to editors and Git.
+pub(super) fn entries(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// Whether a file in a folder is read.
+pub(super) fn is_manifest(path: &Path) -> bool {
+    let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+    ["yaml", "yml", "json"].iter().any(|known| known.eq_ignore_ascii_case(extension))
+}
+
+fn file(path: &Path, named: Named, loaded: &mut Loaded) {
+    let text = fs::read(path).map_err(|error| format!("cannot be read: {error}"));
+    let text = match text.and_then(|bytes| text::decode(&bytes)) {
+        Ok(text) => text,
+        Err(what) => return loaded.fail(path, &what),
+    };
+    let content = documents::read(path, &text);
+    if content.of_kubernetes || named == Named::Yes {
+        if content.manifests.is_empty() && content.mistakes.is_empty() {
+            return loaded.fail(path, "has no object");
+        }
+        loaded.manifests.extend(content.manifests);
+        loaded.mistakes.extend(content.mistakes);
+    } else {
+        // Folders may have other files too: package.json, docker-compose.yaml.
+        loaded.others.push(path.to_owned());
+    }
+}
+
+impl Loaded {
+    fn fail(&mut self, path: &Path, what: &str) {
+        let place = Place { file: path.to_owned(), ..Place::default() };
+        self.mistakes.push(Mistake { place, what: what.to_owned() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folders_are_searched_and_other_files_are_ignored() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, text).unwrap();
+            path
+        };
+        let map = |name: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n");
+        write("b.yml", &map("b"));
+        write("a/deep/a.YAML", &map("a"));
+        write(".git/c.yaml", &map("c"));
+        write("notes.txt", "kind: of text");
+        let package = write("package.json", r#"{"name": "x"}"#);
+        let empty = write("empty/read.me", "");
+        let loaded = load(&[root.path().to_owned()]);
+        let names: Vec<_> = loaded.manifests.iter().map(|manifest| manifest.place.what.as_str()).collect();
+        assert_eq!(names, ["ConfigMap a", "ConfigMap b"]);
+        assert_eq!((loaded.mistakes, loaded.others), (vec![], vec![package.clone()]));
+
+        // A file that is given explicitly must be valid.
+        let loaded = load(&[package, empty.parent().unwrap().to_owned(), root.path().join("none.yaml")]);
+        let told: Vec<_> = loaded.mistakes.iter().map(ToString::to_string).collect();
+        assert!(told[0].ends_with("package.json: apiVersion is missing"), "{told:?}");
+        assert!(told[1].contains("has no .yaml") && told[2].contains("cannot be read"), "{told:?}");
+    }
+}

@@ -1,0 +1,220 @@
+//! Applies the manifests in the data directory's folder `manifests`: at the server's start and when they
+//! change; objects are deleted when their file is deleted.
+//!
+//! Each server has its own folder. The applied objects are recorded in the cluster, so that a
+//! file which was deleted while the server was off is noticed, and no object is deleted that another
+//! server's folder has too. With `FILE.skip` beside a file, that file and its objects are ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::notes::{Applied, Notes, superfluous, union};
+use super::{Applier, Manifest, Outcome, files, order};
+
+/// The folder in the data directory.
+pub const FOLDER: &str = "manifests";
+/// How often the folder is checked for changes.
+const LOOK: Duration = Duration::from_secs(2);
+/// The pause before a refused object is tried again.
+const AGAIN: Duration = Duration::from_secs(15);
+
+/// Identifies a version of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Stamp {
+    modified: Option<SystemTime>,
+    length: u64,
+    /// Whether there is a `FILE.skip` beside it.
+    skipped: bool,
+}
+
+/// The files of the folder.
+type Stamps = BTreeMap<PathBuf, Stamp>;
+
+/// Synchronises a server's folder with the cluster.
+pub struct Folder {
+    path: PathBuf,
+    notes: Notes,
+    applier: Applier,
+    /// The files as they were when they were last applied completely.
+    done: Stamps,
+    /// The errors that were logged already: each is logged once.
+    logged: BTreeSet<String>,
+}
+
+impl Folder {
+    /// The folder of the server with this name.
+    pub fn new(data_dir: &Path, server: &str, client: kube::Client) -> Self {
+        Self {
+            path: data_dir.join(FOLDER),
+            notes: Notes::new(format!("{server}-{FOLDER}")),
+            applier: Applier::new(client, "sampan-manifests"),
+            done: Stamps::new(),
+            logged: BTreeSet::new(),
+        }
+    }
+
+    /// Follows the folder until `shutdown`.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        let mut seen: Option<Stamps> = None;
+        let mut again: Option<Instant> = None;
+        loop {
+            let now = match scan(&self.path) {
+                Ok(now) => now,
+                // An unreadable folder is not an empty one: no object is deleted.
+                Err(error) => {
+                    self.complain(format!("{} cannot be read: {error}", self.path.display()));
+                    if tokio::time::timeout(LOOK, shutdown.cancelled()).await.is_ok() {
+                        return;
+                    }
+                    continue;
+                }
+            };
+            if seen.as_ref() != Some(&now) || again.is_some_and(|at| Instant::now() >= at) {
+                let work = self.bring_in_line(&now);
+                let complete = tokio::select! {
+                    complete = work => complete,
+                    () = shutdown.cancelled() => return,
+                };
+                again = (!complete).then(|| Instant::now() + AGAIN);
+                seen = Some(now);
+            }
+            if tokio::time::timeout(LOOK, shutdown.cancelled()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Applies and deletes objects according to the files; returns whether everything succeeded.
+    async fn bring_in_line(&mut self, now: &Stamps) -> bool {
+        let (before, others) = match self.notes.read(&self.applier).await {
+            Ok(notes) => notes,
+            Err(error) => {
+                return self.complain(format!("the record of applied objects cannot be read: {error}"));
+            }
+        };
+        let (mut wanted, changed, mut complete) = self.read(now, &before);
+        for (file, manifest) in &changed {
+            match self.applier.target(&manifest.object).await {
+                Ok(target) => drop(wanted.entry(file.clone()).or_default().insert(target)),
+                Err(error) => {
+                    complete = self.complain(manifest.mistake(error.to_string()).to_string());
+                    // Until the file is corrected, the objects of its last valid version stay.
+                    wanted
+                        .entry(file.clone())
+                        .or_default()
+                        .extend(before.get(file).into_iter().flatten().cloned());
+                }
+            }
+        }
+        // The record is written first, so that no object is forgotten if the server stops in the middle.
+        let both = union(&before, &wanted);
+        if let Err(error) = self.notes.write(&self.applier, &before, &both).await {
+            return self.complain(format!("failed to record the objects to apply: {error}"));
+        }
+        for (_, manifest) in &changed {
+            match self.applier.apply(&manifest.object).await {
+                Ok((_, Outcome::Unchanged, _)) => {}
+                Ok((target, outcome, warnings)) => {
+                    tracing::info!(%target, file = %manifest.place.file.display(), "{outcome}");
+                    warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", manifest.place));
+                }
+                Err(error) => complete = self.complain(manifest.mistake(error.to_string()).to_string()),
+            }
+        }
+        for target in superfluous(&before, &wanted, &others) {
+            match self.applier.delete(&target).await {
+                Ok(()) => tracing::info!(%target, "deleted an object that was removed from the manifests"),
+                // The object stays in the record, so that the deletion is tried again.
+                Err(error) => return self.complain(format!("{target} cannot be deleted: {error}")),
+            }
+        }
+        if let Err(error) = self.notes.write(&self.applier, &both, &wanted).await {
+            return self.complain(format!("failed to record the applied objects: {error}"));
+        }
+        if complete {
+            self.done.clone_from(now);
+            self.logged.clear();
+        }
+        complete
+    }
+
+    /// Reads the changed files. The objects of all others are taken from the record.
+    fn read(&mut self, now: &Stamps, before: &Applied) -> (Applied, Vec<(String, Manifest)>, bool) {
+        let (mut wanted, mut changed, mut complete) = (Applied::new(), Vec::new(), true);
+        for (path, stamp) in now {
+            let file = path.strip_prefix(&self.path).unwrap_or(path).to_string_lossy().into_owned();
+            let as_before = before.get(&file).cloned();
+            if stamp.skipped || (as_before.is_some() && self.done.get(path) == Some(stamp)) {
+                wanted.extend(as_before.map(|targets| (file, targets)));
+                continue;
+            }
+            let loaded = files::load(std::slice::from_ref(path));
+            if loaded.mistakes.is_empty() {
+                wanted.insert(file.clone(), BTreeSet::new());
+                changed.extend(loaded.manifests.into_iter().map(|manifest| (file.clone(), manifest)));
+            } else {
+                wanted.extend(as_before.map(|targets| (file, targets)));
+                loaded.mistakes.iter().for_each(|mistake| complete = self.complain(mistake.to_string()));
+            }
+        }
+        changed.sort_by_key(|(_, manifest)| order::rank(manifest.kind()));
+        (wanted, changed, complete)
+    }
+
+    /// Logs an error once; always returns false.
+    fn complain(&mut self, what: String) -> bool {
+        if self.logged.insert(what.clone()) {
+            tracing::error!("{what}");
+        }
+        false
+    }
+}
+
+/// The files of the folder and its subfolders; empty if the folder does not exist.
+fn scan(folder: &Path) -> io::Result<Stamps> {
+    let mut found = Stamps::new();
+    for entry in there(files::entries(folder))?.unwrap_or_default() {
+        // The file may be deleted after the folder was listed.
+        let Some(metadata) = there(std::fs::metadata(&entry))? else { continue };
+        if metadata.is_dir() {
+            found.extend(scan(&entry)?);
+        } else if files::is_manifest(&entry) {
+            let skipped = entry.with_added_extension("skip").exists();
+            let stamp = Stamp { modified: metadata.modified().ok(), length: metadata.len(), skipped };
+            found.insert(entry, stamp);
+        }
+    }
+    Ok(found)
+}
+
+/// The result, or `None` if the file does not exist; other errors are returned.
+fn there<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_cannot_be_read_is_not_an_empty_one() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(scan(&directory.path().join("none")).unwrap(), Stamps::new());
+        let file = directory.path().join("a.yaml");
+        std::fs::write(&file, "a: b").unwrap();
+        assert!(scan(&file).is_err(), "a file is no folder");
+        let before = scan(directory.path()).unwrap();
+        std::fs::write(directory.path().join("a.yaml.skip"), "").unwrap();
+        let after = scan(directory.path()).unwrap();
+        assert_eq!((before.len(), after.len()), (1, 1));
+        assert_ne!(before, after);
+    }
+}

@@ -1,0 +1,121 @@
+//! Records in the cluster which objects were applied from which file. So objects can be deleted that were removed
+//! from the files while sampan was not running.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::apply::Refusal;
+use super::{Applier, Target, order};
+
+/// The namespace of the ConfigMaps with these records.
+const NAMESPACE: &str = "kube-system";
+/// The label of these ConfigMaps.
+const LABEL: &str = "sampan.dev/applied-manifests";
+/// The key of a ConfigMap's data that contains the record.
+const KEY: &str = "files";
+
+/// The objects of each file.
+pub type Applied = BTreeMap<String, BTreeSet<Target>>;
+
+/// The record of one component that applies files.
+pub struct Notes {
+    name: String,
+}
+
+impl Notes {
+    /// The record in the ConfigMap with this name.
+    pub fn new(name: String) -> Self {
+        Self { name }
+    }
+
+    /// Returns the objects in this record, by file, and the objects in all other records.
+    pub async fn read(&self, applier: &Applier) -> Result<(Applied, BTreeSet<Target>), Refusal> {
+        let (mut own, mut others) = (Applied::new(), BTreeSet::new());
+        for map in applier.list(NAMESPACE, "configmaps", "labelSelector", LABEL).await? {
+            let text = map.pointer(&format!("/data/{KEY}")).and_then(Value::as_str).unwrap_or_default();
+            let applied: Applied = serde_json::from_str(text).unwrap_or_default();
+            if map.pointer("/metadata/name").and_then(Value::as_str) == Some(&self.name) {
+                own = applied;
+            } else {
+                others.extend(applied.into_values().flatten());
+            }
+        }
+        Ok((own, others))
+    }
+
+    /// Writes the record, if it has changed.
+    pub async fn write(&self, applier: &Applier, held: &Applied, now: &Applied) -> Result<(), Refusal> {
+        if held == now {
+            return Ok(());
+        }
+        let text = serde_json::to_string(now).unwrap_or_default();
+        let map = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": self.name, "namespace": NAMESPACE, "labels": {LABEL: ""}},
+            "data": {KEY: text},
+        });
+        applier.apply(&map).await.map(drop)
+    }
+}
+
+/// The union of two records.
+pub fn union(a: &Applied, b: &Applied) -> Applied {
+    let mut both = a.clone();
+    for (file, targets) in b {
+        both.entry(file.clone()).or_default().extend(targets.iter().cloned());
+    }
+    both
+}
+
+/// The objects that were applied before and are in no file any more, in the order in which they must be deleted.
+/// Objects that differ only in their API version count as the same object.
+pub fn superfluous(before: &Applied, wanted: &Applied, others: &BTreeSet<Target>) -> Vec<Target> {
+    let object = |target: &Target| (target.kind.clone(), target.namespace.clone(), target.name.clone());
+    let kept: BTreeSet<_> = wanted.values().flatten().chain(others).map(object).collect();
+    let removed: BTreeSet<&Target> =
+        before.values().flatten().filter(|target| !kept.contains(&object(target))).collect();
+    let mut removed: Vec<Target> = removed.into_iter().cloned().collect();
+    removed.sort_by_key(|target| std::cmp::Reverse(order::rank(&target.kind)));
+    removed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn target(kind: &str, name: &str) -> Target {
+        let (kind, name) = (kind.to_owned(), name.to_owned());
+        Target {
+            api_version: "v1".into(),
+            plural: format!("{}s", kind.to_lowercase()),
+            kind,
+            namespace: None,
+            name,
+        }
+    }
+
+    #[test]
+    fn what_no_file_has_any_more_is_deleted_unless_another_server_has_it() {
+        let applied = |files: &[(&str, &[&Target])]| -> Applied {
+            files
+                .iter()
+                .map(|(file, all)| ((*file).to_owned(), all.iter().map(|&one| one.clone()).collect()))
+                .collect()
+        };
+        let (space, map, pod, shared) =
+            (target("Namespace", "n"), target("ConfigMap", "m"), target("Pod", "p"), target("Pod", "shared"));
+        let before = applied(&[("a.yaml", &[&space, &map, &pod]), ("b.yaml", &[&shared])]);
+        let others = BTreeSet::from([shared.clone()]);
+        assert_eq!(superfluous(&before, &before, &others), []);
+        let newer = Target { api_version: "v2".into(), ..pod.clone() };
+        let rewritten = applied(&[("a.yaml", &[&space, &map, &newer]), ("b.yaml", &[&shared])]);
+        assert_eq!(superfluous(&before, &rewritten, &others), []);
+        // One object was moved to another file, another one was removed from its file.
+        let moved = applied(&[("a.yaml", &[&space]), ("c.yaml", &[&map])]);
+        assert_eq!(superfluous(&before, &moved, &others), std::slice::from_ref(&pod));
+        assert_eq!(superfluous(&before, &Applied::new(), &others), [pod, map, space]);
+        assert_eq!(superfluous(&before, &Applied::new(), &BTreeSet::new()).len(), 4);
+    }
+}

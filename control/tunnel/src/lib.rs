@@ -1,0 +1,347 @@
+//! The servers' side: nodes' connections, their requests to the API, and requests to their kubelets.
+//!
+//! A node's streams are served as the user that its certificate names: the connection was judged
+//! before it came here, and nothing in a request can claim another name. A request to a node goes to
+//! this process's own node, over the node's connection, or over the server that the node is
+//! connected to ([`relay`]); a relayed request is never relayed again.
+
+pub mod control;
+mod copies;
+mod local;
+mod pods;
+mod relay;
+mod servers;
+pub mod streams;
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use http::{Request, Response};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use sampan_apiserver::{
+    ApiServer, Body, LocalService, NodeConnector, NodeError, Revocations, UserInfo, http1,
+};
+use sampan_streaming::upgrade;
+use sampan_transport::{Connection, KeyId, PeerIdentity, Purpose, Role, Stream};
+
+use copies::Comings;
+use relay::NodeLocations;
+
+pub use local::LocalNode;
+pub use servers::{ServerInfo, Servers, ServersView};
+
+/// A connection that a newer one of the same node has replaced is closed after this time, so that
+/// what is under way on it can end.
+const REPLACED: Duration = Duration::from_secs(30);
+
+/// A node that is connected to this server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeConnection {
+    /// The node's name.
+    pub node: String,
+    /// Its key.
+    pub key: KeyId,
+    /// From where.
+    pub remote: SocketAddr,
+    /// Whether over QUIC; else over TCP.
+    pub quic: bool,
+    /// Since when.
+    pub since: Timestamp,
+}
+
+/// The servers' side of nodes' connections. Cheap to clone.
+#[derive(Clone)]
+pub struct TunnelServer {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// This server's key.
+    own: KeyId,
+    servers: Arc<dyn Servers>,
+    api: OnceLock<ApiServer>,
+    /// Where it listens.
+    api_address: OnceLock<SocketAddr>,
+    local: OnceLock<Arc<dyn LocalNode>>,
+    revocations: OnceLock<Arc<dyn Revocations>>,
+    nodes: Mutex<Nodes>,
+    node_locations: NodeLocations,
+}
+
+#[derive(Default)]
+struct Nodes {
+    /// The connections of each, the one in use last: a node tries several ways at once, and one that it
+    /// abandons may come in after the one that it keeps.
+    by_name: HashMap<String, Vec<Entry>>,
+    /// Those for pods, by the node's name.
+    lines: HashMap<String, Connection>,
+    next_id: u64,
+    comings: Comings,
+}
+
+impl Nodes {
+    /// The connection in use.
+    fn current(&self, node: &str) -> Option<&Entry> {
+        self.by_name.get(node)?.last()
+    }
+}
+
+struct Entry {
+    id: u64,
+    connection: Connection,
+    since: Timestamp,
+}
+
+/// How a node is reached from here.
+enum Way {
+    Local(Arc<dyn LocalNode>),
+    Direct(Connection),
+}
+
+impl std::fmt::Debug for TunnelServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TunnelServer")
+            .field("nodes", &self.shared.nodes.lock().by_name.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl TunnelServer {
+    /// A tunnel server of the server with this key. It serves no requests until [`TunnelServer::attach`].
+    pub fn new(own: KeyId, servers: Arc<dyn Servers>) -> Self {
+        let shared = Shared {
+            own,
+            servers,
+            api: OnceLock::new(),
+            api_address: OnceLock::new(),
+            local: OnceLock::new(),
+            revocations: OnceLock::new(),
+            nodes: Mutex::default(),
+            node_locations: NodeLocations::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Nodes' requests go to this API server from now on. (The API server is made with the tunnel server
+    /// as its connector, so it comes later; a second one is ignored.)
+    pub fn attach(&self, api: ApiServer) {
+        drop(self.shared.api.set(api));
+    }
+
+    /// Clients in pods of nodes that cannot reach a server are connected to this address of the API from now
+    /// on. A second one is ignored.
+    pub fn open_api(&self, listening: SocketAddr) {
+        let ip = match listening.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        let _ = self.shared.api_address.set(SocketAddr::new(ip, listening.port()));
+    }
+
+    /// This process runs a node itself, which is reached without a connection. A second one is
+    /// ignored.
+    pub fn connect_local(&self, node: Arc<dyn LocalNode>) {
+        node.set_pod_route(self.way_of_own_node());
+        drop(self.shared.local.set(node));
+    }
+
+    /// From now on machines whose keys are revoked are refused, and their connections are closed. A
+    /// second one is ignored.
+    pub fn set_revocations(&self, revocations: Arc<dyn Revocations>) {
+        drop(self.shared.revocations.set(revocations));
+    }
+
+    /// Why a machine's key is refused, if it is.
+    pub fn refusal(&self, peer: &PeerIdentity) -> Option<String> {
+        let user = format!("{}{}", peer.role.prefix(), peer.name);
+        self.shared.revocations.get()?.refusal(&user, &peer.key.to_string())
+    }
+
+    /// Waits until a machine's key is refused; returns why.
+    async fn revoked(&self, peer: &PeerIdentity) -> String {
+        match self.shared.revocations.get() {
+            Some(revocations) => {
+                let user = format!("{}{}", peer.role.prefix(), peer.name);
+                sampan_apiserver::revoked(&**revocations, &user, &peer.key.to_string()).await
+            }
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The nodes that are connected to this server, by name.
+    pub fn connected(&self) -> Vec<NodeConnection> {
+        let nodes = self.shared.nodes.lock();
+        let mut all: Vec<NodeConnection> = nodes
+            .by_name
+            .iter()
+            .filter_map(|(name, entries)| Some((name, entries.last()?)))
+            .map(|(name, entry)| NodeConnection {
+                node: name.clone(),
+                key: entry.connection.peer().key,
+                remote: entry.connection.remote(),
+                quic: entry.connection.is_quic(),
+                since: entry.since,
+            })
+            .collect();
+        all.sort_by(|a, b| a.node.cmp(&b.node));
+        all
+    }
+
+    /// Serves a node's connection until it ends. One of another role is closed.
+    pub async fn serve(&self, connection: Connection) {
+        let peer = connection.peer().clone();
+        let (Role::Node, Some(api)) = (peer.role, self.shared.api.get()) else {
+            connection.close("this server serves no such connections now");
+            return;
+        };
+        if let Some(why) = self.refusal(&peer) {
+            tracing::warn!(node = peer.name, why, "a node's connection is refused");
+            return connection.close(&why);
+        }
+        let service = api.service(UserInfo::node(&peer.name));
+        let id = self.enter(&connection);
+        let serving = async {
+            loop {
+                match connection.accept().await {
+                    Ok((Purpose::Pod, stream)) => {
+                        let (tunnels, connection) = (self.clone(), connection.clone());
+                        sampan_util::spawn(async move {
+                            tunnels.serve_pod_of(stream, connection, Some(id)).await
+                        });
+                    }
+                    Ok((purpose, stream)) => self.take(purpose, stream, &service),
+                    Err(error) => return error.to_string(),
+                }
+            }
+        };
+        let why = tokio::select! {
+            why = serving => why,
+            why = self.revoked(&peer) => {
+                connection.close(&why);
+                why
+            }
+        };
+        tracing::info!(node = peer.name, why, "a node's connection has ended");
+        self.leave(&peer.name, id);
+        self.leave_line(&peer.name);
+    }
+
+    /// Serves a stream of a node.
+    fn take(&self, purpose: Purpose, stream: Stream, service: &LocalService) {
+        match purpose {
+            Purpose::Api => {
+                sampan_util::spawn(http1::serve(stream, service.clone()));
+            }
+            Purpose::Control => {
+                sampan_util::spawn(control::send_servers(stream, self.shared.servers.view()));
+            }
+            purpose => {
+                tracing::debug!(%purpose, "a node opened a stream of a kind that servers do not accept")
+            }
+        }
+    }
+
+    /// Serves a stream of [`Purpose::Relay`] that another server opened: to a node of this process,
+    /// or one that is connected here.
+    pub async fn serve_relay(&self, stream: Stream) {
+        relay::serve(stream, |node| self.way(node)).await;
+    }
+
+    /// Enters a connection, in the place of an older one of the same node.
+    fn enter(&self, connection: &Connection) -> u64 {
+        let peer = connection.peer();
+        tracing::info!(node = peer.name, remote = %connection.remote(), quic = connection.is_quic(), "a node has connected");
+        let mut nodes = self.shared.nodes.lock();
+        nodes.next_id += 1;
+        let id = nodes.next_id;
+        let entry = Entry { id, connection: connection.clone(), since: Timestamp::now() };
+        let entries = nodes.by_name.entry(peer.name.clone()).or_default();
+        let older = entries.last().map(|old| (old.id, old.connection.clone()));
+        entries.push(entry);
+        let same = older.as_ref().is_some_and(|(_, old)| old.peer().key == peer.key);
+        let beside = older.as_ref().is_some_and(|(_, old)| old.close_reason().is_none());
+        let two = nodes.comings.note(&peer.name, connection.remote(), same && beside, Instant::now());
+        drop(nodes);
+        if let Some((one, other)) = two {
+            tracing::error!(
+                node = peer.name,
+                %one,
+                %other,
+                "two machines have the identity of one node, as after a data directory was copied: start one of them with \
+                 an empty --data-dir and a new token"
+            );
+        }
+        let Some((old, older)) = older else { return id };
+        if older.peer().key == peer.key {
+            let (tunnels, name) = (self.clone(), peer.name.clone());
+            sampan_util::spawn(async move {
+                tokio::time::sleep(REPLACED).await;
+                // The node may have closed the newer connection at once.
+                if tunnels.shared.nodes.lock().current(&name).is_none_or(|current| current.id != old) {
+                    older.close("replaced by a newer connection of the same node");
+                }
+            });
+        } else {
+            // The name has another key by now; a connection with the old one is closed.
+            older.close("the node has another key now");
+        }
+        id
+    }
+
+    fn leave(&self, name: &str, id: u64) {
+        let mut nodes = self.shared.nodes.lock();
+        if let Some(entries) = nodes.by_name.get_mut(name) {
+            entries.retain(|entry| entry.id != id);
+            if entries.is_empty() {
+                nodes.by_name.remove(name);
+            }
+        }
+    }
+
+    /// How to reach a node from here, without another server.
+    fn way(&self, node: &str) -> Option<Way> {
+        if let Some(local) = self.shared.local.get().filter(|local| local.name() == node) {
+            return Some(Way::Local(Arc::clone(local)));
+        }
+        self.shared.nodes.lock().current(node).map(|entry| Way::Direct(entry.connection.clone()))
+    }
+
+    /// The other servers.
+    fn others(&self) -> Vec<ServerInfo> {
+        let view = self.shared.servers.view().borrow().clone();
+        view.servers.into_iter().filter(|server| server.key != self.shared.own).collect()
+    }
+
+    /// A stream to a node's kubelet by way of another server.
+    async fn elsewhere(&self, node: &str) -> Option<Stream> {
+        let others = self.others();
+        self.shared.node_locations.open(&*self.shared.servers, &others, node).await
+    }
+}
+
+#[async_trait]
+impl NodeConnector for TunnelServer {
+    async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>, NodeError> {
+        let direct = match self.way(node) {
+            Some(Way::Local(node)) => return Ok(node.answer(request).await),
+            _ if upgrade::wanted(request.headers()).is_some() => self.beside(node).await?,
+            Some(Way::Direct(connection)) => connection.open(Purpose::Node).await.ok(),
+            None => None,
+        };
+        let stream = match direct {
+            Some(stream) => stream,
+            // A node may have left this connection for one to another server.
+            None => {
+                let found = self.elsewhere(node).await;
+                found.ok_or_else(|| NodeError::NotConnected(node.to_owned()))?
+            }
+        };
+        let sent = http1::send(stream, request).await;
+        sent.map_err(|error| NodeError::Failed { node: node.to_owned(), source: error.into() })
+    }
+}

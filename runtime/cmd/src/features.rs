@@ -1,0 +1,34 @@
+//! The parts that a build may leave out. Their code is compiled in every build; behind a constant that is false the
+//! optimiser and the linker drop it.
+
+use crate::error::CommandError;
+
+/// A Cargo feature.
+#[derive(Clone, Copy)]
+pub(crate) struct Feature {
+    name: &'static str,
+    /// Whether this build has the part.
+    pub(crate) is_built: bool,
+}
+
+macro_rules! feature {
+    ($name:literal) => {
+        Feature { name: $name, is_built: cfg!(any(feature = $name, not(feature = "minimal"))) }
+    };
+}
+
+pub(crate) const DASHBOARD: Feature = feature!("dashboard");
+pub(crate) const ETCD: Feature = feature!("etcd");
+pub(crate) const LINUX_CONTAINERS: Feature = feature!("linux-containers");
+
+impl Feature {
+    /// Refuses an option or a command that needs the part, if this build lacks it.
+    pub(crate) fn require(self, by: &str) -> Result<(), CommandError> {
+        if self.is_built { Ok(()) } else { Err(CommandError::new(format!("{by}: {}", self.missing()))) }
+    }
+
+    /// The message for a build that lacks the part.
+    pub(crate) fn missing(self) -> String {
+        format!("this sampan was built without the Cargo feature `{}`", self.name)
+    }
+}

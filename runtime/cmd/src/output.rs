@@ -1,0 +1,10 @@
+//! Output for the user at the terminal.
+
+use std::io::Write as _;
+
+/// Writes to standard output; a closed pipe is no error.
+pub(crate) fn print(text: &str) {
+    let mut out = std::io::stdout().lock();
+    // If this fails, there is no way left to report it.
+    drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
+}

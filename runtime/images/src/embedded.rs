@@ -1,0 +1,74 @@
+//! The images that are built into this program.
+
+use std::sync::LazyLock;
+
+use crate::{Digest, Flavor, ImageConfig, ModuleBytes, ModuleSource};
+
+/// The toolbox's image: one module with all its programs, chosen by the base name of argument 0.
+pub const TOOLBOX: &str = "docker.io/sampan/toolbox:latest";
+
+/// A built-in image.
+pub(crate) struct Embedded {
+    /// Its full name.
+    pub name: &'static str,
+    /// Its module; the module's digest is the image's ID.
+    pub module: ModuleSource,
+    /// The module's size.
+    pub size: u64,
+    /// The configuration for running it.
+    pub config: ImageConfig,
+}
+
+/// What `build.rs` made of a module.
+macro_rules! module {
+    ($file:literal) => {
+        include_bytes!(concat!(env!("OUT_DIR"), "/", $file))
+    };
+}
+
+/// Name, program and module. The toolbox has no program of its own: the container's command names one. Without
+/// a command the image's name does, including the name of an image that the toolbox replaces.
+static MODULES: [(&str, &[&str], Flavor, &[u8]); 3] = [
+    ("docker.io/sampan/hello:latest", &["hello"], Flavor::CommandP2, module!("hello")),
+    ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http")),
+    (TOOLBOX, &[], Flavor::CommandP2, module!("toolbox")),
+];
+
+static IMAGES: LazyLock<Vec<Embedded>> = LazyLock::new(|| {
+    let image = |(name, program, flavor, packed): &(&'static str, &[&str], Flavor, &'static [u8])| {
+        let (digest, frame) = packed.split_first_chunk()?;
+        let bytes = ModuleBytes::Embedded(frame);
+        Some(Embedded {
+            name,
+            size: bytes.size(),
+            module: ModuleSource { digest: Digest::from(*digest), flavor: *flavor, bytes },
+            config: ImageConfig {
+                entrypoint: program.iter().map(|word| (*word).to_owned()).collect(),
+                ..ImageConfig::default()
+            },
+        })
+    };
+    MODULES.iter().filter_map(image).collect()
+});
+
+/// All of them.
+pub(crate) fn all() -> &'static [Embedded] {
+    &IMAGES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Reference;
+    use crate::detect;
+
+    #[test]
+    fn embedded_modules_have_the_stated_flavor_digest_and_size() {
+        for image in all() {
+            let bytes = image.module.bytes.read().unwrap();
+            assert_eq!((Digest::of(&bytes), bytes.len() as u64), (image.module.digest, image.size));
+            assert_eq!(detect(&bytes), Ok(image.module.flavor), "{}", image.name);
+            assert_eq!(image.name.parse::<Reference>().unwrap().to_string(), image.name);
+        }
+    }
+}

@@ -1,0 +1,463 @@
+//! Container images whose layers contain files: the module is the file that the entrypoint names. The other
+//! files are kept for the image's containers; devices are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use tar::{Archive, EntryType};
+
+use super::super::error::Fault;
+use super::archive::{broken, inside, is_regular};
+use super::bundle::{self, Bundle};
+use super::limits::{self, Bounded};
+use super::oci::Config;
+use super::{Content, layout, source};
+use crate::Hashing;
+
+/// The name's prefix that marks a removed file.
+const WHITEOUT: &str = ".wh.";
+/// The name that marks a directory whose content in lower layers is removed.
+const OPAQUE: &str = ".wh..wh..opq";
+/// How many links are followed.
+const LINKS: usize = 8;
+
+/// Refuses images for other platforms before their layers are read, unless their program is a module:
+/// common tools build images for WebAssembly that say `linux`.
+pub(super) fn refuse_other_platforms(config: &Config) -> Result<(), Fault> {
+    let platform = config.platform();
+    let program = program(config).unwrap_or_default();
+    if platform.is_wasm() || platform.is_unknown() || program.ends_with(".wasm") {
+        return Ok(());
+    }
+    Err(layout::not_wasm(&platform.to_string()))
+}
+
+/// The program: the first word of the image's command.
+fn program(config: &Config) -> Option<String> {
+    let config = config.image_config();
+    config.entrypoint.into_iter().chain(config.cmd).next()
+}
+
+/// Unpacks the module to `staging`, and the other files into an archive there.
+pub(super) fn content(layers: &[PathBuf], config: &Config, staging: &Path) -> Result<Content, Fault> {
+    let files = Files::of_image(layers, config)?;
+    let chosen =
+        files.choose(program(config).as_deref(), &config.image_config().working_dir.unwrap_or_default())?;
+    let Some(layer) = layers.get(chosen.layer) else { return Err(Fault::broken("a layer is missing")) };
+    let to = staging.join("module.wasm");
+    extract(layer, &chosen, &to)?;
+    let others = files.nodes.iter().any(|(path, node)| *path != chosen.path && *node != Node::Special);
+    let bundle = staging.join("files.tar.zst");
+    if others {
+        let mut archive = Bundle::create(&bundle)?;
+        files.write(layers, &mut archive)?;
+        archive.finish()?;
+    }
+    Ok(Content { module: to, files: others.then_some(bundle) })
+}
+
+/// Writes all files of a container image.
+pub(super) fn unpack(layers: &[PathBuf], config: &Config, to: &mut impl bundle::Files) -> Result<(), Fault> {
+    Files::of_image(layers, config)?.write(layers, to)
+}
+
+/// Writes all files of several archives without an image configuration. Files of later archives replace those of
+/// earlier ones.
+pub(super) fn unpack_archives(archives: &[PathBuf], to: &mut impl bundle::Files) -> Result<(), Fault> {
+    let mut files = Files::default();
+    for (number, path) in archives.iter().enumerate() {
+        files.apply(path, number)?;
+    }
+    files.write(archives, to)
+}
+
+/// The kind of file at a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Node {
+    /// A file, with the number of its layer.
+    File(usize),
+    /// A link, with its target from the root.
+    Link(PathBuf),
+    /// A device or another special file.
+    Special,
+}
+
+/// A file in a layer.
+#[derive(Debug, PartialEq, Eq)]
+struct Chosen {
+    path: PathBuf,
+    layer: usize,
+}
+
+/// The combined files of all layers.
+#[derive(Default)]
+struct Files {
+    nodes: BTreeMap<PathBuf, Node>,
+    directories: BTreeSet<PathBuf>,
+}
+
+impl Files {
+    /// The combined files of an image's layers, which are checked against the digests in its configuration.
+    fn of_image(layers: &[PathBuf], config: &Config) -> Result<Self, Fault> {
+        let diff_ids = &config.rootfs.diff_ids;
+        if diff_ids.len() != layers.len() {
+            let (named, found) = (diff_ids.len(), layers.len());
+            return Err(Fault::broken(format!(
+                "the configuration names {named} layers, the image has {found}"
+            )));
+        }
+        let mut files = Self::default();
+        for (number, (path, diff_id)) in layers.iter().zip(diff_ids).enumerate() {
+            let found = files.apply(path, number)?;
+            if found != *diff_id {
+                return Err(Fault::broken(format!(
+                    "digest mismatch: the layer {diff_id} has the content of {found}"
+                )));
+            }
+        }
+        Ok(files)
+    }
+
+    /// Applies the next layer; returns the digest of its unpacked archive.
+    fn apply(&mut self, layer: &Path, number: usize) -> Result<String, Fault> {
+        let reader = source::decompressed(layer).map_err(Fault::io("reading", layer))?;
+        let mut reader = Hashing::new(Bounded::new(reader, limits::UNPACKED));
+        let mut archive = Archive::new(&mut reader);
+        let mut added = Vec::new();
+        for (count, entry) in archive.entries().map_err(broken)?.enumerate() {
+            if count >= limits::FILES {
+                return Err(Fault::broken("a layer holds too many files"));
+            }
+            let entry = entry.map_err(broken)?;
+            let path = inside(&entry.path_bytes())?;
+            let link = entry.link_name_bytes().map(|name| name.into_owned());
+            if let Some(change) = change(path, entry.header().entry_type(), link, number)? {
+                added.push(change);
+            }
+        }
+        // Bytes after the archive's end belong to the layer's digest too.
+        io::copy(&mut reader, &mut io::sink()).map_err(broken)?;
+        self.change(added);
+        Ok(reader.finish().to_string())
+    }
+
+    /// Applies a layer's changes. Its removals concern the layers below, so they come first.
+    fn change(&mut self, changes: Vec<Change>) {
+        for change in &changes {
+            match change {
+                Change::Remove(path) => {
+                    self.nodes.retain(|known, _| !known.starts_with(path));
+                    self.directories.retain(|known| !known.starts_with(path));
+                }
+                Change::Empty(path) => {
+                    self.nodes.retain(|known, _| !known.starts_with(path) || known == path);
+                    self.directories.retain(|known| !known.starts_with(path) || known == path);
+                }
+                Change::Add(..) | Change::Directory(_) => {}
+            }
+        }
+        for change in changes {
+            match change {
+                Change::Add(path, node) => {
+                    self.nodes.insert(path, node);
+                }
+                Change::Directory(path) => {
+                    self.directories.insert(path);
+                }
+                Change::Remove(_) | Change::Empty(_) => {}
+            }
+        }
+    }
+
+    /// The module: the file that the program's name points to; without a name, the only file.
+    fn choose(&self, program: Option<&str>, working_dir: &str) -> Result<Chosen, Fault> {
+        let named = match program {
+            Some(program) => {
+                if let Some((module, function)) = program.split_once('#') {
+                    return Err(Fault::unsupported(format!(
+                        "the entrypoint names the function {function:?} of {module}; only the default entry is supported"
+                    )));
+                }
+                inside(Path::new(working_dir).join(program).as_os_str().as_encoded_bytes())?
+            }
+            None => self.only()?,
+        };
+        self.follow(&named)
+    }
+
+    /// Writes the combined files, each from the last layer that has it.
+    fn write(&self, layers: &[PathBuf], to: &mut impl bundle::Files) -> Result<(), Fault> {
+        for directory in &self.directories {
+            to.directory(&self.real(directory))?;
+        }
+        for (number, layer) in layers.iter().enumerate() {
+            let reader = source::decompressed(layer).map_err(Fault::io("reading", layer))?;
+            let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
+            for entry in archive.entries().map_err(broken)? {
+                let entry = entry.map_err(broken)?;
+                let path = inside(&entry.path_bytes())?;
+                if is_regular(entry.header().entry_type())
+                    && self.nodes.get(&path) == Some(&Node::File(number))
+                {
+                    let (size, mode) = (entry.size(), entry.header().mode().unwrap_or_default());
+                    to.file(&self.real(&path), size, mode, entry)?;
+                }
+            }
+        }
+        for (path, node) in &self.nodes {
+            if let Node::Link(target) = node {
+                to.link(&self.real(path), target)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A path with the links in its directory resolved: no file can be below a link.
+    fn real(&self, path: &Path) -> PathBuf {
+        let mut path = path.to_owned();
+        for _ in 0..LINKS {
+            let mut above = path.ancestors().skip(1);
+            let next = above.find_map(|directory| match self.nodes.get(directory) {
+                Some(Node::Link(to)) => Some(to.join(path.strip_prefix(directory).ok()?)),
+                _ => None,
+            });
+            let Some(next) = next else { break };
+            path = next;
+        }
+        path
+    }
+
+    fn only(&self) -> Result<PathBuf, Fault> {
+        match self.nodes.keys().collect::<Vec<_>>().as_slice() {
+            [only] => Ok((*only).clone()),
+            [] => Err(Fault::broken("the image holds no file")),
+            _ => Err(Fault::unsupported("the image has neither entrypoint nor command to name its module")),
+        }
+    }
+
+    fn follow(&self, path: &Path) -> Result<Chosen, Fault> {
+        let mut at = path.to_owned();
+        for _ in 0..LINKS {
+            match self.nodes.get(&at) {
+                Some(Node::File(layer)) => return Ok(Chosen { path: at, layer: *layer }),
+                Some(Node::Link(to)) => at.clone_from(to),
+                Some(Node::Special) => {
+                    return Err(Fault::broken(format!("/{} is not a regular file", at.display())));
+                }
+                None => {
+                    return Err(Fault::broken(format!(
+                        "the program /{} is not in the image",
+                        path.display()
+                    )));
+                }
+            }
+        }
+        Err(Fault::broken(format!("/{} is a symbolic link loop", path.display())))
+    }
+}
+
+/// A change that an entry of a layer makes.
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    /// Adds or replaces a file or link.
+    Add(PathBuf, Node),
+    /// Adds a directory.
+    Directory(PathBuf),
+    /// Removes a path with everything below it.
+    Remove(PathBuf),
+    /// Removes everything in a directory.
+    Empty(PathBuf),
+}
+
+fn change(
+    path: PathBuf,
+    kind: EntryType,
+    link: Option<Vec<u8>>,
+    layer: usize,
+) -> Result<Option<Change>, Fault> {
+    let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let parent = path.parent().map(Path::to_owned).unwrap_or_default();
+    if name == OPAQUE {
+        return Ok(Some(Change::Empty(parent)));
+    }
+    if let Some(removed) = name.strip_prefix(WHITEOUT) {
+        return Ok(Some(Change::Remove(parent.join(removed))));
+    }
+    Ok(match kind {
+        _ if is_regular(kind) => Some(Change::Add(path, Node::File(layer))),
+        EntryType::Link => Some(Change::Add(path, Node::Link(inside(&link.unwrap_or_default())?))),
+        EntryType::Symlink => {
+            let target = PathBuf::from(String::from_utf8_lossy(&link.unwrap_or_default()).into_owned());
+            Some(Change::Add(path, symlink(&parent.join(target))))
+        }
+        EntryType::Directory if !path.as_os_str().is_empty() => Some(Change::Directory(path)),
+        EntryType::Directory | EntryType::XGlobalHeader => None,
+        _ => Some(Change::Add(path, Node::Special)),
+    })
+}
+
+/// The target of a symbolic link. In an image a link out of the root is no attack, but it has no target.
+fn symlink(target: &Path) -> Node {
+    let mut at = PathBuf::new();
+    for part in target.components() {
+        match part {
+            std::path::Component::Normal(part) => at.push(part),
+            std::path::Component::ParentDir => {
+                at.pop();
+            }
+            _ => {}
+        }
+    }
+    Node::Link(at)
+}
+
+/// Unpacks one file from a layer; if the layer has it several times, the last one.
+fn extract(layer: &Path, chosen: &Chosen, to: &Path) -> Result<(), Fault> {
+    let reader = source::decompressed(layer).map_err(Fault::io("reading", layer))?;
+    let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
+    let mut done = false;
+    for entry in archive.entries().map_err(broken)? {
+        let entry = entry.map_err(broken)?;
+        if !is_regular(entry.header().entry_type()) || inside(&entry.path_bytes())? != chosen.path {
+            continue;
+        }
+        let size = entry.size();
+        let mut file = File::create(to).map_err(Fault::io("writing", to))?;
+        let copied =
+            io::copy(&mut entry.take(limits::MODULE + 1), &mut file).map_err(Fault::io("writing", to))?;
+        if copied != size {
+            return Err(Fault::broken("a layer is truncated, or its module is too large"));
+        }
+        done = true;
+    }
+    if done { Ok(()) } else { Err(Fault::broken("a layer changed while it was read")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(path: &str, kind: EntryType, link: &str, layer: usize) -> Option<Change> {
+        change(path.into(), kind, Some(link.into()), layer).unwrap()
+    }
+
+    fn files(layers: &[&[(&str, EntryType, &str)]]) -> Files {
+        let mut files = Files::default();
+        for (number, layer) in layers.iter().enumerate() {
+            files.change(
+                layer.iter().filter_map(|(path, kind, link)| entry(path, *kind, link, number)).collect(),
+            );
+        }
+        files
+    }
+
+    const FILE: EntryType = EntryType::Regular;
+
+    #[test]
+    fn the_entrypoint_names_the_module() {
+        let plain: &[&[_]] = &[&[("app.wasm", FILE, "")]];
+        let linked: &[&[_]] =
+            &[&[("bin/real.wasm", FILE, "")], &[("app.wasm", EntryType::Symlink, "bin/real.wasm")]];
+        let nested: &[&[_]] = &[&[("srv", EntryType::Directory, ""), ("srv/app.wasm", FILE, "")]];
+        for (layers, program, directory, expected) in [
+            (plain, Some("/app.wasm"), "", Ok(("app.wasm", 0))),
+            (plain, Some("app.wasm"), "/", Ok(("app.wasm", 0))),
+            (plain, Some("./app.wasm"), "", Ok(("app.wasm", 0))),
+            (plain, None, "", Ok(("app.wasm", 0))),
+            (nested, Some("app.wasm"), "/srv", Ok(("srv/app.wasm", 0))),
+            (linked, Some("/app.wasm"), "", Ok(("bin/real.wasm", 0))),
+            (plain, Some("/other.wasm"), "", Err("/other.wasm is not in the image")),
+            (plain, Some("/app.wasm#go"), "", Err("function \"go\" of /app.wasm")),
+            (plain, Some("../../etc/passwd"), "/srv", Err("leads out")),
+            (&[&[]], None, "", Err("no file")),
+        ] {
+            let found = files(layers).choose(program, directory);
+            match (found, expected) {
+                (Ok(chosen), Ok((path, layer))) => assert_eq!(chosen, Chosen { path: path.into(), layer }),
+                (Err(Fault::Broken(why) | Fault::Unsupported(why)), Err(part)) => {
+                    assert!(why.contains(part), "{why}");
+                }
+                (other, _) => panic!("{program:?}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn layers_replace_and_remove_what_lies_below() {
+        let replaced = files(&[&[("a.wasm", FILE, "")], &[("a.wasm", FILE, "")]]);
+        assert_eq!(replaced.choose(Some("/a.wasm"), "").unwrap().layer, 1);
+        let removed = files(&[&[("a.wasm", FILE, ""), ("d/x", FILE, "")], &[(".wh.d", FILE, "")]]);
+        assert_eq!(removed.choose(Some("/a.wasm"), "").unwrap().layer, 0);
+        let emptied = files(&[&[("d/x", FILE, "")], &[("d/a.wasm", FILE, ""), ("d/.wh..wh..opq", FILE, "")]]);
+        assert_eq!(emptied.choose(Some("/d/a.wasm"), "").unwrap().layer, 1);
+    }
+
+    #[test]
+    fn other_files_go_into_an_archive_as_the_last_layer_has_them() {
+        use super::super::super::import::archive;
+        let directory = tempfile::tempdir().unwrap();
+        let layer = |name: &str, entries: &[(&str, EntryType, &str)]| {
+            let path = directory.path().join(name);
+            let mut builder = tar::Builder::new(File::create(&path).unwrap());
+            for (name, kind, content) in entries {
+                let mut header = tar::Header::new_gnu();
+                header.set_entry_type(*kind);
+                header.set_mode(0o755);
+                if *kind == EntryType::Symlink {
+                    header.set_size(0);
+                    builder.append_link(&mut header, name, content).unwrap();
+                } else {
+                    header.set_size(content.len() as u64);
+                    builder.append_data(&mut header, name, content.as_bytes()).unwrap();
+                }
+            }
+            builder.into_inner().unwrap();
+            path
+        };
+        let layers = [
+            layer("1", &[("blobs/a", FILE, "old"), ("blobs/b", FILE, "kept"), ("blobs/c", FILE, "removed")]),
+            layer(
+                "2",
+                &[("blobs/a", FILE, "new"), ("blobs/.wh.c", FILE, ""), ("x/l", EntryType::Symlink, "/blobs")],
+            ),
+            layer("3", &[("x/l/d", FILE, "below a link")]),
+        ];
+        let mut files = Files::default();
+        for (number, layer) in layers.iter().enumerate() {
+            files.apply(layer, number).unwrap();
+        }
+        let (bundle, to) = (directory.path().join("bundle"), directory.path().join("to"));
+        let mut written = Bundle::create(&bundle).unwrap();
+        files.write(&layers, &mut written).unwrap();
+        written.finish().unwrap();
+        archive::unpack(&bundle, &to).unwrap();
+        let text = |name: &str| std::fs::read_to_string(to.join("blobs").join(name)).ok();
+        assert_eq!(
+            (text("a").as_deref(), text("b").as_deref(), text("c")),
+            (Some("new"), Some("kept"), None)
+        );
+        let mut archive = Archive::new(source::decompressed(&bundle).unwrap());
+        let links: Vec<_> = archive
+            .entries()
+            .unwrap()
+            .filter_map(|entry| Some(entry.unwrap().link_name().unwrap()?.to_string_lossy().into_owned()))
+            .collect();
+        assert_eq!(links, ["../blobs"]);
+        assert_eq!(text("d").as_deref(), Some("below a link"));
+    }
+
+    #[test]
+    fn links_that_lead_nowhere_end() {
+        let circle: &[&[_]] = &[&[("a", EntryType::Symlink, "b"), ("b", EntryType::Symlink, "/a")]];
+        assert!(
+            matches!(files(circle).choose(Some("a"), ""), Err(Fault::Broken(why)) if why.contains("symbolic link loop"))
+        );
+        let out: &[&[_]] = &[&[("a", EntryType::Symlink, "../../../etc/passwd")]];
+        assert!(
+            matches!(files(out).choose(Some("a"), ""), Err(Fault::Broken(why)) if why.contains("not in the image"))
+        );
+        assert!(change("a".into(), EntryType::Link, Some(b"../x".to_vec()), 0).is_err());
+    }
+}

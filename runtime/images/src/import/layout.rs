@@ -1,0 +1,360 @@
+//! Reads an OCI image layout: `index.json` points to manifests, and manifests point to configurations and
+//! layers. All of them are named by their digests, which are checked.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+
+use super::super::error::Fault;
+use super::super::{Reference, media_type};
+use super::oci::{Config, Descriptor, ImageIndex, Manifest, Platform};
+use super::{Blob, Content, Found, archived, layers, limits, module, spin};
+use crate::{Digest, ImageConfig};
+
+/// The document at the root of a layout.
+pub(super) const INDEX: &str = "index.json";
+/// The annotation in an index with an image's name.
+const REF_NAME: &str = "org.opencontainers.image.ref.name";
+/// containerd's annotation with the full name.
+const CONTAINERD_NAME: &str = "io.containerd.image.name";
+/// The annotation of documents about an image, such as attestations.
+const ATTACHED: &str = "vnd.docker.reference.type";
+
+/// A directory of blobs.
+pub(super) struct Layout {
+    root: PathBuf,
+}
+
+impl Layout {
+    pub(super) fn new(root: &Path) -> Self {
+        Self { root: root.to_owned() }
+    }
+
+    /// The file of a descriptor's blob, after its content was checked.
+    pub(super) fn blob(&self, descriptor: &Descriptor) -> Result<Blob, Fault> {
+        let digest: Digest = descriptor
+            .digest
+            .parse()
+            .map_err(|error| Fault::broken(format!("invalid descriptor: {error}")))?;
+        let path = self.root.join("blobs/sha256").join(digest.hex());
+        let mut file = File::open(&path).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound => Fault::broken(format!("the blob {digest} is missing")),
+            _ => Fault::io("reading", &path)(error),
+        })?;
+        let (found, size) = Digest::of_reader(&mut file).map_err(Fault::io("reading", &path))?;
+        if found != digest {
+            return Err(Fault::broken(format!(
+                "digest mismatch: the blob {digest} has the content of {found}"
+            )));
+        }
+        if size != descriptor.size {
+            let stated = descriptor.size;
+            return Err(Fault::broken(format!("the blob {digest} has {size} bytes, not {stated} as stated")));
+        }
+        Ok(Blob { digest, size, path })
+    }
+
+    /// Whether the layout has a file with the descriptor's digest; its content is not checked.
+    pub(super) fn has(&self, descriptor: &Descriptor) -> bool {
+        let digest: Option<Digest> = descriptor.digest.parse().ok();
+        digest.is_some_and(|digest| self.root.join("blobs/sha256").join(digest.hex()).exists())
+    }
+
+    /// The document of a descriptor.
+    pub(super) fn document<T: DeserializeOwned>(&self, descriptor: &Descriptor) -> Result<(Blob, T), Fault> {
+        let blob = self.blob(descriptor)?;
+        let document = read_json(&blob.path, &descriptor.digest)?;
+        Ok((blob, document))
+    }
+}
+
+/// Reads a JSON document, if it is not too large.
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T, Fault> {
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(Fault::io("reading", path))?;
+    file.take(limits::DOCUMENT + 1).read_to_end(&mut bytes).map_err(Fault::io("reading", path))?;
+    if bytes.len() as u64 > limits::DOCUMENT {
+        return Err(Fault::broken(format!("{name} exceeds the size limit for JSON documents")));
+    }
+    serde_json::from_slice(&bytes).map_err(|error| Fault::broken(format!("{name}: {error}")))
+}
+
+/// Reads the image in a layout.
+pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<Found, Fault> {
+    let layout = Layout::new(root);
+    let index: ImageIndex = read_json(&root.join(INDEX), INDEX)?;
+    let chosen = chosen(&layout, &index, wanted)?;
+    let mut found = image(&layout, &chosen.descriptor, staging)?;
+    found.digests.extend(chosen.indexes);
+    Ok(found)
+}
+
+/// The wanted image among those in an index.
+pub(super) fn chosen(layout: &Layout, index: &ImageIndex, wanted: &Reference) -> Result<Candidate, Fault> {
+    let mut candidates = Vec::new();
+    collect(layout, index, &Candidate::default(), 0, &mut candidates)?;
+    choose(candidates, wanted)
+}
+
+/// Chooses the image whose files are to be unpacked. If there are images with the wanted name, only these count. The
+/// order of preference is: images for this machine's platform, without a platform, for WebAssembly, for any other
+/// platform.
+pub(super) fn chosen_files(
+    layout: &Layout,
+    index: &ImageIndex,
+    wanted: &Reference,
+) -> Result<Candidate, Fault> {
+    let mut candidates = Vec::new();
+    collect(layout, index, &Candidate::default(), 0, &mut candidates)?;
+    if candidates.iter().any(|candidate| candidate.is_named(wanted)) {
+        candidates.retain(|candidate| candidate.is_named(wanted));
+    }
+    let rank = |candidate: &Candidate| match candidate.platform() {
+        platform if platform.is_this_machine() => 0,
+        platform if platform.is_unknown() => 1,
+        platform if platform.is_wasm() => 2,
+        _ => 3,
+    };
+    candidates.sort_by_key(|candidate| (rank(candidate), candidate.descriptor.digest.clone()));
+    candidates.dedup_by(|a, b| a.descriptor.digest == b.descriptor.digest);
+    match candidates.as_slice() {
+        [] => Err(Fault::broken("the index names no image")),
+        [first, second, ..] if rank(first) == 1 && rank(second) == 1 => Err(Fault::unsupported(
+            "the index holds several images; the given name does not select exactly one",
+        )),
+        [first, ..] => Ok(first.clone()),
+    }
+}
+
+/// An image in an index.
+#[derive(Clone, Debug)]
+pub(super) struct Candidate {
+    pub(super) descriptor: Descriptor,
+    /// Its names, from this index and those above it.
+    names: BTreeSet<String>,
+    /// The indexes between the layout's own index and the image.
+    pub(super) indexes: BTreeSet<Digest>,
+}
+
+impl Default for Candidate {
+    fn default() -> Self {
+        let descriptor = Descriptor {
+            media_type: String::new(),
+            digest: String::new(),
+            size: 0,
+            platform: None,
+            annotations: std::collections::BTreeMap::new(),
+        };
+        Self { descriptor, names: BTreeSet::new(), indexes: BTreeSet::new() }
+    }
+}
+
+impl Candidate {
+    fn platform(&self) -> Platform {
+        self.descriptor.platform.clone().unwrap_or_default()
+    }
+
+    fn is_named(&self, wanted: &Reference) -> bool {
+        let full = wanted.to_string();
+        self.names.iter().any(|name| {
+            Some(name.as_str()) == wanted.tag()
+                || name.parse::<Reference>().is_ok_and(|name| name.to_string() == full)
+        })
+    }
+}
+
+/// Collects the images of an index and of the indexes in it.
+fn collect(
+    layout: &Layout,
+    index: &ImageIndex,
+    above: &Candidate,
+    depth: usize,
+    into: &mut Vec<Candidate>,
+) -> Result<(), Fault> {
+    if depth > limits::DEPTH {
+        return Err(Fault::broken("image indexes are nested too deeply"));
+    }
+    for descriptor in &index.manifests {
+        if descriptor.annotations.contains_key(ATTACHED) {
+            continue;
+        }
+        let mut here = above.clone();
+        let annotated = [REF_NAME, CONTAINERD_NAME].iter().filter_map(|key| descriptor.annotations.get(*key));
+        here.names.extend(annotated.cloned());
+        here.descriptor = descriptor.clone();
+        match media_type::document(&descriptor.media_type) {
+            media_type::Document::Manifest => into.push(here),
+            media_type::Document::Index => {
+                let (blob, inner) = layout.document::<ImageIndex>(descriptor)?;
+                here.indexes.insert(blob.digest);
+                collect(layout, &inner, &here, depth + 1, into)?;
+            }
+            media_type::Document::Other => {
+                tracing::debug!(
+                    media_type = descriptor.media_type,
+                    "skipped an index entry that is not an image"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Chooses the wanted image: by name if there are names, then by platform.
+fn choose(mut candidates: Vec<Candidate>, wanted: &Reference) -> Result<Candidate, Fault> {
+    if candidates.iter().any(|candidate| candidate.is_named(wanted)) {
+        candidates.retain(|candidate| candidate.is_named(wanted));
+    }
+    let platforms: BTreeSet<_> =
+        candidates.iter().map(|candidate| candidate.platform().to_string()).collect();
+    let any = |candidates: &[Candidate], fits: fn(&Platform) -> bool| {
+        candidates.iter().any(|candidate| fits(&candidate.platform()))
+    };
+    if any(&candidates, Platform::is_wasm) {
+        candidates.retain(|candidate| candidate.platform().is_wasm());
+        let best = candidates.iter().map(|candidate| candidate.platform().rank()).min();
+        candidates.retain(|candidate| Some(candidate.platform().rank()) == best);
+    } else if any(&candidates, Platform::is_unknown) {
+        candidates.retain(|candidate| candidate.platform().is_unknown());
+    }
+    candidates.sort_by(|a, b| a.descriptor.digest.cmp(&b.descriptor.digest));
+    candidates.dedup_by(|a, b| a.descriptor.digest == b.descriptor.digest);
+    let mut candidates = candidates.into_iter();
+    match (candidates.next(), candidates.next()) {
+        (None, _) => Err(Fault::broken("the index names no image")),
+        // A single image may say that it is for Linux and still contain a WebAssembly module.
+        (Some(only), None) => Ok(only),
+        (Some(first), Some(second)) => Err(ambiguous(&[first, second], &platforms)),
+    }
+}
+
+fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> Fault {
+    if candidates.iter().any(|candidate| candidate.platform().is_wasm() || candidate.platform().is_unknown())
+    {
+        let names: Vec<_> = candidates.iter().flat_map(|candidate| candidate.names.iter().cloned()).collect();
+        let names = if names.is_empty() { String::new() } else { format!(" ({}, …)", names.join(", ")) };
+        return Fault::unsupported(format!(
+            "the index holds several images{names}; the given name does not select exactly one"
+        ));
+    }
+    let platforms: Vec<_> = platforms.iter().map(String::as_str).collect();
+    not_wasm(&platforms.join(", "))
+}
+
+/// The error for a container image of another platform.
+pub(super) fn not_wasm(platform: &str) -> Fault {
+    Fault::unsupported(format!(
+        "the image is a container image for {platform}; this node runs WebAssembly (a wasm artifact, or an image for wasi/wasm)"
+    ))
+}
+
+/// Refuses manifests that cannot be supported whatever their configuration says.
+pub(super) fn check(manifest: &Manifest) -> Result<(), Fault> {
+    if manifest.schema_version != 2 {
+        let version = manifest.schema_version;
+        return Err(Fault::unsupported(format!("manifests of schema version {version} are not supported")));
+    }
+    match of_kind(manifest, media_type::Layer::Encrypted) {
+        Some(layer) => Err(Fault::unsupported(format!("the layer {} is encrypted", layer.digest))),
+        None => Ok(()),
+    }
+}
+
+/// The first layer of a kind.
+pub(super) fn of_kind(manifest: &Manifest, kind: media_type::Layer) -> Option<&Descriptor> {
+    manifest.layers.iter().find(|layer| media_type::layer(&layer.media_type) == kind)
+}
+
+/// Reads one image.
+fn image(layout: &Layout, descriptor: &Descriptor, staging: &Path) -> Result<Found, Fault> {
+    let (manifest_blob, manifest) = layout.document::<Manifest>(descriptor)?;
+    check(&manifest)?;
+    let kind = media_type::config(&manifest.config.media_type);
+    let application = of_kind(&manifest, media_type::Layer::SpinApplication);
+    let (config_blob, content, config) = match (kind, application) {
+        (media_type::Config::Wasm, _) => {
+            let (blob, config) = layout.document::<Config>(&manifest.config)?;
+            if !config.platform().is_unknown() && !config.platform().is_wasm() {
+                return Err(not_wasm(&config.platform().to_string()));
+            }
+            (Some(blob), sole_module(layout, &manifest)?, ImageConfig::default())
+        }
+        (media_type::Config::Empty, _) => (None, sole_module(layout, &manifest)?, ImageConfig::default()),
+        (media_type::Config::Spin, _) => {
+            let (blob, application) = layout.document::<spin::Application>(&manifest.config)?;
+            (Some(blob), sole_module(layout, &manifest)?, application.image_config()?)
+        }
+        (media_type::Config::Image, Some(application)) => {
+            let blob = layout.blob(&manifest.config)?;
+            let (_, application) = layout.document::<spin::Application>(application)?;
+            let config = application.image_config()?;
+            (Some(blob), sole_module(layout, &manifest)?, config)
+        }
+        (media_type::Config::Image, None) => {
+            let (blob, config) = layout.document::<Config>(&manifest.config)?;
+            let content = container(layout, &manifest, &config, staging)?;
+            (Some(blob), content, config.image_config())
+        }
+        (media_type::Config::Other, _) => {
+            let media_type = &manifest.config.media_type;
+            return Err(Fault::unsupported(format!(
+                "a configuration of type {media_type:?} is not supported"
+            )));
+        }
+    };
+    let (module, flavor) = self::module(&content.module)?;
+    Ok(Found {
+        id: manifest_blob.digest,
+        digests: BTreeSet::from([manifest_blob.digest]),
+        module,
+        flavor,
+        files: content.files.as_deref().map(archived).transpose()?,
+        config,
+        documents: std::iter::once(manifest_blob).chain(config_blob).collect(),
+    })
+}
+
+/// The module of an image that consists only of a module.
+fn sole_module(layout: &Layout, manifest: &Manifest) -> Result<Content, Fault> {
+    let kind = |layer: &Descriptor| media_type::layer(&layer.media_type);
+    let layers = manifest.layers.iter().filter(|layer| kind(layer) != media_type::Layer::SpinApplication);
+    let layers: Vec<_> = layers.collect();
+    if let Some(other) = layers.iter().find(|layer| kind(layer) != media_type::Layer::Module) {
+        let media_type = &other.media_type;
+        return Err(Fault::unsupported(format!(
+            "the image has a layer of type {media_type:?} beside its module; files of images are not supported yet"
+        )));
+    }
+    match layers.as_slice() {
+        [only] => Ok(Content { module: layout.blob(only)?.path, files: None }),
+        [] => Err(Fault::broken("the image has no layer")),
+        several => Err(Fault::unsupported(format!(
+            "the image holds {} modules; only one is supported",
+            several.len()
+        ))),
+    }
+}
+
+/// The module of a container image: a layer of its own, or a file in layers of files.
+fn container(
+    layout: &Layout,
+    manifest: &Manifest,
+    config: &Config,
+    staging: &Path,
+) -> Result<Content, Fault> {
+    let kinds: Vec<_> = manifest.layers.iter().map(|layer| media_type::layer(&layer.media_type)).collect();
+    if kinds.contains(&media_type::Layer::Module) {
+        return sole_module(layout, manifest);
+    }
+    if let Some(at) = kinds.iter().position(|kind| *kind != media_type::Layer::Files) {
+        let media_type = manifest.layers.get(at).map(|layer| layer.media_type.as_str()).unwrap_or_default();
+        return Err(Fault::unsupported(format!("a layer of type {media_type:?} is not supported")));
+    }
+    layers::refuse_other_platforms(config)?;
+    let blobs: Result<Vec<_>, _> = manifest.layers.iter().map(|layer| layout.blob(layer)).collect();
+    let paths: Vec<_> = blobs?.into_iter().map(|blob| blob.path).collect();
+    layers::content(&paths, config, staging)
+}

@@ -1,0 +1,140 @@
+//! The index of images in a file. It is read again when another process has changed it, and written only under a
+//! lock. A copy beside it replaces a damaged index when the node starts: the names of imported images are stored nowhere
+//! else.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustix::fs::FlockOperation;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::error::LibraryError;
+use super::index::{Index, VERSION};
+use crate::durable;
+
+/// The inode, modification time and size of the file, which differ between any two versions of it.
+type Stamp = (u64, i64, i64, u64);
+
+/// What indexes of all versions have.
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
+/// The index file in a directory.
+pub(super) struct IndexFile<T> {
+    path: PathBuf,
+    copy: PathBuf,
+    lock: PathBuf,
+    read: Mutex<Option<(Stamp, Arc<Index<T>>)>>,
+}
+
+/// The lock under which the index is changed. Dropping it releases the lock.
+pub(super) struct Lock(#[expect(dead_code, reason = "held for the lock on it")] File);
+
+impl<T: Serialize + DeserializeOwned> IndexFile<T> {
+    /// The index file in `directory`, which need not exist yet.
+    pub(super) fn new(directory: &Path) -> Self {
+        Self {
+            path: directory.join("index.json"),
+            copy: directory.join("index.copy.json"),
+            lock: directory.join("lock"),
+            read: Mutex::default(),
+        }
+    }
+
+    /// Returns the current index.
+    pub(super) fn read(&self) -> Result<Arc<Index<T>>, LibraryError> {
+        let path = &self.path;
+        let stamp = match fs::metadata(path) {
+            Ok(found) => (found.ino(), found.mtime(), found.mtime_nsec(), found.size()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Arc::default()),
+            Err(error) => return Err(LibraryError::io("reading", path)(error)),
+        };
+        if let Some((known, index)) = &*self.read.lock()
+            && *known == stamp
+        {
+            return Ok(index.clone());
+        }
+        let bytes = fs::read(path).map_err(LibraryError::io("reading", path))?;
+        let damaged = |why: String| LibraryError::Index { path: path.clone(), why };
+        let index: Index<T> = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
+        if index.version != VERSION {
+            return Err(damaged(format!("unsupported format version {}", index.version)));
+        }
+        let index = Arc::new(index);
+        *self.read.lock() = Some((stamp, index.clone()));
+        Ok(index)
+    }
+
+    /// Replaces the index.
+    pub(super) fn write(&self, index: &Index<T>) -> Result<(), LibraryError> {
+        let bytes = serde_json::to_vec_pretty(index)
+            .map_err(|error| LibraryError::io("writing", &self.path)(error.into()))?;
+        self.write_both(&bytes)
+    }
+
+    fn write_both(&self, bytes: &[u8]) -> Result<(), LibraryError> {
+        [&self.copy, &self.path]
+            .into_iter()
+            .try_for_each(|path| durable::replace(path, bytes).map_err(LibraryError::io("writing", path)))
+    }
+
+    /// Makes the index and its copy the same. If neither is intact, the index becomes empty. `tmp` is as for
+    /// [`Self::lock`].
+    pub(super) fn repair(&self, tmp: &Path) -> Result<(), LibraryError> {
+        if read_if_present(&self.path)? == read_if_present(&self.copy)? && self.read().is_ok() {
+            return Ok(());
+        }
+        let _lock = self.lock(tmp)?;
+        // An index of a newer version counts as intact.
+        let is_intact = |bytes: &Vec<u8>| {
+            serde_json::from_slice::<Index<T>>(bytes).is_ok()
+                || serde_json::from_slice::<Versioned>(bytes).is_ok_and(|index| index.version > VERSION)
+        };
+        if let Some(bytes) = read_if_present(&self.path)?.filter(is_intact) {
+            return self.write_both(&bytes);
+        }
+        let path = self.path.display();
+        match read_if_present(&self.copy)?.filter(is_intact) {
+            Some(bytes) => {
+                tracing::warn!(%path, "the list of images is missing or damaged, and is restored from its copy");
+                self.write_both(&bytes)
+            }
+            None => {
+                tracing::error!(%path, "the list of images is lost; imported images must be imported again");
+                self.write(&Index::default())
+            }
+        }
+    }
+
+    /// Waits for the lock, and then empties `tmp`, the directory for unfinished changes.
+    pub(super) fn lock(&self, tmp: &Path) -> Result<Lock, LibraryError> {
+        let io = |doing| LibraryError::io(doing, &self.lock);
+        let file = File::options().create(true).truncate(false).write(true).open(&self.lock);
+        let file = file.map_err(io("opening"))?;
+        loop {
+            match rustix::fs::flock(&file, FlockOperation::LockExclusive) {
+                Ok(()) => break,
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(io("locking")(error.into())),
+            }
+        }
+        durable::remove(tmp)
+            .and_then(|()| durable::private_directory(tmp))
+            .map_err(LibraryError::io("clearing", tmp))?;
+        Ok(Lock(file))
+    }
+}
+
+fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, LibraryError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(LibraryError::io("reading", path)),
+    }
+}

@@ -1,0 +1,38 @@
+//! WebAssembly images: their names, their origins (the program, files, registries), and their storage. Nothing here
+//! compiles or runs them.
+//!
+//! [`Library`] manages the images on disk, for the node and for the command line; [`Puller`] adds those of registries.
+
+mod detect;
+mod digest;
+pub mod durable;
+mod embedded;
+mod error;
+mod import;
+mod index;
+mod index_file;
+mod library;
+mod look;
+mod media_type;
+mod module;
+mod puller;
+mod reference;
+mod registry;
+pub mod single_flight;
+mod volume_store;
+mod volumes;
+
+pub use detect::{Unrunnable, detect, flavor, is_synchronous};
+use digest::Hashing;
+pub use digest::{Digest, DigestError};
+pub use embedded::TOOLBOX;
+pub use error::LibraryError;
+pub use import::{SPIN_TEMPLATE, SPIN_VARIABLE};
+pub use library::{Held, Library};
+pub use look::is_for_wasm;
+pub use module::{Flavor, ImageConfig, ModuleBytes, ModuleSource};
+pub use puller::{Puller, blocking};
+pub use reference::{Reference, ReferenceError};
+pub use registry::{ReadRegistries, Registries, Registry, Timeouts};
+pub use volume_store::VolumeStore;
+pub use volumes::VolumeLibrary;

@@ -1,0 +1,404 @@
+//! The images on disk, and those that are built into the program:
+//!
+//! ```text
+//! <images>/index.json            names, IDs, modules; `index.copy.json` has the same
+//! <images>/blobs/sha256/<hex>    manifests, configurations, modules
+//! <images>/tmp/…                 imports under way
+//! <images>/pull-…                pulls under way
+//! <images>/parts/<hex>           what broken pulls have fetched of a blob
+//! <images>/volumes/…             images that are mounted as volumes, see `volumes`
+//! <images>/lock                  held while anything is changed
+//! ```
+//!
+//! A node and any number of `sampan image` commands may use it at the same time: changes are made
+//! one after the other under the lock, and readers see the index before or after a change,
+//! never in between. After a power failure the index names only complete blobs;
+//! blobs that it does not name are removed with the next change. Everything here blocks.
+
+use std::collections::{BTreeSet, HashSet};
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sampan_cri::ImageInfo;
+
+use super::Reference;
+use super::embedded::{self, Embedded};
+use super::error::{Fault, LibraryError};
+use super::import::{self, Blob, Descriptor, Found};
+use super::index::{HANDLER, Index, Origin, Program, Record};
+use super::index_file::{IndexFile, Lock};
+use super::registry::Destination;
+use crate::{Digest, Hashing, ImageConfig, ModuleBytes, ModuleSource, durable};
+
+/// An image of the node, with everything that is needed to run it.
+#[derive(Clone, Debug)]
+pub struct Held {
+    /// The image in the kubelet's form.
+    pub info: ImageInfo,
+    /// Its module.
+    pub module: ModuleSource,
+    /// The image's configuration.
+    pub config: ImageConfig,
+    /// Whether a registry may have a newer image with the same name.
+    pub pulled: bool,
+}
+
+/// The prefix of the directories of pulls in progress.
+const PULL: &str = "pull-";
+
+/// The directory of incomplete blobs.
+const PARTS: &str = "parts";
+/// How long an incomplete blob is kept after its last byte was written.
+const PART_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The images under a directory. Opening it is cheap: files are read when they are needed.
+pub struct Library {
+    directory: PathBuf,
+    blobs: PathBuf,
+    tmp: PathBuf,
+    list: IndexFile<Program>,
+}
+
+impl Library {
+    /// Opens the library in a directory that nothing else uses.
+    ///
+    /// # Errors
+    /// When the directory cannot be created or belongs to another user.
+    pub fn open(directory: &Path) -> Result<Self, LibraryError> {
+        let (blobs, tmp) = (directory.join("blobs/sha256"), directory.join("tmp"));
+        for path in [directory, &blobs, &tmp] {
+            durable::private_directory(path).map_err(LibraryError::io("opening", path))?;
+        }
+        Ok(Self { list: IndexFile::new(directory), directory: directory.to_owned(), blobs, tmp })
+    }
+
+    /// The directory with all of the library's files.
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The image of a reference: a name, a name with a digest, or an ID.
+    ///
+    /// # Errors
+    /// When the reference is invalid or the index cannot be read.
+    pub fn find(&self, reference: &str) -> Result<Option<Held>, LibraryError> {
+        if let Ok(id) = reference.parse::<Digest>()
+            && let Some(held) = self.identified(&id)?
+        {
+            return Ok(Some(held));
+        }
+        let name = parse(reference)?;
+        if let Some(image) = built_in(&name) {
+            return Ok(Some(image.held()));
+        }
+        Ok(self.index()?.named(&name).map(|record| self.held(record)))
+    }
+
+    /// The image with this ID, `sha256:…`.
+    ///
+    /// # Errors
+    /// When the index cannot be read.
+    pub fn identified(&self, id: &Digest) -> Result<Option<Held>, LibraryError> {
+        if let Some(image) = embedded::all().iter().find(|image| image.module.digest == *id) {
+            return Ok(Some(image.held()));
+        }
+        Ok(self.index()?.identified(id).map(|record| self.held(record)))
+    }
+
+    /// All images, built-in ones first.
+    ///
+    /// # Errors
+    /// When the index cannot be read.
+    pub fn list(&self) -> Result<Vec<Held>, LibraryError> {
+        let index = self.index()?;
+        let imported = index.images.iter().map(|record| self.held(record));
+        Ok(embedded::all().iter().map(Embedded::held).chain(imported).collect())
+    }
+
+    /// The modules of all images.
+    ///
+    /// # Errors
+    /// When the index cannot be read.
+    pub fn modules(&self) -> Result<HashSet<Digest>, LibraryError> {
+        Ok(self.list()?.into_iter().map(|held| held.module.digest).collect())
+    }
+
+    /// Imports the image in a file (a module, an OCI layout, an archive of one) under a
+    /// name. The name no longer refers to another image; an image without names is removed.
+    ///
+    /// # Errors
+    /// When the name or the file is invalid, or the image cannot run here; nothing has changed then.
+    pub fn import(&self, name: &str, file: &Path) -> Result<Held, LibraryError> {
+        let reference = parse(name)?;
+        if reference.digest().is_some() {
+            return Err(LibraryError::DigestGiven(name.to_owned()));
+        }
+        if built_in(&reference).is_some() {
+            return Err(LibraryError::BuiltIn(reference.to_string()));
+        }
+        self.add(&reference, file, Origin::Imported)
+    }
+
+    /// Copies the image that another library has under a name, with all its files; it counts as imported. `None` if
+    /// the other library has no such image, or if the image is built into every program.
+    ///
+    /// # Errors
+    /// When the name is invalid, or one of the libraries cannot be used.
+    pub fn take_over(&self, other: &Self, name: &str) -> Result<Option<Held>, LibraryError> {
+        let reference = parse(name)?;
+        if built_in(&reference).is_some() {
+            return Ok(None);
+        }
+        let Some(mut record) = other.index()?.named(&reference).cloned() else { return Ok(None) };
+        (record.names, record.origin) = (BTreeSet::new(), Origin::Imported);
+        let _lock = self.lock()?;
+        for digest in &record.content.blobs {
+            let path = other.blobs.join(digest.hex());
+            let size = fs::metadata(&path).map_err(LibraryError::io("reading", &path))?.len();
+            self.adopt(&Blob { digest: *digest, size, path: path.clone() })
+                .map_err(|fault| fault.of(&path))?;
+        }
+        durable::sync_directory(&self.blobs).map_err(LibraryError::io("writing", &self.blobs))?;
+        let mut index = Index::clone(&*self.index()?);
+        let id = record.id;
+        index.add(&reference, record);
+        self.write(&index)?;
+        Ok(index.identified(&id).map(|record| self.held(record)))
+    }
+
+    /// Removes directories of pulls that were interrupted by a crash, and old incomplete blobs. Only the
+    /// node pulls images, so only the node may call this, and only at its start.
+    pub fn clear_pulls(&self) -> Result<(), LibraryError> {
+        let (directory, parts) = (&self.directory, self.parts());
+        durable::private_directory(&parts).map_err(LibraryError::io("opening", &parts))?;
+        for name in durable::names(&parts).map_err(LibraryError::io("reading", &parts))? {
+            let path = parts.join(name);
+            let age = fs::metadata(&path).and_then(|found| found.modified()).map(|at| at.elapsed());
+            if !matches!(age, Ok(Ok(age)) if age < PART_AGE) {
+                durable::remove(&path).map_err(LibraryError::io("removing", &path))?;
+            }
+        }
+        for name in durable::names(directory).map_err(LibraryError::io("reading", directory))? {
+            if name.as_encoded_bytes().starts_with(PULL.as_bytes()) {
+                let path = directory.join(&name);
+                durable::remove(&path).map_err(LibraryError::io("removing", &path))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores a damaged index, and removes pulled images whose archive of files is missing or truncated, so that they
+    /// are pulled again. A damaged module is noticed when it is compiled.
+    pub fn repair(&self) -> Result<(), LibraryError> {
+        self.list.repair(&self.tmp)?;
+        let size = |blob: &Digest| fs::metadata(self.blobs.join(blob.hex())).map_or(0, |file| file.len());
+        for image in self.index()?.images.iter().filter(|image| image.origin == Origin::Pulled) {
+            let is_short = image.content.blobs.iter().map(size).sum::<u64>() < image.size;
+            if is_short && image.content.files.is_some_and(|files| !self.has(&files)) {
+                tracing::warn!(names = ?image.names, "the files of an image are damaged; it is pulled again");
+                self.remove(&image.id.to_string())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the library has a blob, complete.
+    fn has(&self, digest: &Digest) -> bool {
+        let there =
+            File::open(self.blobs.join(digest.hex())).and_then(|mut file| Digest::of_reader(&mut file));
+        there.is_ok_and(|(found, _)| found == *digest)
+    }
+
+    fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<Held, LibraryError> {
+        let _lock = self.lock()?;
+        let staging = tempfile::tempdir_in(&self.tmp)
+            .map_err(LibraryError::io("creating a directory in", &self.tmp))?;
+        let found = import::read(file, reference, staging.path()).map_err(|fault| fault.of(file))?;
+        if let Some(digest) = reference.digest()
+            && !found.digests.iter().any(|found| found.to_string() == digest)
+        {
+            return Err(Fault::broken(format!("the image does not match digest {digest}")).of(file));
+        }
+        for blob in found.blobs() {
+            self.adopt(blob).map_err(|fault| fault.of(file))?;
+        }
+        let blobs_path = &self.blobs;
+        durable::sync_directory(blobs_path).map_err(LibraryError::io("writing", blobs_path))?;
+        let record = record(&found, origin);
+        let held = self.held(&record);
+        let mut index = Index::clone(&*self.index()?);
+        index.add(reference, record);
+        self.write(&index)?;
+        let written = index.identified(&found.id);
+        Ok(written.map_or(held, |record| self.held(record)))
+    }
+
+    /// Removes a name, and the image with its last name; for an ID (or the beginning of one)
+    /// or a digest, the image with all its names. Returns whether anything was removed.
+    ///
+    /// # Errors
+    /// For built-in images, and when the index cannot be changed.
+    pub fn remove(&self, reference: &str) -> Result<bool, LibraryError> {
+        let name = reference.parse::<Reference>().ok();
+        let id = reference.parse::<Digest>().ok();
+        let held = embedded::all().iter().find(|image| {
+            Some(image.module.digest) == id
+                || name.as_ref().is_some_and(|name| name.to_string() == image.name)
+        });
+        if let Some(image) = held {
+            return Err(LibraryError::BuiltIn(image.name.to_owned()));
+        }
+        let _lock = self.lock()?;
+        let mut index = Index::clone(&*self.index()?);
+        if !index.remove(reference) {
+            return Ok(false);
+        }
+        self.write(&index)?;
+        Ok(true)
+    }
+
+    fn held(&self, record: &Record) -> Held {
+        let program = &record.content;
+        let bytes = ModuleBytes::File(self.blobs.join(program.module.hex()));
+        Held {
+            info: record.info(HANDLER),
+            module: ModuleSource { digest: program.module, flavor: program.flavor, bytes },
+            config: ImageConfig {
+                files: program.files.map(|files| self.blobs.join(files.hex())),
+                ..program.config.clone()
+            },
+            pulled: record.origin == Origin::Pulled,
+        }
+    }
+
+    /// Waits for the lock, and removes files that an interrupted change left.
+    fn lock(&self) -> Result<Lock, LibraryError> {
+        self.list.lock(&self.tmp)
+    }
+
+    /// Copies a blob into the library unless the library has it already, complete.
+    fn adopt(&self, blob: &Blob) -> Result<(), Fault> {
+        let path = self.blobs.join(blob.digest.hex());
+        if self.has(&blob.digest) {
+            return Ok(());
+        }
+        let mut from = File::open(&blob.path).map_err(Fault::io("reading", &blob.path))?;
+        let file = tempfile::NamedTempFile::new_in(&self.tmp).map_err(Fault::io("writing", &self.tmp))?;
+        let mut to = Hashing::new(file);
+        io::copy(&mut from, &mut to).map_err(Fault::io("writing", &path))?;
+        to.get_ref().as_file().sync_all().map_err(Fault::io("writing", &path))?;
+        let (digest, file) = to.into_parts();
+        if digest != blob.digest {
+            return Err(Fault::broken("the file changed while it was read"));
+        }
+        file.persist(&path).map_err(|error| Fault::io("writing", &path)(error.error))?;
+        Ok(())
+    }
+
+    /// The present index.
+    fn index(&self) -> Result<Arc<Index>, LibraryError> {
+        self.list.read()
+    }
+
+    /// Replaces the index and removes the blobs that it does not name.
+    fn write(&self, index: &Index) -> Result<(), LibraryError> {
+        self.list.write(index)?;
+        let wanted: HashSet<OsString> = index.blobs().iter().map(|blob| blob.hex().into()).collect();
+        for name in durable::names(&self.blobs).map_err(LibraryError::io("reading", &self.blobs))? {
+            if !wanted.contains(&name) {
+                let blob = self.blobs.join(&name);
+                durable::remove(&blob).map_err(LibraryError::io("removing", &blob))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Destination for Library {
+    type Kept = Held;
+
+    fn known(&self, reference: &Reference, digest: &Digest) -> Result<Option<Held>, LibraryError> {
+        let find = |index: &Index| index.images.iter().find(|image| image.digests.contains(digest)).cloned();
+        match find(&*self.index()?) {
+            None => return Ok(None),
+            Some(record) if record.names.contains(&reference.to_string()) => {
+                return Ok(Some(self.held(&record)));
+            }
+            Some(_) => {}
+        }
+        let _lock = self.lock()?;
+        let mut index = Index::clone(&*self.index()?);
+        let Some(record) = find(&index) else { return Ok(None) };
+        index.add(reference, record);
+        self.write(&index)?;
+        Ok(find(&index).map(|record| self.held(&record)))
+    }
+
+    fn staging(&self) -> Result<tempfile::TempDir, LibraryError> {
+        // The directory is not in `tmp`, because the process that has the lock may empty `tmp` at any time.
+        tempfile::Builder::new()
+            .prefix(PULL)
+            .tempdir_in(&self.directory)
+            .map_err(LibraryError::io("creating a directory in", &self.directory))
+    }
+
+    fn parts(&self) -> PathBuf {
+        self.directory.join(PARTS)
+    }
+
+    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, Fault> {
+        import::missing(layout, image)
+    }
+
+    fn take(&self, image: &Reference, layout: &Path) -> Result<Held, LibraryError> {
+        self.add(image, layout, Origin::Pulled)
+    }
+}
+
+impl Embedded {
+    fn held(&self) -> Held {
+        Held {
+            info: ImageInfo {
+                id: self.module.digest.to_string(),
+                names: vec![self.name.to_owned()],
+                digests: Vec::new(),
+                size_bytes: self.size,
+                handler: HANDLER.to_owned(),
+                pinned: true,
+            },
+            module: self.module.clone(),
+            config: self.config.clone(),
+            pulled: false,
+        }
+    }
+}
+
+pub(super) fn parse(name: &str) -> Result<Reference, LibraryError> {
+    name.parse().map_err(|source| LibraryError::Name { name: name.to_owned(), source })
+}
+
+fn built_in(name: &Reference) -> Option<&'static Embedded> {
+    let name = name.to_string();
+    embedded::all().iter().find(|image| image.name == name)
+}
+
+fn record(found: &Found, origin: Origin) -> Record {
+    Record {
+        id: found.id,
+        names: std::collections::BTreeSet::new(),
+        digests: found.digests.clone(),
+        origin,
+        size: found.blobs().map(|blob| blob.size).sum(),
+        content: Program {
+            module: found.module.digest,
+            flavor: found.flavor,
+            files: found.files.as_ref().map(|files| files.digest),
+            config: found.config.clone(),
+            blobs: found.blobs().map(|blob| blob.digest).collect(),
+        },
+    }
+}

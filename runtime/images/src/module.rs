@@ -1,0 +1,86 @@
+//! An image's module: where its bytes are, how it is run, and with which configuration.
+
+use std::io;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+
+use crate::Digest;
+
+/// How a module is run, by its exports: an HTTP handler before a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+pub enum Flavor {
+    /// A component that exports `wasi:http/incoming-handler@0.2`.
+    HttpP2,
+    /// A component that exports `wasi:http/handler@0.3`.
+    HttpP3,
+    /// A component that exports `wasi:cli/run@0.2`.
+    CommandP2,
+    /// A component that exports `wasi:cli/run@0.3`.
+    CommandP3,
+    /// A core module for preview 1 that exports `_start`.
+    CoreP1,
+}
+
+/// The parts of the image's configuration that matter for running it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ImageConfig {
+    /// The program and its first arguments.
+    pub entrypoint: Vec<String>,
+    /// Arguments if the pod specifies none.
+    pub cmd: Vec<String>,
+    /// Environment, `NAME=value`.
+    pub env: Vec<String>,
+    /// Working directory.
+    pub working_dir: Option<String>,
+    /// The archive with the image's other files on this node, if it has any.
+    #[serde(skip)]
+    pub files: Option<PathBuf>,
+}
+
+/// Where a module's bytes are.
+#[derive(Clone, Debug)]
+pub enum ModuleBytes {
+    /// In this program, as a Zstandard frame that states their number.
+    Embedded(&'static [u8]),
+    /// In a file that does not change.
+    File(PathBuf),
+    /// In memory.
+    Memory(Bytes),
+}
+
+impl ModuleBytes {
+    /// The bytes.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Embedded(bytes) => zstd::decode_all(*bytes),
+            Self::File(path) => std::fs::read(path),
+            Self::Memory(bytes) => Ok(bytes.to_vec()),
+        }
+    }
+
+    /// Their number; zero if the file cannot be read.
+    pub fn size(&self) -> u64 {
+        match self {
+            Self::Embedded(bytes) => {
+                zstd::zstd_safe::get_frame_content_size(bytes).ok().flatten().unwrap_or(0)
+            }
+            Self::File(path) => std::fs::metadata(path).map_or(0, |found| found.len()),
+            Self::Memory(bytes) => bytes.len() as u64,
+        }
+    }
+}
+
+/// A module that can be compiled.
+#[derive(Clone, Debug)]
+pub struct ModuleSource {
+    /// The digest of its bytes.
+    pub digest: Digest,
+    /// How it is run.
+    pub flavor: Flavor,
+    /// Its bytes.
+    pub bytes: ModuleBytes,
+}

@@ -1,0 +1,92 @@
+//! Gets an image from the library or, if it is not there or was pulled before, from its registry.
+
+use std::sync::Arc;
+
+use futures::future::FutureExt as _;
+use sampan_cri::{ImageError, Progress, PullCredentials};
+
+use crate::single_flight::SingleFlight;
+use crate::{Held, Library, LibraryError, Reference, Registry};
+
+/// An image's full name, and the credentials for its registry.
+pub(crate) type PullKey = (String, Vec<PullCredentials>);
+
+/// Pulls images into a library.
+pub struct Puller {
+    library: Arc<Library>,
+    registry: Option<Arc<Registry>>,
+    pulls: SingleFlight<PullKey, Result<Held, ImageError>>,
+}
+
+impl Puller {
+    /// Without a registry client it finds only the images that the library has.
+    #[must_use]
+    pub fn new(library: Arc<Library>, registry: Option<Arc<Registry>>) -> Self {
+        Self { library, registry, pulls: SingleFlight::default() }
+    }
+
+    /// The current image of this name.
+    ///
+    /// # Errors
+    /// See [`ImageError`].
+    pub async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<Held, ImageError> {
+        let (library, wanted) = (self.library.clone(), reference.to_owned());
+        let found = blocking(move || library.find(&wanted)).await;
+        let found = found.map_err(|error| error.for_kubelet(reference))?;
+        let held = match (found, &self.registry) {
+            (Some(held), None) => held,
+            (Some(held), Some(_)) if !held.pulled => held,
+            (None, None) => {
+                let why = "this node uses no registries".to_owned();
+                return Err(ImageError::Pull { name: reference.to_owned(), why });
+            }
+            (_, Some(registry)) => {
+                let name = reference.parse().map_err(|source| {
+                    LibraryError::Name { name: reference.to_owned(), source }.for_kubelet(reference)
+                })?;
+                self.fetch(registry, name, credentials).await?
+            }
+        };
+        Ok(held)
+    }
+
+    /// How far the pull of an image is, if one is in progress.
+    #[must_use]
+    pub fn progress(&self, reference: &str) -> Option<Progress> {
+        let name = reference.parse::<Reference>().ok()?.to_string();
+        self.pulls.progress_where(|(pulled, _)| *pulled == name)
+    }
+
+    /// Pulls an image; several requests for the same one share the pull.
+    async fn fetch(
+        &self,
+        registry: &Arc<Registry>,
+        name: Reference,
+        credentials: &[PullCredentials],
+    ) -> Result<Held, ImageError> {
+        let key = (name.to_string(), credentials.to_vec());
+        let begin = |stage| {
+            let (registry, library, credentials) =
+                (registry.clone(), self.library.clone(), credentials.to_vec());
+            async move { registry.pull(&library, &name, &credentials, &stage).await }.boxed()
+        };
+        self.pulls.join(key, begin).await
+    }
+}
+
+/// Runs a blocking operation on the images on disk.
+///
+/// # Errors
+/// Those of the operation.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, LibraryError> + Send + 'static,
+) -> Result<T, LibraryError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        Err(error) => Err(LibraryError::Io {
+            doing: "using",
+            path: std::path::PathBuf::from("the images"),
+            source: std::io::Error::other(error),
+        }),
+    }
+}

@@ -1,0 +1,201 @@
+//! Fetches a blob: continues after a broken connection or an interrupted pull, and checks the digest of
+//! the complete blob.
+//!
+//! An incomplete blob is in the layout of its image. A pull moves it there from the directory of
+//! incomplete blobs, and moves it back if it is still incomplete at the end. So two pulls never write to the
+//! same file.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use http::StatusCode;
+use http::header::CONTENT_RANGE;
+use http_body_util::BodyExt as _;
+use tokio::io::AsyncWriteExt as _;
+
+use super::Failure;
+use super::session::Session;
+use crate::Digest;
+
+/// How many broken connections in a row may bring no progress.
+const TRIES: u32 = 4;
+/// How many bytes are written at a time.
+const BUFFER: usize = 256 << 10;
+/// The free disk space that must remain, in bytes.
+const SPARE: u64 = 16 << 20;
+
+/// A blob that must be fetched.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted {
+    pub(super) digest: Digest,
+    pub(super) size: u64,
+}
+
+/// An incomplete blob.
+struct Part {
+    path: PathBuf,
+    /// Its path between pulls.
+    home: PathBuf,
+    whole: bool,
+}
+
+impl Part {
+    /// Takes the part that an earlier pull fetched, if there is one.
+    fn take(parts: &Path, wanted: &Wanted, to: &Path) -> Self {
+        let (path, home) = (to.with_extension("part"), parts.join(wanted.digest.hex()));
+        // Usually there is none.
+        let _ = fs::rename(&home, &path);
+        Self { path, home, whole: false }
+    }
+
+    fn len(&self) -> u64 {
+        fs::metadata(&self.path).map_or(0, |found| found.len())
+    }
+
+    fn clear(&self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        if !self.whole && self.len() > 0 {
+            // If it cannot be moved, the next pull fetches it from the start.
+            let _ = fs::rename(&self.path, &self.home);
+        }
+    }
+}
+
+/// Fetches a blob to a file. `here` is set to the number of bytes that were fetched.
+pub(super) async fn fetch(
+    session: &Session<'_>,
+    wanted: Wanted,
+    parts: &Path,
+    to: &Path,
+    here: &(dyn Fn(u64) + Send + Sync),
+) -> Result<(), Failure> {
+    let mut part = Part::take(parts, &wanted, to);
+    check_room(&part, wanted.size)?;
+    let (mut tries, mut before) = (0, part.len());
+    while part.len() != wanted.size || wanted.size == 0 {
+        let broken = match go_on(session, wanted, &part, here).await {
+            Ok(()) => break,
+            Err(Failure::Unreachable(why)) => why,
+            Err(other) => return Err(other),
+        };
+        let now = part.len();
+        tries = if now > before { 1 } else { tries + 1 };
+        before = now;
+        if tries >= TRIES {
+            let megabytes = |bytes: u64| bytes as f64 / 1e6;
+            return Err(Failure::Unreachable(format!(
+                "{broken}; {:.1} of {:.1} MB are downloaded, and the next pull resumes from there",
+                megabytes(now),
+                megabytes(wanted.size)
+            )));
+        }
+        tokio::time::sleep(session.http().timeouts().pause.saturating_mul(tries)).await;
+    }
+    let path = part.path.clone();
+    let found = tokio::task::spawn_blocking(move || Digest::of_reader(&mut fs::File::open(path)?)).await;
+    let (found, size) = found.map_err(io::Error::other).flatten().map_err(disk)?;
+    if found != wanted.digest || size != wanted.size {
+        part.clear();
+        let Wanted { digest, size: stated } = wanted;
+        return Err(Failure::Refused(format!(
+            "digest or size mismatch: the blob {digest} of {stated} bytes came as {size} bytes with the content of {found}"
+        )));
+    }
+    fs::rename(&part.path, to).map_err(disk)?;
+    part.whole = true;
+    Ok(())
+}
+
+/// Refuses a blob for which the disk has not enough space.
+fn check_room(part: &Part, size: u64) -> Result<(), Failure> {
+    let directory = part.path.parent().unwrap_or(Path::new("/"));
+    let room =
+        rustix::fs::statvfs(directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    let missing = size.saturating_sub(part.len());
+    if missing.saturating_add(SPARE) <= room {
+        return Ok(());
+    }
+    Err(Failure::Disk(format!(
+        "not enough disk space: {} MB are to be downloaded, and the disk has {} MB left",
+        missing >> 20,
+        room >> 20
+    )))
+}
+
+/// Fetches the missing bytes over one connection.
+async fn go_on(
+    session: &Session<'_>,
+    wanted: Wanted,
+    part: &Part,
+    here: &(dyn Fn(u64) + Send + Sync),
+) -> Result<(), Failure> {
+    let have = part.len();
+    if have > wanted.size {
+        part.clear();
+    }
+    let have = part.len();
+    let response = session.blob(&wanted.digest, have).await?;
+    let continues = response.status() == StatusCode::PARTIAL_CONTENT
+        && response
+            .headers()
+            .get(CONTENT_RANGE)
+            .and_then(|range| range.to_str().ok())
+            .is_some_and(|range| range.starts_with(&format!("bytes {have}-")));
+    if response.status() == StatusCode::RANGE_NOT_SATISFIABLE || (have > 0 && !continues) {
+        // The registry cannot continue from the middle.
+        part.clear();
+        if response.status() != StatusCode::OK {
+            return Err(Failure::Unreachable(
+                "the registry cannot resume an interrupted download".to_owned(),
+            ));
+        }
+    }
+    let file = tokio::fs::File::options().create(true).append(true).open(&part.path).await.map_err(disk)?;
+    let mut file = tokio::io::BufWriter::with_capacity(BUFFER, file);
+    let copied = copy(response.into_body(), &mut file, part.len(), wanted, session, here).await;
+    // This also writes the bytes that came before the connection broke.
+    file.flush().await.map_err(disk)?;
+    copied
+}
+
+async fn copy(
+    mut body: hyper::body::Incoming,
+    file: &mut tokio::io::BufWriter<tokio::fs::File>,
+    mut done: u64,
+    wanted: Wanted,
+    session: &Session<'_>,
+    here: &(dyn Fn(u64) + Send + Sync),
+) -> Result<(), Failure> {
+    let silence = session.http().timeouts().silence;
+    loop {
+        let frame = match tokio::time::timeout(silence, body.frame()).await {
+            Ok(Some(Ok(frame))) => frame,
+            Ok(Some(Err(error))) => {
+                return Err(Failure::Unreachable(format!(
+                    "the connection failed: {}",
+                    sampan_util::error::chain(&error)
+                )));
+            }
+            Ok(None) if done == wanted.size => return Ok(()),
+            Ok(None) => return Err(Failure::Unreachable("the connection ended early".to_owned())),
+            Err(_) => return Err(Failure::Unreachable(format!("the registry sent nothing for {silence:?}"))),
+        };
+        let Ok(bytes) = frame.into_data() else { continue };
+        done += bytes.len() as u64;
+        if done > wanted.size {
+            return Err(Failure::Refused(format!("the blob {} is larger than stated", wanted.digest)));
+        }
+        file.write_all(&bytes).await.map_err(disk)?;
+        here(done);
+    }
+}
+
+fn disk(error: io::Error) -> Failure {
+    Failure::Disk(format!("failed to write the blob: {error}"))
+}

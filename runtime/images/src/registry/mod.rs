@@ -1,0 +1,293 @@
+//! Pulling images from registries, by the OCI distribution protocol.
+//!
+//! A pull tries the mirrors and the image's own registry in turn ([`config`]), authenticates to each
+//! ([`auth`], [`session`]), and fetches only the blobs that the image for this node needs
+//! ([`download`]) into an OCI layout, which the library then reads like any other.
+
+mod auth;
+mod config;
+mod download;
+mod http;
+mod proxy;
+mod session;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sampan_cri::{ImageError, Progress, PullCredentials};
+use serde_json::json;
+use tokio::sync::Semaphore;
+
+use self::config::Endpoint;
+pub use self::config::Registries;
+use self::download::Wanted;
+use self::http::Http;
+use self::session::{Document, Session};
+use super::error::Fault;
+use super::import::Descriptor;
+use super::store::blocking;
+use super::{LibraryError, Reference, media_type};
+use crate::Digest;
+use crate::single_flight::Stage;
+
+/// How many images are pulled at the same time.
+const MAX_PULLS: usize = 3;
+
+/// Reads the present `registries.yaml`; the error is for the user.
+pub type ReadRegistries = Arc<dyn Fn() -> Result<Registries, String> + Send + Sync>;
+
+/// The time limits for a registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    /// For a connection.
+    pub connect: Duration,
+    /// For the headers of a response, and for a complete document.
+    pub answer: Duration,
+    /// For the next bytes of a blob.
+    pub silence: Duration,
+    /// The shortest pause before a retry.
+    pub pause: Duration,
+}
+
+/// The node's client for registries.
+pub struct Registry {
+    read: ReadRegistries,
+    turns: Semaphore,
+    timeouts: Timeouts,
+}
+
+/// The store to which pulled images are added. It also decides which blobs of an image are fetched.
+pub(super) trait Destination: Send + Sync + 'static {
+    /// The description of an image in the store.
+    type Kept: Send + 'static;
+
+    /// The image with the digest that a registry returned for `image`, if the store has it. The name `image` then
+    /// refers to it from now on.
+    fn known(&self, image: &Reference, digest: &Digest) -> Result<Option<Self::Kept>, LibraryError>;
+
+    /// Creates a directory for the OCI layout of an image that is being fetched.
+    fn staging(&self) -> Result<tempfile::TempDir, LibraryError>;
+
+    /// The directory with partly fetched blobs, which the next pull completes.
+    fn parts(&self) -> PathBuf;
+
+    /// The blobs that must be fetched next, because the layout does not have them yet.
+    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, Fault>;
+
+    /// Adds the fetched image to the store.
+    fn take(&self, image: &Reference, layout: &Path) -> Result<Self::Kept, LibraryError>;
+}
+
+/// Why a registry did not deliver an image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Failure {
+    /// It cannot be reached, or the connection broke.
+    Unreachable(String),
+    /// It answers without TLS.
+    NoTls,
+    /// It refuses the credentials.
+    Denied(String),
+    /// It has no such image.
+    NotFound,
+    /// Its response cannot be used.
+    Refused(String),
+    /// The image cannot run here, from any registry.
+    Unsupported(String),
+    /// This node cannot store the image.
+    Disk(String),
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::NoTls => f.write_str("the registry does not use TLS"),
+            Self::NotFound => f.write_str("not found"),
+            Self::Unreachable(why)
+            | Self::Denied(why)
+            | Self::Refused(why)
+            | Self::Unsupported(why)
+            | Self::Disk(why) => f.write_str(why),
+        }
+    }
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Broken(why) => Self::Refused(why),
+            Fault::Unsupported(why) => Self::Unsupported(why),
+            Fault::Io(doing, path, error) => Self::Disk(format!("{doing} {}: {error}", path.display())),
+        }
+    }
+}
+
+impl From<LibraryError> for Failure {
+    fn from(error: LibraryError) -> Self {
+        match error {
+            LibraryError::Unsupported { why, .. } => Self::Unsupported(why),
+            LibraryError::Broken { why, .. } => Self::Refused(why),
+            other => Self::Disk(other.full()),
+        }
+    }
+}
+
+impl Registry {
+    /// A client that reads `registries.yaml` again for each pull.
+    #[must_use]
+    pub fn new(read: ReadRegistries) -> Self {
+        Self { read, turns: Semaphore::new(MAX_PULLS), timeouts: Timeouts::default() }
+    }
+
+    /// The same client with other time limits.
+    #[must_use]
+    #[cfg(feature = "testing")]
+    pub fn with_timeouts(self, timeouts: Timeouts) -> Self {
+        Self { timeouts, ..self }
+    }
+
+    /// Fetches an image, unless the store already has the version that the registry has.
+    pub(super) async fn pull<D: Destination>(
+        &self,
+        destination: &Arc<D>,
+        image: &Reference,
+        credentials: &[PullCredentials],
+        stage: &Stage,
+    ) -> Result<D::Kept, ImageError> {
+        let name = image.to_string();
+        let pull = |why: String| ImageError::Pull { name: name.clone(), why };
+        let registries = (self.read)().map_err(pull)?;
+        let endpoints = registries.endpoints(image).map_err(pull)?;
+        stage.set(Progress::Waiting);
+        // The semaphore is never closed.
+        let _turn = self.turns.acquire().await;
+        stage.set(Progress::Fetching { done: 0, total: 0 });
+        let http = Http::new(registries, self.timeouts);
+        let mut failures = Vec::new();
+        for endpoint in endpoints {
+            let pull = Pull { destination, image, stage };
+            match pull.by_endpoint(&http, endpoint.clone(), credentials).await {
+                Ok(kept) => return Ok(kept),
+                Err(Failure::Unsupported(why)) => return Err(ImageError::Unsupported { name, why }),
+                Err(Failure::Disk(why)) => return Err(ImageError::Pull { name, why }),
+                Err(failure) => failures.push((endpoint.host(), failure)),
+            }
+        }
+        let silent = failures.iter().all(|(_, failure)| matches!(failure, Failure::Unreachable(_)));
+        let why: Vec<_> = failures.iter().map(|(host, failure)| format!("{host}: {failure}")).collect();
+        let why = why.join("; ");
+        Err(if silent { ImageError::Unreachable { name, why } } else { ImageError::Pull { name, why } })
+    }
+}
+
+/// The pull of one image.
+struct Pull<'a, D> {
+    destination: &'a Arc<D>,
+    image: &'a Reference,
+    stage: &'a Stage,
+}
+
+impl<D: Destination> Pull<'_, D> {
+    /// Tries a registry with all credentials for it.
+    async fn by_endpoint(
+        &self,
+        http: &Http,
+        endpoint: Endpoint,
+        credentials: &[PullCredentials],
+    ) -> Result<D::Kept, Failure> {
+        // A pod's pull secrets are for the image's own registry; a mirror gets the credentials from the node's file.
+        let own = if endpoint.mirrors.is_none() { credentials } else { &[] };
+        let mut shown: Vec<_> = own.iter().cloned().map(Some).collect();
+        if shown.is_empty() {
+            shown.push(http.registries().host(&endpoint.host()).and_then(|host| host.credentials()));
+        }
+        let mut last = Failure::NotFound;
+        for credentials in shown {
+            let mut result =
+                self.by_session(&Session::new(http, endpoint.clone(), credentials.clone())).await;
+            if endpoint.or_plain && result.as_ref().is_err_and(|failure| *failure == Failure::NoTls) {
+                let mut plain = endpoint.clone();
+                // The URL has a host, so its scheme can be changed to this one.
+                let _ = plain.base.set_scheme("http");
+                result = self.by_session(&Session::new(http, plain, credentials)).await;
+            }
+            match result {
+                // Some registries answer "not found" to clients without permission.
+                Err(failure @ (Failure::Denied(_) | Failure::NotFound)) => last = failure,
+                other => return other,
+            }
+        }
+        Err(last)
+    }
+
+    async fn by_session(&self, session: &Session<'_>) -> Result<D::Kept, Failure> {
+        let wanted = self.image.digest().or(self.image.tag()).unwrap_or_default();
+        let top = session.manifest(wanted).await?;
+        let (destination, image, digest) = (self.destination.clone(), self.image.clone(), top.digest);
+        if let Some(kept) = blocking(move || destination.known(&image, &digest)).await? {
+            return Ok(kept);
+        }
+        let destination = self.destination.clone();
+        let staging = blocking(move || destination.staging()).await?;
+        begin(staging.path(), &top)?;
+        self.fill(session, staging.path()).await?;
+        let (destination, image) = (self.destination.clone(), self.image.clone());
+        Ok(blocking(move || destination.take(&image, staging.path())).await?)
+    }
+
+    /// Fetches missing blobs until the layout is complete.
+    async fn fill(&self, session: &Session<'_>, layout: &Path) -> Result<(), Failure> {
+        loop {
+            let (path, image) = (layout.to_owned(), self.image.clone());
+            let missing = tokio::task::spawn_blocking(move || D::missing(&path, &image)).await;
+            let missing = missing.map_err(|error| Failure::Disk(error.to_string()))??;
+            if missing.is_empty() {
+                return Ok(());
+            }
+            let total = missing.iter().map(|blob| blob.size).sum();
+            let mut before = 0;
+            for blob in &missing {
+                let here = |done: u64| self.stage.set(Progress::Fetching { done: before + done, total });
+                self.fetch(session, layout, blob, &here).await?;
+                before += blob.size;
+            }
+        }
+    }
+
+    async fn fetch(
+        &self,
+        session: &Session<'_>,
+        layout: &Path,
+        blob: &Descriptor,
+        here: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<(), Failure> {
+        let digest: Digest =
+            blob.digest.parse().map_err(|error| Failure::Refused(format!("invalid descriptor: {error}")))?;
+        if media_type::document(&blob.media_type) != media_type::Document::Other {
+            return write(layout, &session.manifest(&blob.digest).await?);
+        }
+        let to = layout.join(BLOBS).join(digest.hex());
+        let wanted = Wanted { digest, size: blob.size };
+        download::fetch(session, wanted, &self.destination.parts(), &to, here).await
+    }
+}
+
+/// The directory of blobs in an OCI layout.
+const BLOBS: &str = "blobs/sha256";
+
+/// Creates a layout with the document that the registry returned for the image's name.
+fn begin(layout: &Path, top: &Document) -> Result<(), Failure> {
+    let blobs = layout.join(BLOBS);
+    std::fs::create_dir_all(&blobs).map_err(Fault::io("creating", &blobs))?;
+    write(layout, top)?;
+    let descriptor =
+        json!({ "mediaType": top.media_type, "digest": top.digest.to_string(), "size": top.bytes.len() });
+    let index = layout.join("index.json");
+    let text = json!({ "schemaVersion": 2, "manifests": [descriptor] }).to_string();
+    Ok(std::fs::write(&index, text).map_err(Fault::io("writing", &index))?)
+}
+
+fn write(layout: &Path, document: &Document) -> Result<(), Failure> {
+    let path = layout.join(BLOBS).join(document.digest.hex());
+    Ok(std::fs::write(&path, &document.bytes).map_err(Fault::io("writing", &path))?)
+}

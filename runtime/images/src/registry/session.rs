@@ -1,0 +1,247 @@
+//! Requests to one registry for one image: authenticates, again when a token has
+//! expired, and follows redirects.
+
+use bytes::Bytes;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use sampan_cri::PullCredentials;
+use serde::Deserialize;
+use url::Url;
+
+use super::Failure;
+use super::auth;
+use super::config::Endpoint;
+use super::http::{Http, body};
+use crate::Digest;
+use crate::media_type;
+
+/// How many redirects of a request are followed.
+const REDIRECTS: usize = 5;
+/// How often a request is repeated if the registry is overloaded.
+const RETRIES: u32 = 3;
+/// The longest pause that an overloaded registry may ask for, in seconds.
+const LONGEST_PAUSE: u64 = 30;
+/// How much of a registry's error message an error contains, in characters.
+const MAX_MESSAGE: usize = 200;
+
+/// A manifest or an index.
+#[derive(Clone, Debug)]
+pub(super) struct Document {
+    pub(super) digest: Digest,
+    pub(super) media_type: String,
+    pub(super) bytes: Bytes,
+}
+
+/// One registry, one repository, one pair of credentials.
+pub(super) struct Session<'a> {
+    http: &'a Http,
+    endpoint: Endpoint,
+    credentials: Option<PullCredentials>,
+    authorization: Mutex<Option<HeaderValue>>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(http: &'a Http, endpoint: Endpoint, credentials: Option<PullCredentials>) -> Self {
+        Self { http, endpoint, credentials, authorization: Mutex::default() }
+    }
+
+    /// The HTTP client.
+    pub(super) fn http(&self) -> &'a Http {
+        self.http
+    }
+
+    /// The manifest or index for a tag or digest.
+    pub(super) async fn manifest(&self, name: &str) -> Result<Document, Failure> {
+        let response = self.get(&format!("manifests/{name}"), &accepted()).await?;
+        let header =
+            response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let bytes = body(response, self.http.timeouts()).await?;
+        let digest = Digest::of(&bytes);
+        if name.parse::<Digest>().is_ok_and(|wanted| wanted != digest) {
+            return Err(Failure::Refused(format!("the content of {name} has the digest {digest}")));
+        }
+        let media_type = document_type(header.as_deref().unwrap_or_default(), &bytes).ok_or_else(|| {
+            let header = header.unwrap_or_default();
+            Failure::Refused(format!(
+                "the registry's response is not a manifest (its content type is {header:?})"
+            ))
+        })?;
+        Ok(Document { digest, media_type, bytes })
+    }
+
+    /// A blob from byte `from` on.
+    pub(super) async fn blob(&self, digest: &Digest, from: u64) -> Result<Response<Incoming>, Failure> {
+        let mut headers = HeaderMap::new();
+        if from > 0 {
+            let range = HeaderValue::from_str(&format!("bytes={from}-"));
+            headers.extend(range.ok().map(|range| (http::header::RANGE, range)));
+        }
+        self.get(&format!("blobs/{digest}"), &headers).await
+    }
+
+    async fn get(&self, path: &str, headers: &HeaderMap) -> Result<Response<Incoming>, Failure> {
+        let mut url = self.endpoint.base.clone();
+        url.set_path(&format!("{}/{}/{path}", url.path().trim_end_matches('/'), self.endpoint.repository));
+        if let Some(registry) = &self.endpoint.mirrors {
+            // A mirror of several registries needs this to know which one is meant.
+            url.query_pairs_mut().append_pair("ns", registry);
+        }
+        let (mut asked, mut tries) = (false, 0);
+        loop {
+            let response = self.follow(url.clone(), headers).await?;
+            let status = response.status();
+            match status {
+                StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE => {
+                    return Ok(response);
+                }
+                // This may also happen in the middle of a long pull, when a token expires.
+                StatusCode::UNAUTHORIZED if !asked => {
+                    asked = true;
+                    let Some(challenge) = auth::challenge(response.headers()) else {
+                        return Err(Failure::Denied(
+                            "the registry requires authentication, but names no supported method".to_owned(),
+                        ));
+                    };
+                    let (credentials, repository) = (self.credentials.as_ref(), &self.endpoint.repository);
+                    let secure = url.scheme() == "https";
+                    let answer = auth::answer(self.http, &challenge, credentials, repository, secure).await?;
+                    *self.authorization.lock() = Some(answer);
+                }
+                StatusCode::TOO_MANY_REQUESTS
+                | StatusCode::BAD_GATEWAY
+                | StatusCode::SERVICE_UNAVAILABLE
+                | StatusCode::GATEWAY_TIMEOUT
+                    if tries < RETRIES =>
+                {
+                    tries += 1;
+                    tokio::time::sleep(self.pause(response.headers(), tries)).await;
+                }
+                _ => return Err(self.refusal(response).await),
+            }
+        }
+    }
+
+    fn pause(&self, headers: &HeaderMap, tries: u32) -> std::time::Duration {
+        let wanted = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        let own = self.http.timeouts().pause.saturating_mul(tries);
+        wanted.map_or(own, |seconds| std::time::Duration::from_secs(seconds.min(LONGEST_PAUSE)))
+    }
+
+    /// Sends a request and follows redirects. Credentials are sent to no other host.
+    async fn follow(&self, mut url: Url, headers: &HeaderMap) -> Result<Response<Incoming>, Failure> {
+        let origin = url.origin();
+        for _ in 0..=REDIRECTS {
+            let mut request = Request::get(url.as_str())
+                .body(Full::default())
+                .map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
+            request.headers_mut().extend(headers.clone());
+            let authorization = self.authorization.lock().clone().filter(|_| url.origin() == origin);
+            request.headers_mut().extend(authorization.map(|value| (AUTHORIZATION, value)));
+            let response = self.http.send(request).await?;
+            if !response.status().is_redirection() {
+                return Ok(response);
+            }
+            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            let next = location.and_then(|location| url.join(location).ok());
+            url = next.ok_or_else(|| {
+                Failure::Refused("the registry redirects without a valid location".to_owned())
+            })?;
+        }
+        Err(Failure::Refused(format!("the registry redirects more than {REDIRECTS} times")))
+    }
+
+    /// The error for a response that is not successful.
+    async fn refusal(&self, response: Response<Incoming>) -> Failure {
+        let status = response.status();
+        let answer = body(response, self.http.timeouts()).await.unwrap_or_default();
+        let message = registry_message(&answer).map(|message| format!(" ({message})")).unwrap_or_default();
+        match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Failure::Denied(format!(
+                "access denied: the repository does not exist, or requires other credentials{message}"
+            )),
+            StatusCode::NOT_FOUND => Failure::NotFound,
+            _ => Failure::Refused(format!("the registry returned {status}{message}")),
+        }
+    }
+}
+
+/// The media types of all supported manifests and indexes.
+fn accepted() -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for name in media_type::DOCUMENTS {
+        headers.append(ACCEPT, HeaderValue::from_static(name));
+    }
+    headers
+}
+
+/// A document's media type: from the response's header, else from the document, else guessed from its fields.
+fn document_type(header: &str, bytes: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Outline {
+        #[serde(default)]
+        media_type: String,
+        manifests: Option<serde::de::IgnoredAny>,
+        config: Option<serde::de::IgnoredAny>,
+    }
+    let outline: Outline = serde_json::from_slice(bytes).ok()?;
+    let known = |name: &str| media_type::document(name) != media_type::Document::Other;
+    let said = [header, &outline.media_type].into_iter().find(|name| known(name)).map(str::to_owned);
+    said.or_else(|| outline.manifests.map(|_| media_type::INDEX.to_owned()))
+        .or_else(|| outline.config.map(|_| media_type::MANIFEST.to_owned()))
+}
+
+/// The message in a registry's error response, on one line.
+fn registry_message(answer: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Errors {
+        errors: Vec<Error>,
+    }
+    #[derive(Deserialize)]
+    struct Error {
+        #[serde(default)]
+        code: String,
+        #[serde(default)]
+        message: String,
+    }
+    let errors: Errors = serde_json::from_slice(answer).ok()?;
+    let Error { code, message } = errors.errors.into_iter().next()?;
+    let text = if message.is_empty() { code } else { message };
+    let line: String =
+        text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_MESSAGE).collect();
+    (!line.is_empty()).then_some(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_type_of_a_document_is_found() {
+        for (header, text, expected) in [
+            (media_type::MANIFEST, "{}", Some(media_type::MANIFEST)),
+            ("application/json", r#"{"manifests": []}"#, Some(media_type::INDEX)),
+            ("", r#"{"config": {}, "layers": []}"#, Some(media_type::MANIFEST)),
+            (
+                "text/plain",
+                r#"{"mediaType": "application/vnd.oci.image.index.v1+json"}"#,
+                Some(media_type::INDEX),
+            ),
+            ("text/html", "<html>", None),
+            ("application/json", r#"{"schemaVersion": 1, "fsLayers": []}"#, None),
+        ] {
+            assert_eq!(document_type(header, text.as_bytes()).as_deref(), expected, "{header} {text}");
+        }
+    }
+
+    #[test]
+    fn a_registrys_message_becomes_one_short_line() {
+        let said = r#"{"errors": [{"code": "DENIED", "message": "no\n way"}]}"#;
+        assert_eq!(registry_message(said.as_bytes()).as_deref(), Some("no way"));
+        assert_eq!(registry_message(br#"{"errors": [{"code": "DENIED"}]}"#).as_deref(), Some("DENIED"));
+        assert_eq!((registry_message(b"<html>"), registry_message(br#"{"errors": []}"#)), (None, None));
+    }
+}

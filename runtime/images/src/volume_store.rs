@@ -1,0 +1,95 @@
+//! The images for volumes, as the kubelet uses them. They are pulled with the same client as other images, but need
+//! no preparation after that.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::future::FutureExt as _;
+use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
+
+use super::puller::{PullKey, blocking};
+use super::{LibraryError, Reference, Registry, VolumeLibrary};
+use crate::single_flight::SingleFlight;
+
+/// The images for volumes. One per node.
+pub struct VolumeStore {
+    library: Arc<VolumeLibrary>,
+    registry: Option<Arc<Registry>>,
+    pulls: SingleFlight<PullKey, Result<ImageInfo, ImageError>>,
+}
+
+impl VolumeStore {
+    /// The store for the images of a library on disk.
+    pub fn new(library: VolumeLibrary) -> Self {
+        Self { library: Arc::new(library), registry: None, pulls: SingleFlight::default() }
+    }
+
+    /// The same images with another client for registries, or without one.
+    pub fn with_registry(&self, registry: Option<Arc<Registry>>) -> Self {
+        Self { library: self.library.clone(), registry, pulls: SingleFlight::default() }
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&VolumeLibrary) -> Result<T, LibraryError> + Send + 'static,
+    ) -> Result<T, LibraryError> {
+        let library = self.library.clone();
+        blocking(move || work(&library)).await
+    }
+}
+
+#[async_trait]
+impl ImageService for VolumeStore {
+    async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
+        let wanted = reference.to_owned();
+        let found = self.on_disk(move |library| library.find(&wanted)).await;
+        found.map_err(|error| error.for_kubelet(reference))
+    }
+
+    async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
+        let held = self.status(reference).await?;
+        let registry = match (held, &self.registry) {
+            (Some(held), None) => return Ok(held),
+            (Some(held), Some(_)) if held.pinned => return Ok(held),
+            (_, Some(registry)) => registry.clone(),
+            (None, None) => {
+                let why = "this node uses no registries".to_owned();
+                return Err(ImageError::Pull { name: reference.to_owned(), why });
+            }
+        };
+        let name: Reference = reference.parse().map_err(|source| {
+            LibraryError::Name { name: reference.to_owned(), source }.for_kubelet(reference)
+        })?;
+        let key = (name.to_string(), credentials.to_vec());
+        let (library, credentials) = (self.library.clone(), credentials.to_vec());
+        let begin = |stage| async move { registry.pull(&library, &name, &credentials, &stage).await }.boxed();
+        self.pulls.join(key, begin).await
+    }
+
+    async fn prepare(&self, _id: &str) -> Result<(), ImageError> {
+        Ok(())
+    }
+
+    fn progress(&self, image: &str) -> Option<Progress> {
+        let name = image.parse::<Reference>().ok()?.to_string();
+        self.pulls.progress_where(|(pulled, _)| *pulled == name)
+    }
+
+    async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
+        let listed = self.on_disk(VolumeLibrary::list).await;
+        listed.map_err(|error| ImageError::Store(error.full()))
+    }
+
+    async fn remove(&self, reference: &str) -> Result<(), ImageError> {
+        let wanted = reference.to_owned();
+        let removed = self.on_disk(move |library| library.remove(&wanted)).await;
+        removed.map(drop).map_err(|error| error.for_kubelet(reference))
+    }
+}
+
+impl ImageVolumes for VolumeStore {
+    fn path(&self, id: &str) -> Option<PathBuf> {
+        self.library.path(id)
+    }
+}

@@ -1,0 +1,258 @@
+//! Connections to a backend's endpoints: an idle one, or a new one to the first endpoint that can be reached.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::FutureExt as _;
+use http::{Request, Response, StatusCode};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use rustls::pki_types::ServerName;
+use sampan_http::{Body, client};
+use tokio_rustls::TlsConnector;
+
+use super::body::{BodyError, Download, Upload};
+use super::pool::{Pool, Shared, Single, Target};
+use super::settings::{BackendProtocol, Settings};
+use sampan_network::Proxy;
+use sampan_network::remote::BoxedStream;
+use sampan_network::service::{Endpoint, ServicePort, Via};
+
+/// Why a backend did not respond.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The service has no endpoint.
+    #[error("the service has no endpoints")]
+    NoEndpoint,
+    /// None of them could be reached.
+    #[error("no endpoint can be reached")]
+    Unreachable(#[source] io::Error),
+    /// The response took too long.
+    #[error("timed out waiting for the response")]
+    TimedOut,
+    /// The client's body is larger than allowed.
+    #[error("the request's body is too large")]
+    TooLarge,
+    /// The endpoint closed the connection early.
+    #[error("the endpoint closed the connection early")]
+    Broken(#[source] sampan_http::BodyError),
+}
+
+impl Failure {
+    /// No endpoint is left to try; the last one, if there was one, failed like this.
+    fn of_last(failed: Option<io::Error>) -> Self {
+        match failed {
+            Some(error) if error.kind() == io::ErrorKind::TimedOut => Self::TimedOut,
+            Some(error) => Self::Unreachable(error),
+            None => Self::NoEndpoint,
+        }
+    }
+
+    /// The status for the client.
+    pub(super) fn status(&self) -> StatusCode {
+        match self {
+            Self::NoEndpoint => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unreachable(_) | Self::Broken(_) => StatusCode::BAD_GATEWAY,
+            Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        }
+    }
+}
+
+impl From<hyper::Error> for Failure {
+    fn from(error: hyper::Error) -> Self {
+        let mut source = std::error::Error::source(&error);
+        while let Some(cause) = source {
+            if matches!(cause.downcast_ref(), Some(BodyError::TooLarge)) {
+                return Self::TooLarge;
+            }
+            source = cause.source();
+        }
+        Self::Broken(error.into())
+    }
+}
+
+/// The properties of the connection that a request needs.
+pub(super) struct Way<'a> {
+    pub(super) port: &'a ServicePort,
+    pub(super) client: IpAddr,
+    pub(super) settings: &'a Settings,
+    pub(super) speaks: BackendProtocol,
+    /// Whether the connection will change its protocol, so that it cannot be used again.
+    pub(super) is_upgrade: bool,
+}
+
+/// Sends requests to endpoints.
+pub(super) struct Dialler {
+    pub(super) proxy: Proxy,
+    pool: Pool,
+    tls: Option<TlsConnector>,
+}
+
+impl Dialler {
+    pub(super) fn new(proxy: Proxy) -> Self {
+        let tls = sampan_http::tls::unverified_config()
+            .inspect_err(|error| tracing::error!(%error, "failed to set up TLS for ingress backends"));
+        Self {
+            pool: Pool::new(proxy.new_share()),
+            proxy,
+            tls: tls.ok().map(|config| TlsConnector::from(Arc::new(config))),
+        }
+    }
+
+    /// Sends a request to an endpoint.
+    pub(super) async fn send(
+        &self,
+        way: &Way<'_>,
+        request: Request<Upload>,
+    ) -> Result<Response<Download>, Failure> {
+        let mut failed = None;
+        // A handler would get the error of a body that is too large, and respond in the ingress's place.
+        let is_plain =
+            way.speaks == BackendProtocol::Http && !way.is_upgrade && !request.body().may_exceed_limit();
+        let mut request = request.map(sampan_http::body);
+        for endpoint in way.port.choose(Via::Shortcut, way.client, Instant::now()) {
+            if is_plain && let Some(handler) = self.proxy.handler(&endpoint) {
+                let response =
+                    handler(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
+                return Ok(response.map_err(Failure::Unreachable)?.map(Download::Local));
+            }
+            let target = Target::new(&endpoint.place, endpoint.address, way.speaks);
+            // The endpoint may just have closed an idle connection. The request is sent again if it was not written yet,
+            // and once more, on a new connection, if it can be repeated.
+            while let Some(waiting) = self.waiting(way, &target) {
+                let copy = copy_for_retry(&request);
+                match (waiting.send(self, request).await, copy) {
+                    (Ok(answer), _) => return Ok(answer),
+                    (Err((Some(unsent), _)), _) => request = unsent,
+                    (Err((None, _)), Some(copy)) => {
+                        request = copy;
+                        break;
+                    }
+                    (Err((None, failure)), None) => return Err(failure),
+                }
+            }
+            // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
+            match Box::pin(self.connect(way, &endpoint, target)).await {
+                Ok(connection) => match connection.send(self, request).await {
+                    Ok(answer) => return Ok(answer),
+                    Err((_, failure)) => return Err(failure),
+                },
+                Err(error) => failed = Some(error),
+            }
+        }
+        Err(Failure::of_last(failed))
+    }
+
+    fn waiting(&self, way: &Way<'_>, target: &Target) -> Option<Connection> {
+        if way.is_upgrade {
+            return None;
+        }
+        match way.speaks {
+            BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
+                self.pool.shared(target).map(Connection::Shared)
+            }
+            BackendProtocol::Http | BackendProtocol::Https => {
+                let single = self.pool.take(target)?;
+                Some(Connection::Single(single, Some(target.clone())))
+            }
+        }
+    }
+
+    /// Connects to an endpoint, with TLS if the backend speaks that.
+    async fn open(&self, way: &Way<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
+        let connecting = async {
+            let stream = self.proxy.connect(way.port, endpoint).await?;
+            match way.speaks {
+                BackendProtocol::Https | BackendProtocol::Http2Tls => {
+                    self.encrypt(stream, endpoint, way.speaks).await
+                }
+                BackendProtocol::Http | BackendProtocol::Http2 => Ok(stream),
+            }
+        };
+        tokio::time::timeout(way.settings.connect, connecting).await?
+    }
+
+    async fn connect(&self, way: &Way<'_>, endpoint: &Endpoint, target: Target) -> io::Result<Connection> {
+        let stream = self.open(way, endpoint).await?;
+        match way.speaks {
+            BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
+                let (sender, driver) = client::http2(stream).await.map_err(io::Error::other)?;
+                sampan_util::spawn(driver.map(log_end));
+                self.pool.share(target, sender.clone());
+                Ok(Connection::Shared(sender))
+            }
+            BackendProtocol::Http | BackendProtocol::Https => {
+                let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
+                sampan_util::spawn(driver.map(log_end));
+                Ok(Connection::Single(sender, (!way.is_upgrade).then_some(target)))
+            }
+        }
+    }
+
+    async fn encrypt(
+        &self,
+        stream: BoxedStream,
+        to: &Endpoint,
+        speaks: BackendProtocol,
+    ) -> io::Result<BoxedStream> {
+        let tls = self.tls.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let protocol: &[u8] = if speaks == BackendProtocol::Http2Tls { b"h2" } else { b"http/1.1" };
+        let name = ServerName::IpAddress(to.address.ip().into());
+        let stream = tls.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?;
+        Ok(Box::new(stream))
+    }
+}
+
+/// A copy of a request that is idempotent and has no body.
+fn copy_for_retry(request: &Request<Body>) -> Option<Request<Body>> {
+    (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
+        let mut copy = Request::new(Body::default());
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
+        *copy.version_mut() = request.version();
+        *copy.headers_mut() = request.headers().clone();
+        copy
+    })
+}
+
+fn log_end(ended: hyper::Result<()>) {
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a connection to a backend ended early");
+    }
+}
+
+enum Connection {
+    /// An HTTP/1.1 connection, with its key in the pool if it may return there.
+    Single(Single, Option<Target>),
+    Shared(Shared),
+}
+
+impl Connection {
+    /// Sends a request; returns it if it was not sent.
+    async fn send(
+        self,
+        by: &Dialler,
+        request: Request<Body>,
+    ) -> Result<Response<Download>, (Option<Request<Body>>, Failure)> {
+        let (answer, lease) = match self {
+            Self::Single(mut connection, target) => {
+                let answer = connection.try_send_request(request).await;
+                let lease = target.map(|target| by.pool.lease(target, connection));
+                (answer, lease)
+            }
+            Self::Shared(mut connection) => (connection.try_send_request(request).await, None),
+        };
+        match answer {
+            Ok(answer) => Ok(answer.map(|body| Download::Backend(body, lease))),
+            Err(mut error) => {
+                if let Some(lease) = lease {
+                    lease.forget();
+                }
+                Err((error.take_message(), error.into_error().into()))
+            }
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Ingresses: requests from outside reach services by their hosts and paths.
+//!
+//! A pure table ([`Routes`]) says which rule a request is for; it is made anew when an ingress or a class changes.
+//! Below it lies a thin proxy: sockets on the machine's own addresses ([`listen`]), clients' connections
+//! ([`serve`]), one request at a time ([`respond`]), and connections to endpoints, which are kept for a while
+//! ([`dial`], [`pool`]). Endpoints come from the table of services that the service proxy has. Without an ingress
+//! nothing listens. Gateways of Gateway API are served in the same way, from a table that a controller makes
+//! ([`gateway`]).
+
+mod body;
+mod certificates;
+mod counts;
+mod dial;
+mod gateway;
+mod headers;
+mod listen;
+mod pool;
+mod proxy_protocol;
+mod respond;
+mod routes;
+mod secrets;
+mod serve;
+mod settings;
+#[cfg(test)]
+mod socket_tests;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+use std::time::Duration;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kube::Api;
+use parking_lot::Mutex;
+use sampan_api::gateway::{ENTRY, TABLE, Table};
+use sampan_api::ingress::Class;
+use sampan_client::{Change, Informer, ObjectKey, Reader, SharedInformers};
+use sampan_resources::Connections;
+use tokio::sync::{Notify, watch};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use counts::Counts;
+pub use routes::{Backend, Route, Routes};
+pub use settings::{BackendProtocol, Redirect, Settings};
+
+use certificates::Certificates;
+use dial::Dialler;
+use listen::Listeners;
+use sampan_network::Proxy;
+use sampan_network::dns::Resolver;
+use secrets::Secrets;
+use serve::Kind;
+
+/// The pause before a port that could not be opened is tried again.
+const TRY_AGAIN: Duration = Duration::from_secs(5);
+
+/// Receives messages for users about an ingress or, without one, about the node: a reason in one word, and a sentence.
+pub type Report = dyn Fn(Option<&ObjectKey>, &str, String) + Send + Sync;
+
+/// The ports for clients; 0 disables one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ports {
+    /// For HTTP.
+    pub http: u16,
+    /// For HTTPS.
+    pub https: u16,
+}
+
+/// The configuration of the ingress proxy.
+pub struct IngressConfig {
+    /// Its ports.
+    pub ports: Ports,
+    /// The load balancers whose connections begin with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
+    /// The machine's own addresses.
+    pub addresses: watch::Receiver<BTreeSet<IpAddr>>,
+    /// The service proxy, which knows the endpoints of services and how to reach them.
+    pub proxy: Proxy,
+    /// Looks up the hosts of `ExternalName` services.
+    pub names: Arc<Resolver>,
+    /// The client for the secrets that ingresses name.
+    pub client: kube::Client,
+    /// The counts of responses.
+    pub counts: Counts,
+    /// Receives messages for users.
+    pub report: Arc<Report>,
+}
+
+struct Inner {
+    ports: Ports,
+    proxy_protocol: Vec<IpNet>,
+    certificates: Arc<Certificates>,
+    tls: TlsAcceptor,
+    dialler: Dialler,
+    names: Arc<Resolver>,
+    counts: Counts,
+    report: Arc<Report>,
+    /// The port for HTTPS, once it is open.
+    tls_port: AtomicU16,
+    stopping: CancellationToken,
+    /// The tasks of clients' connections.
+    connections: TaskTracker,
+    /// The connections of clients; during a request they count against its service.
+    clients: Connections,
+}
+
+impl Inner {
+    fn opened(&self, kind: Kind, port: u16) {
+        if kind == Kind::Tls {
+            self.tls_port.store(port, Relaxed);
+        }
+    }
+
+    /// The port for HTTPS, if it is open.
+    fn tls_port(&self) -> Option<u16> {
+        Some(self.tls_port.load(Relaxed)).filter(|port| *port != 0)
+    }
+}
+
+/// See the module's description.
+pub struct IngressProxy {
+    inner: Arc<Inner>,
+    addresses: watch::Receiver<BTreeSet<IpAddr>>,
+    ingresses: Reader<Ingress>,
+    classes: Reader<IngressClass>,
+    changed: Arc<Notify>,
+    /// The table of the Gateway API's rules and certificates.
+    table: Arc<Mutex<Table>>,
+    client: kube::Client,
+    secrets: Secrets,
+    /// The messages that were reported already.
+    told: Vec<(ObjectKey, String)>,
+}
+
+impl IngressProxy {
+    /// A proxy that gets ingresses and classes from `informers`.
+    ///
+    /// # Errors
+    /// When TLS cannot be configured.
+    pub fn new(config: IngressConfig, informers: &mut SharedInformers) -> Result<Self, rustls::Error> {
+        let certificates = Arc::new(Certificates::default());
+        let tls = certificates::server_config(Arc::clone(&certificates))?;
+        let inner = Inner {
+            ports: config.ports,
+            proxy_protocol: config.proxy_protocol,
+            certificates: Arc::clone(&certificates),
+            tls: TlsAcceptor::from(Arc::new(tls)),
+            clients: Connections::new(config.proxy.new_share()),
+            dialler: Dialler::new(config.proxy),
+            names: config.names,
+            counts: config.counts,
+            report: Arc::clone(&config.report),
+            tls_port: AtomicU16::new(0),
+            stopping: CancellationToken::new(),
+            connections: TaskTracker::new(),
+        };
+        let changed = Arc::new(Notify::new());
+        let (by_ingress, by_class) = (Arc::clone(&changed), Arc::clone(&changed));
+        informers.on_change::<Ingress>(move |_| by_ingress.notify_one());
+        informers.on_change::<IngressClass>(move |_| by_class.notify_one());
+        Ok(Self {
+            inner: Arc::new(inner),
+            addresses: config.addresses,
+            ingresses: informers.reader(),
+            classes: informers.reader(),
+            changed,
+            table: Arc::default(),
+            client: config.client.clone(),
+            secrets: Secrets::new(config.client, certificates, config.report),
+            told: Vec::new(),
+        })
+    }
+
+    /// Serves until `shutdown`; requests in progress may then end.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        sampan_util::spawn(self.follow_gateways().run(shutdown.clone()));
+        let mut listeners = Listeners::default();
+        let mut serves = false;
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => break,
+                () = self.changed.notified() => serves = self.learn(),
+                Ok(()) = self.addresses.changed() => {}
+                () = tokio::time::sleep(TRY_AGAIN), if listeners.are_troubled() => {}
+            }
+            if serves {
+                let addresses = self.addresses.borrow_and_update().clone();
+                listeners.keep(&self.inner, &addresses);
+            } else {
+                listeners.clear();
+            }
+        }
+        drop(listeners);
+        self.inner.stopping.cancel();
+        self.inner.connections.close();
+        self.inner.connections.wait().await;
+    }
+
+    /// Watches the ConfigMap in which the controller publishes the table for gateways.
+    fn follow_gateways(&self) -> Informer<ConfigMap> {
+        let (namespace, name) = TABLE;
+        let only = &format!("metadata.name={name}");
+        let mut informer = Informer::new(Api::namespaced(self.client.clone(), namespace), only);
+        let (table, changed) = (Arc::clone(&self.table), Arc::clone(&self.changed));
+        informer.on_change(move |change: &Change<ConfigMap>| {
+            let text = match change {
+                Change::Deleted(_) => None,
+                change => change.object().data.as_ref().and_then(|data| data.get(ENTRY).cloned()),
+            };
+            match serde_json::from_str(text.as_deref().unwrap_or(r#"{"rules":[],"certificates":[]}"#)) {
+                Ok(read) => *table.lock() = read,
+                // A newer release wrote the table: the last one that could be read stays in use.
+                Err(error) => return tracing::warn!(%error, "failed to parse the gateway routing table; keeping the previous one"),
+            }
+            changed.notify_one();
+        });
+        informer
+    }
+
+    /// Rebuilds the table of routes; returns whether there is anything to serve.
+    fn learn(&mut self) -> bool {
+        let classes: Vec<Class> = self.classes.list().iter().map(|class| view(class)).collect();
+        let routes = Routes::new(&self.ingresses.list(), &classes);
+        let routes = Arc::new(routes.with_gateways(self.table.lock().clone()));
+        let secrets = routes.secrets().cloned().collect();
+        let serves = !routes.is_empty();
+        for (ingress, text) in routes.complaints.iter().filter(|complaint| !self.told.contains(complaint)) {
+            (self.inner.report)(Some(ingress), "NotUnderstood", text.clone());
+        }
+        self.told.clone_from(&routes.complaints);
+        *self.inner.certificates.routes.write() = routes;
+        self.secrets.follow(&secrets);
+        serves
+    }
+}
+
+fn view(class: &IngressClass) -> Class {
+    let (meta, spec) = (&class.metadata, class.spec.as_ref());
+    let controller = spec.and_then(|spec| spec.controller.as_deref());
+    Class::new(meta.name.as_deref(), meta.annotations.as_ref(), controller)
+}

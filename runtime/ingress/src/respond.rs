@@ -1,0 +1,237 @@
+//! Handles one request: finds its rule, forwards it to the backend, returns the response.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
+};
+use http::{Request, Response, StatusCode, Uri, request};
+use hyper::body::{Body as _, Incoming};
+use hyper_util::rt::TokioIo;
+use sampan_client::ObjectKey;
+use sampan_resources::InFlight;
+use sampan_util::error::chain;
+
+use super::Inner;
+use super::body::{Download, Progress, Upload};
+use super::dial::{Failure, Way};
+use super::gateway::Ready;
+use super::headers::{self, Client};
+use super::routes::{Backend, Route, Routes};
+use super::settings::{BackendProtocol, Redirect, Settings};
+use sampan_network::proxy::both_ways;
+use sampan_network::service::ServicePort;
+
+impl Inner {
+    /// Handles one request.
+    pub(super) async fn respond(&self, request: Request<Incoming>, client: &Client) -> Response<Download> {
+        let (parts, body) = request.into_parts();
+        let written = headers::host(&parts).unwrap_or_default().to_owned();
+        let host = headers::bare(&written);
+        let routes = Arc::clone(&self.certificates.routes.read());
+        if let Some(rule) = routes.gateways.find(&parts, &host, client.tls) {
+            let response = Box::pin(self.by_gateway(rule, parts, body, (&written, client))).await;
+            self.counts.add(&rule.route, response.status());
+            return response;
+        }
+        let Some(route) = routes.find(&host, parts.uri.path()) else {
+            self.counts.add(&ObjectKey::new("", ""), StatusCode::NOT_FOUND);
+            return status(StatusCode::NOT_FOUND);
+        };
+        let logged =
+            route.settings.logged.then(|| (Instant::now(), format!("{} {}", parts.method, parts.uri)));
+        let response = match self.own_response(&parts.uri, &host, &routes, route, client) {
+            Some(own) => own,
+            None => self.ask(route, parts, body, (&written, client)).await,
+        };
+        if let Some((begun, asked)) = logged {
+            let (ingress, status, client) = (&route.ingress, response.status().as_u16(), client.address);
+            let milliseconds = begun.elapsed().as_millis();
+            tracing::info!(%ingress, %client, host, asked, status, milliseconds, "request");
+        }
+        self.counts.add(&route.ingress, response.status());
+        response
+    }
+
+    /// Responds to a request as a rule of the Gateway API says.
+    async fn by_gateway(
+        &self,
+        rule: &Ready,
+        mut parts: request::Parts,
+        body: Incoming,
+        (written, client): (&str, &Client),
+    ) -> Response<Download> {
+        let mut response = if let Some((code, to)) = rule.redirect(&parts, written, client.tls) {
+            redirect(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), &to)
+        } else if let Some(route) = rule.backend(getrandom::u32().unwrap_or_default()) {
+            rule.change_request(&mut parts.headers);
+            self.ask(route, parts, body, (written, client)).await
+        } else {
+            status(StatusCode::INTERNAL_SERVER_ERROR)
+        };
+        rule.change_answer(response.headers_mut());
+        response
+    }
+
+    /// The proxy's own response, if the rule's settings refuse or redirect a request.
+    fn own_response(
+        &self,
+        uri: &Uri,
+        host: &str,
+        routes: &Routes,
+        route: &Route,
+        client: &Client,
+    ) -> Option<Response<Download>> {
+        let settings = &*route.settings;
+        if settings.closed {
+            return Some(status(StatusCode::SERVICE_UNAVAILABLE));
+        }
+        if !settings.admits(client.address.to_canonical()) {
+            return Some(status(StatusCode::FORBIDDEN));
+        }
+        let has_tls = settings.to_tls && routes.certificate(host).is_some();
+        if !client.tls
+            && (has_tls || settings.always_to_tls)
+            && let Some(port) = self.tls_port()
+        {
+            let port = if port == 443 { String::new() } else { format!(":{port}") };
+            let target = uri.path_and_query().map_or("/", |target| target.as_str());
+            return Some(redirect(StatusCode::PERMANENT_REDIRECT, &format!("https://{host}{port}{target}")));
+        }
+        if let Some(Redirect { to, status }) = &settings.redirect {
+            return Some(redirect(StatusCode::from_u16(*status).unwrap_or(StatusCode::FOUND), to));
+        }
+        settings.root.as_ref().filter(|_| uri.path() == "/").map(|root| redirect(StatusCode::FOUND, root))
+    }
+
+    async fn ask(
+        &self,
+        route: &Route,
+        mut parts: request::Parts,
+        body: Incoming,
+        (written, client): (&str, &Client),
+    ) -> Response<Download> {
+        let settings = &*route.settings;
+        let Some(port) = self.backend(route).await else { return status(StatusCode::SERVICE_UNAVAILABLE) };
+        let Some(descriptors) = self.dialler.proxy.take_connection(&port.name) else {
+            // Closing the connection makes room for the clients of other services.
+            let mut response = status(StatusCode::SERVICE_UNAVAILABLE);
+            if parts.version < http::Version::HTTP_2 {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            return response;
+        };
+        let in_flight = Arc::new(client.connection.begin_charged_to(descriptors));
+        if settings.largest_body.is_some_and(|most| body.size_hint().lower() > most) {
+            return status(StatusCode::PAYLOAD_TOO_LARGE);
+        }
+        let is_upgrade = headers::wants_upgrade(&parts);
+        let way = Way {
+            port: &port,
+            client: client.address,
+            settings,
+            speaks: speaks(settings, &port, &parts),
+            is_upgrade,
+        };
+        let path = route.rewritten(parts.uri.path());
+        let host = settings.host.as_deref().unwrap_or(written);
+        let is_http2 = matches!(way.speaks, BackendProtocol::Http2 | BackendProtocol::Http2Tls);
+        if headers::forward(&mut parts, client, host, path.as_deref(), is_http2).is_none() {
+            return status(StatusCode::BAD_REQUEST);
+        }
+        let has_length = parts.headers.contains_key(CONTENT_LENGTH);
+        if !(is_http2 || is_upgrade || has_length || body.is_end_stream()) {
+            // Without this header hyper would leave out the bodies of some methods.
+            parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        let upgraded = is_upgrade.then(|| parts.extensions.remove::<hyper::upgrade::OnUpgrade>()).flatten();
+        let progress = Progress::new(body.is_end_stream());
+        let request = Request::from_parts(parts, Upload::new(body, settings.largest_body, progress.clone()));
+        let answered = tokio::select! {
+            biased;
+            answered = self.dialler.send(&way, request) => answered,
+            () = progress.stalled(settings.send.unwrap_or(settings.read), settings.read) => Err(Failure::TimedOut),
+        };
+        match answered {
+            Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+                upgrade(response, upgraded, in_flight)
+            }
+            Ok(mut response) => {
+                // A backend that speaks HTTP/1.0 must not end the client's connection.
+                *response.version_mut() = http::Version::default();
+                headers::clean(response.headers_mut());
+                response.extensions_mut().insert(in_flight);
+                response
+            }
+            Err(failure) => {
+                let (ingress, service) = (&route.ingress, &port.name);
+                tracing::debug!(%ingress, %service, error = %chain(&failure), "an ingress request failed");
+                status(failure.status())
+            }
+        }
+    }
+
+    /// The service's port for a rule.
+    async fn backend(&self, route: &Route) -> Option<Arc<ServicePort>> {
+        let Backend::Service(service, port) = &route.backend else { return None };
+        let proxy = &self.dialler.proxy;
+        match proxy.answering(service, port).await {
+            None => Box::pin(proxy.alias(service, port, &self.names)).await,
+            found => found,
+        }
+    }
+}
+
+fn speaks(settings: &Settings, port: &ServicePort, parts: &request::Parts) -> BackendProtocol {
+    let is_http2 = port.speaks_http2 || headers::is_grpc(&parts.headers);
+    if settings.speaks == BackendProtocol::Http && is_http2 {
+        BackendProtocol::Http2
+    } else {
+        settings.speaks
+    }
+}
+
+/// Copies bytes between the client and the backend after the protocol has changed.
+fn upgrade(
+    mut response: Response<Download>,
+    client: Option<hyper::upgrade::OnUpgrade>,
+    in_flight: Arc<InFlight>,
+) -> Response<Download> {
+    let Some(client) = client else { return status(StatusCode::BAD_GATEWAY) };
+    let backend = hyper::upgrade::on(&mut response);
+    sampan_util::spawn(async move {
+        let _in_flight = in_flight;
+        let (client, backend) = match tokio::try_join!(client, backend) {
+            Ok(both) => both,
+            Err(error) => return tracing::debug!(%error, "failed to upgrade a connection"),
+        };
+        if let Err(error) = both_ways(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await {
+            tracing::debug!(%error, "an upgraded connection ended early");
+        }
+    });
+    let (mut parts, _) = response.into_parts();
+    let protocol = parts.headers.get(UPGRADE).cloned();
+    headers::clean(&mut parts.headers);
+    if let Some(protocol) = protocol {
+        parts.headers.insert(UPGRADE, protocol);
+    }
+    parts.headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    Response::from_parts(parts, Download::Text(None))
+}
+
+fn status(code: StatusCode) -> Response<Download> {
+    let text = format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default());
+    let mut response = Response::new(Download::Text(Some(Bytes::from(text))));
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
+fn redirect(code: StatusCode, to: &str) -> Response<Download> {
+    let Ok(to) = HeaderValue::from_str(to) else { return status(StatusCode::BAD_GATEWAY) };
+    let mut response = status(code);
+    response.headers_mut().insert(LOCATION, to);
+    response
+}

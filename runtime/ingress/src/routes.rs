@@ -1,0 +1,443 @@
+//! [`Routes`]: finds the backend for a request by its host and path, and the secret with a host's certificate.
+//! It is built from all ingresses when one changes. Pure.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
+use regex::{Regex, RegexBuilder};
+use sampan_api::gateway::{Certificate, Table};
+use sampan_api::ingress::{CLASS_ANNOTATION, Class, is_served};
+use sampan_client::ObjectKey;
+use sampan_network::service::PortRef;
+
+use super::gateway::Gateways;
+use super::settings::Settings;
+
+/// The largest size of a compiled regular expression, in bytes.
+pub(super) const PATTERN_SIZE: usize = 1 << 20;
+
+/// The backend of a rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Backend {
+    /// A port of a service.
+    Service(ObjectKey, PortRef),
+    /// An object that is no service; this cluster does not support those.
+    Object,
+}
+
+/// How a rule's path is compared with a request's.
+#[derive(Clone, Debug)]
+pub(super) enum Matcher {
+    /// The paths are equal.
+    Exact(String),
+    /// The request's path begins with the same elements; stored without a slash at the end.
+    Prefix(String),
+    /// The request's path begins with a match of this regular expression, regardless of case.
+    Pattern(Regex),
+}
+
+impl Matcher {
+    pub(super) fn matches(&self, path: &str) -> bool {
+        match self {
+            Self::Exact(wanted) => path == wanted,
+            Self::Prefix(wanted) => path
+                .strip_prefix(wanted.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            Self::Pattern(pattern) => pattern.is_match(path),
+        }
+    }
+}
+
+/// One rule.
+#[derive(Clone, Debug)]
+pub struct Route {
+    pub(super) matcher: Matcher,
+    /// The backend.
+    pub backend: Backend,
+    /// The settings from the ingress's annotations.
+    pub settings: Arc<Settings>,
+    /// The rule's ingress.
+    pub ingress: ObjectKey,
+}
+
+impl Route {
+    /// The path that the backend sees.
+    pub fn rewritten(&self, path: &str) -> Option<String> {
+        let target = self.settings.rewrite.as_ref()?;
+        let Matcher::Pattern(pattern) = &self.matcher else { return Some(target.clone()) };
+        let groups = pattern.captures(path)?;
+        let mut out = String::new();
+        groups.expand(&braced(target), &mut out);
+        Some(if out.starts_with('/') { out } else { format!("/{out}") })
+    }
+}
+
+/// Adds braces: `$1a` means the first group and an `a` here, but the regex library reads it as a group named `1a`.
+fn braced(target: &str) -> String {
+    let mut out = String::with_capacity(target.len() + 4);
+    let mut rest = target.chars().peekable();
+    while let Some(c) = rest.next() {
+        match rest.peek() {
+            Some(digit) if c == '$' && digit.is_ascii_digit() => {
+                out.push_str(&format!("${{{digit}}}"));
+                rest.next();
+            }
+            _ if c == '$' => out.push_str("$$"),
+            _ => out.push(c),
+        }
+    }
+    out
+}
+
+/// The rules of a host, the most specific first.
+#[derive(Debug, Default)]
+struct Host {
+    routes: Vec<Route>,
+    /// The rule for all other paths.
+    default: Option<Route>,
+}
+
+/// See the module's description.
+#[derive(Debug, Default)]
+pub struct Routes {
+    /// By host name; a wildcard begins with `*.`; the empty name means any host.
+    hosts: HashMap<String, Host>,
+    default: Option<Route>,
+    /// The secrets with certificates, by host in the same form.
+    certificates: HashMap<String, ObjectKey>,
+    /// Pairs of a secret and an ingress that names it.
+    users: Vec<(ObjectKey, ObjectKey)>,
+    /// The certificate for all hosts that have none of their own.
+    rest: Option<ObjectKey>,
+    /// The rules of the Gateway API; they take precedence over those of ingresses.
+    pub(super) gateways: Gateways,
+    /// Errors to report to users: the ingress, and a message.
+    pub complaints: Vec<(ObjectKey, String)>,
+}
+
+/// The class that an ingress names.
+fn class(ingress: &Ingress) -> Option<&str> {
+    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
+    let annotation = || ingress.metadata.annotations.as_ref()?.get(CLASS_ANNOTATION);
+    field.or_else(annotation).map(String::as_str)
+}
+
+/// The ingresses that this cluster's nodes serve, the oldest first: it wins if two have the same rule.
+fn served<'a>(ingresses: &'a [Arc<Ingress>], classes: &[Class]) -> Vec<&'a Ingress> {
+    let ours = ingresses.iter().map(|ingress| &**ingress);
+    let mut ours: Vec<&Ingress> = ours.filter(|ingress| is_served(class(ingress), classes)).collect();
+    ours.sort_by_cached_key(|ingress| {
+        let meta = &ingress.metadata;
+        (meta.creation_timestamp.as_ref().map(|time| time.0), meta.namespace.clone(), meta.name.clone())
+    });
+    ours
+}
+
+impl Routes {
+    /// Builds the table from all ingresses of the cluster.
+    pub fn new(ingresses: &[Arc<Ingress>], classes: &[Class]) -> Self {
+        let mut routes = Self::default();
+        for ingress in served(ingresses, classes) {
+            routes.add(ingress);
+        }
+        for host in routes.hosts.values_mut() {
+            // The sort is stable: of equal rules the older one stays first.
+            host.routes.sort_by_key(|route| match &route.matcher {
+                Matcher::Exact(path) => (Reverse(path.len()), 0),
+                Matcher::Pattern(pattern) => (Reverse(pattern.as_str().len()), 1),
+                Matcher::Prefix(path) => (Reverse(path.len()), 2),
+            });
+        }
+        routes
+    }
+
+    /// Adds the rules and certificates of gateways.
+    pub(super) fn with_gateways(mut self, table: Table) -> Self {
+        for Certificate { host, namespace, secret } in &table.certificates {
+            let secret = ObjectKey::new(namespace.as_str(), secret.as_str());
+            if host.is_empty() {
+                self.rest.get_or_insert(secret);
+            } else {
+                self.certificates.entry(host.clone()).or_insert(secret);
+            }
+        }
+        self.gateways = Gateways::new(table);
+        self
+    }
+
+    /// Whether there is nothing to serve.
+    pub fn is_empty(&self) -> bool {
+        self.hosts.is_empty() && self.default.is_none() && self.gateways.is_empty()
+    }
+
+    fn add(&mut self, ingress: &Ingress) {
+        let Some(spec) = &ingress.spec else { return };
+        let key = ObjectKey::of(ingress);
+        let (settings, wrong) =
+            Settings::read(ingress.metadata.annotations.as_ref().unwrap_or(&Default::default()));
+        self.complaints.extend(wrong.into_iter().map(|text| (key.clone(), text)));
+        let settings = Arc::new(settings);
+        let route = |matcher, backend| Route {
+            matcher,
+            backend,
+            settings: Arc::clone(&settings),
+            ingress: key.clone(),
+        };
+        let default = spec
+            .default_backend
+            .as_ref()
+            .map(|found| route(Matcher::Prefix(String::new()), backend(&key.namespace, found)));
+        let mut hosts = Vec::new();
+        for rule in spec.rules.iter().flatten() {
+            let name = rule.host.clone().unwrap_or_default().to_ascii_lowercase();
+            let host = self.hosts.entry(name.clone()).or_default();
+            hosts.push(name);
+            for path in rule.http.iter().flat_map(|http| &http.paths) {
+                match matcher(path, &settings) {
+                    Ok(matcher) => host.routes.push(route(matcher, backend(&key.namespace, &path.backend))),
+                    Err(text) => self.complaints.push((key.clone(), text)),
+                }
+            }
+            if host.default.is_none() {
+                host.default.clone_from(&default);
+            }
+        }
+        if self.default.is_none() {
+            self.default = default;
+        }
+        for tls in spec.tls.iter().flatten() {
+            let Some(secret) = tls.secret_name.as_ref().filter(|name| !name.is_empty()) else { continue };
+            let named = tls.hosts.as_ref().filter(|named| !named.is_empty());
+            for host in named.unwrap_or(&hosts) {
+                let secret = ObjectKey::new(key.namespace.clone(), secret.as_str());
+                self.certificates.entry(host.to_ascii_lowercase()).or_insert(secret);
+            }
+            self.users.push((ObjectKey::new(key.namespace.clone(), secret.as_str()), key.clone()));
+        }
+    }
+
+    /// The rule for a request. `host` is without port, in lower case.
+    pub fn find(&self, host: &str, path: &str) -> Option<&Route> {
+        let hosts = look_up(&self.hosts, host).or_else(|| self.hosts.get(""));
+        let Some(host) = hosts else { return self.default.as_ref() };
+        let route = host.routes.iter().find(|route| route.matcher.matches(path));
+        route.or(host.default.as_ref()).or(self.default.as_ref())
+    }
+
+    /// The secret with a host's certificate.
+    pub fn certificate(&self, host: &str) -> Option<&ObjectKey> {
+        look_up(&self.certificates, host)
+    }
+
+    /// The secret with the certificate for TLS connections to a host: the host's own, or else the one for all other
+    /// hosts.
+    pub(super) fn shown(&self, host: &str) -> Option<&ObjectKey> {
+        self.certificate(host).or(self.rest.as_ref())
+    }
+
+    /// The ingresses that name a secret.
+    pub fn users(&self, secret: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
+        self.users.iter().filter(move |(named, _)| named == secret).map(|(_, ingress)| ingress)
+    }
+
+    /// The secrets with certificates.
+    pub fn secrets(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.certificates.values().chain(&self.rest)
+    }
+}
+
+/// The entry for a host: under its name, else under the wildcard for its first label.
+fn look_up<'a, T>(hosts: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
+    hosts.get(host).filter(|_| !host.is_empty()).or_else(|| {
+        let (_, rest) = host.split_once('.')?;
+        hosts.get(&format!("*.{rest}"))
+    })
+}
+
+fn matcher(path: &HTTPIngressPath, settings: &Settings) -> Result<Matcher, String> {
+    let text = path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
+    if path.path_type == "Exact" {
+        return Ok(Matcher::Exact(text.to_owned()));
+    }
+    if settings.patterns || settings.rewrite.is_some() {
+        let pattern =
+            RegexBuilder::new(&format!("^{text}")).case_insensitive(true).size_limit(PATTERN_SIZE).build();
+        return pattern.map(Matcher::Pattern).map_err(|_| format!("invalid regular expression {text:?}"));
+    }
+    Ok(Matcher::Prefix(text.trim_end_matches('/').to_owned()))
+}
+
+fn backend(namespace: &str, found: &IngressBackend) -> Backend {
+    let Some(service) = &found.service else { return Backend::Object };
+    let port = service.port.as_ref();
+    let number = port.and_then(|port| port.number).and_then(|number| u16::try_from(number).ok());
+    let port = match number.filter(|number| *number != 0) {
+        Some(number) => PortRef::Number(number),
+        None => PortRef::Name(port.and_then(|port| port.name.clone()).unwrap_or_default()),
+    };
+    Backend::Service(ObjectKey::new(namespace, service.name.as_str()), port)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn path(path: &str, kind: &str, service: &str) -> Value {
+        json!({"path": path, "pathType": kind, "backend": {"service": {"name": service, "port": {"number": 80}}}})
+    }
+
+    fn ingress(name: &str, annotations: Value, spec: Value) -> Arc<Ingress> {
+        let object =
+            json!({"metadata": {"namespace": "ns", "name": name, "annotations": annotations}, "spec": spec});
+        Arc::new(serde_json::from_value(object).unwrap())
+    }
+
+    fn rules(hosts: &[(&str, Vec<Value>)]) -> Value {
+        let rule = |(host, paths): &(&str, Vec<Value>)| json!({"host": host, "http": {"paths": paths}});
+        json!({"rules": hosts.iter().map(rule).collect::<Vec<_>>()})
+    }
+
+    fn found(routes: &Routes, host: &str, path: &str) -> String {
+        match routes.find(host, path).map(|route| &route.backend) {
+            Some(Backend::Service(key, _)) => key.name.clone(),
+            Some(Backend::Object) => "an object".to_owned(),
+            None => String::new(),
+        }
+    }
+
+    /// The table of Kubernetes' documentation: kind, rules' paths, request's path, whether it matches.
+    #[test]
+    fn paths_match_as_kubernetes_says() {
+        for (kind, paths, asked, expected) in [
+            ("Prefix", vec!["/"], "/any/path", "/"),
+            ("Exact", vec!["/foo"], "/foo", "/foo"),
+            ("Exact", vec!["/foo"], "/bar", ""),
+            ("Exact", vec!["/foo"], "/foo/", ""),
+            ("Exact", vec!["/foo/"], "/foo", ""),
+            ("Prefix", vec!["/foo"], "/foo", "/foo"),
+            ("Prefix", vec!["/foo"], "/foo/", "/foo"),
+            ("Prefix", vec!["/foo/"], "/foo", "/foo/"),
+            ("Prefix", vec!["/foo/"], "/foo/", "/foo/"),
+            ("Prefix", vec!["/aaa/bb"], "/aaa/bbb", ""),
+            ("Prefix", vec!["/aaa/bbb"], "/aaa/bbb", "/aaa/bbb"),
+            ("Prefix", vec!["/aaa/bbb/"], "/aaa/bbb", "/aaa/bbb/"),
+            ("Prefix", vec!["/aaa/bbb"], "/aaa/bbb/", "/aaa/bbb"),
+            ("Prefix", vec!["/aaa/bbb"], "/aaa/bbb/ccc", "/aaa/bbb"),
+            ("Prefix", vec!["/aaa/bbb"], "/aaa/bbbxyz", ""),
+            ("Prefix", vec!["/", "/aaa"], "/aaa/ccc", "/aaa"),
+            ("Prefix", vec!["/", "/aaa", "/aaa/bbb"], "/aaa/bbb", "/aaa/bbb"),
+            ("Prefix", vec!["/", "/aaa", "/aaa/bbb"], "/ccc", "/"),
+            ("Prefix", vec!["/aaa"], "/ccc", ""),
+            ("ImplementationSpecific", vec!["/aaa"], "/aaa/b", "/aaa"),
+        ] {
+            let all = paths.iter().map(|one| path(one, kind, one)).collect();
+            let routes = Routes::new(&[ingress("i", json!({}), rules(&[("a.b", all)]))], &[]);
+            assert_eq!(found(&routes, "a.b", asked), expected, "{kind} {paths:?} {asked}");
+        }
+        let both = vec![path("/foo", "Prefix", "prefix"), path("/foo", "Exact", "exact")];
+        let routes = Routes::new(&[ingress("i", json!({}), rules(&[("a.b", both)]))], &[]);
+        assert_eq!(found(&routes, "a.b", "/foo"), "exact");
+    }
+
+    #[test]
+    fn a_host_matches_by_name_then_by_wildcard_then_the_rule_for_any_host() {
+        let at = |service: &str| vec![path("/a", "Prefix", service)];
+        let one =
+            ingress("i", json!({}), rules(&[("x.b.c", at("x")), ("*.b.c", at("wild")), ("", at("any"))]));
+        let rest = json!({"defaultBackend": {"service": {"name": "rest", "port": {"name": "http"}}}});
+        let routes = Routes::new(&[one, ingress("j", json!({}), rest)], &[]);
+        for (host, path, expected) in [
+            ("x.b.c", "/a", "x"),
+            ("y.b.c", "/a", "wild"),
+            ("z.y.b.c", "/a", "any"),
+            ("b.c", "/a", "any"),
+            ("", "/a", "any"),
+            ("x.b.c", "/other", "rest"),
+        ] {
+            assert_eq!(found(&routes, host, path), expected, "{host} {path}");
+        }
+        assert!(Routes::new(&[], &[]).is_empty());
+    }
+
+    #[test]
+    fn an_ingress_default_backend_is_for_its_own_hosts_first() {
+        let with_default = |host: &str, service: &str| {
+            let mut spec = rules(&[(host, vec![path("/a", "Prefix", "a")])]);
+            spec["defaultBackend"] = json!({"service": {"name": service, "port": {"number": 80}}});
+            spec
+        };
+        let routes = Routes::new(
+            &[
+                ingress("i", json!({}), with_default("i.b", "i")),
+                ingress("j", json!({}), with_default("j.b", "j")),
+            ],
+            &[],
+        );
+        assert_eq!(found(&routes, "i.b", "/"), "i");
+        assert_eq!(found(&routes, "j.b", "/"), "j");
+        assert_eq!(found(&routes, "k.b", "/"), "i");
+    }
+
+    #[test]
+    fn paths_are_rewritten_with_the_groups_of_the_rule() {
+        for (rule, target, asked, expected) in [
+            ("/api", "/", "/api/users", "/"),
+            ("/api(/|$)(.*)", "/$2", "/api/users/1", "/users/1"),
+            ("/api(/|$)(.*)", "/$2", "/api", "/"),
+            ("/api/(.*)", "/v1$1x", "/api/a", "/v1ax"),
+            ("/API/(.*)", "$1", "/api/a", "/a"),
+        ] {
+            let annotations = json!({"nginx.ingress.kubernetes.io/rewrite-target": target});
+            let spec = rules(&[("a.b", vec![path(rule, "ImplementationSpecific", "s")])]);
+            let routes = Routes::new(&[ingress("i", annotations, spec)], &[]);
+            let route = routes.find("a.b", asked).unwrap();
+            assert_eq!(route.rewritten(asked).as_deref(), Some(expected), "{rule} {target} {asked}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_rule_is_reported_and_affects_no_other() {
+        let annotations = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
+        let paths = vec![path("/a(", "Prefix", "broken"), path("/b", "Prefix", "b")];
+        let routes = Routes::new(&[ingress("i", annotations, rules(&[("a.b", paths)]))], &[]);
+        assert_eq!(found(&routes, "a.b", "/b"), "b");
+        assert_eq!(
+            routes.complaints,
+            [(ObjectKey::new("ns", "i"), "invalid regular expression \"/a(\"".to_owned())]
+        );
+    }
+
+    #[test]
+    fn certificates_are_found_by_host() {
+        let mut spec = rules(&[("a.b", vec![]), ("c.b", vec![])]);
+        spec["tls"] =
+            json!([{"hosts": ["*.b"], "secretName": "wild"}, {"secretName": "own"}, {"hosts": ["d.e"]}]);
+        let routes = Routes::new(&[ingress("i", json!({}), spec)], &[]);
+        for (host, secret) in [("a.b", Some("own")), ("x.b", Some("wild")), ("d.e", None), ("", None)] {
+            assert_eq!(routes.certificate(host).map(|key| key.name.as_str()), secret, "{host}");
+        }
+    }
+
+    #[test]
+    fn only_ingresses_of_our_classes_are_served() {
+        let spec = |class: &str| {
+            let mut spec = rules(&[("a.b", vec![path("/", "Prefix", class)])]);
+            spec["ingressClassName"] = json!(class);
+            spec
+        };
+        let annotated = ingress(
+            "k",
+            json!({CLASS_ANNOTATION: "other"}),
+            rules(&[("c.d", vec![path("/", "Prefix", "k")])]),
+        );
+        let all =
+            [ingress("i", json!({}), spec("other")), ingress("j", json!({}), spec("sampan")), annotated];
+        let routes = Routes::new(&all, &[]);
+        assert_eq!(found(&routes, "a.b", "/"), "sampan");
+        assert_eq!(found(&routes, "c.d", "/"), "");
+    }
+}

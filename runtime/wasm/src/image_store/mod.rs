@@ -1,0 +1,230 @@
+//! The node's images for the kubelet: from the library or from registries, compiled
+//! and loaded into memory before a container is started from them.
+
+mod loaded;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
+
+use sampan_images::{Held, Library, LibraryError, Puller, Registry, VolumeLibrary, VolumeStore, blocking};
+
+use self::loaded::Loaded;
+use crate::artifact::{Artifact, ArtifactCache, ArtifactError, Compiler};
+use crate::engine::Engines;
+use crate::runtime::ArtifactSource;
+use sampan_images::{Digest, ImageConfig, ModuleBytes, ModuleSource, detect};
+
+/// Why the node's images cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The images on disk.
+    #[error("the node's images cannot be used")]
+    Library(#[from] LibraryError),
+    /// The compiled code on disk.
+    #[error("the compiled images cannot be used")]
+    Cache(#[from] ArtifactError),
+}
+
+/// The node's images. Clones share them.
+#[derive(Clone)]
+pub struct ImageStore {
+    library: Arc<Library>,
+    cache: ArtifactCache,
+    loaded: Arc<Loaded>,
+    puller: Arc<Puller>,
+    volumes: Arc<VolumeStore>,
+}
+
+impl ImageStore {
+    /// Opens the images in a directory (the same as for [`Library::open`]) and the code
+    /// compiled from them, and removes what an earlier run of the node left incomplete. Blocks for a
+    /// moment.
+    ///
+    /// # Errors
+    /// When a directory cannot be used.
+    pub fn open(directory: &Path, engines: Engines, compiler: Compiler) -> Result<Self, OpenError> {
+        let store = Self::beside(directory, engines, compiler)?;
+        store.library.clear_pulls()?;
+        store.cache.clear()?;
+        let volumes = VolumeLibrary::open(store.library.clone())?;
+        if let Err(error) = store.library.repair().and(volumes.repair()) {
+            tracing::error!(error = error.full(), "failed to repair the image store");
+        }
+        match store.library.modules() {
+            Ok(modules) => store.cache.retain(&modules)?,
+            // Built-in images can run nevertheless; pods with other images get an error.
+            Err(error) => tracing::error!(error = error.full(), "the list of images cannot be read"),
+        }
+        Ok(store)
+    }
+
+    /// Opens the same images for a command that runs in parallel to a node.
+    ///
+    /// # Errors
+    /// When a directory cannot be used.
+    pub fn beside(directory: &Path, engines: Engines, compiler: Compiler) -> Result<Self, OpenError> {
+        let library = Arc::new(Library::open(directory)?);
+        let cache = ArtifactCache::open(&directory.join("compiled"), engines, compiler)?;
+        let volumes = Arc::new(VolumeStore::new(VolumeLibrary::open(library.clone())?));
+        let puller = Arc::new(Puller::new(library.clone(), None));
+        Ok(Self { library, cache, loaded: Arc::default(), puller, volumes })
+    }
+
+    /// The store with a client for images that are not on the node.
+    #[must_use]
+    pub fn with_registry(self, client: Registry) -> Self {
+        let registry = Some(Arc::new(client));
+        let volumes = Arc::new(self.volumes.with_registry(registry.clone()));
+        Self { puller: Arc::new(Puller::new(self.library.clone(), registry)), volumes, ..self }
+    }
+
+    /// The images on disk.
+    #[must_use]
+    pub fn library(&self) -> &Arc<Library> {
+        &self.library
+    }
+
+    /// The image with this ID, compiled and loaded into memory; a large one may have baseline code.
+    ///
+    /// # Errors
+    /// See [`ArtifactError`].
+    pub async fn load(&self, image_id: &str) -> Result<Arc<Artifact>, ArtifactError> {
+        if let Some(artifact) = image_id.parse().ok().and_then(|id| self.loaded.get(&id)) {
+            return Ok(artifact);
+        }
+        let (id, held) = self.identified(image_id).await?;
+        self.make_ready(id, held).await
+    }
+
+    /// The same with optimised code, however long the compiler takes.
+    ///
+    /// # Errors
+    /// See [`ArtifactError`].
+    pub async fn optimise(&self, image_id: &str) -> Result<Arc<Artifact>, ArtifactError> {
+        let (id, held) = self.identified(image_id).await?;
+        let kind = self.cache.optimise(&held.module).await?;
+        Ok(self.loaded.keep(id, Artifact { kind, flavor: held.module.flavor, config: held.config }))
+    }
+
+    async fn identified(&self, image_id: &str) -> Result<(Digest, Held), ArtifactError> {
+        let unknown = || ArtifactError::NotFound(image_id.to_owned());
+        let id: Digest = image_id.parse().map_err(|_| unknown())?;
+        let library = self.library.clone();
+        let found = blocking(move || library.identified(&id)).await;
+        Ok((id, found.map_err(|error| ArtifactError::Damaged(error.full()))?.ok_or_else(unknown)?))
+    }
+
+    async fn make_ready(&self, id: Digest, held: Held) -> Result<Arc<Artifact>, ArtifactError> {
+        let kind = match self.cache.load_quickest(&held.module).await {
+            Err(error @ ArtifactError::Damaged(_)) if held.pulled => {
+                // The next pull then fetches it again.
+                let library = self.library.clone();
+                if let Err(error) = blocking(move || library.remove(&id.to_string())).await {
+                    tracing::warn!(error = error.full(), "a damaged image could not be removed");
+                }
+                return Err(error);
+            }
+            loaded => loaded?,
+        };
+        let artifact = Artifact { kind, flavor: held.module.flavor, config: held.config };
+        Ok(self.loaded.keep(id, artifact))
+    }
+}
+
+#[async_trait]
+impl ArtifactSource for ImageStore {
+    async fn artifact(&self, image_id: &str) -> Result<Arc<Artifact>, String> {
+        self.load(image_id).await.map_err(|error| error.to_string())
+    }
+
+    async fn optimised(&self, image_id: &str) -> Result<Arc<Artifact>, String> {
+        self.optimise(image_id).await.map_err(|error| error.to_string())
+    }
+
+    async fn named(&self, name: &str) -> Result<Arc<Artifact>, String> {
+        let (library, wanted) = (self.library.clone(), name.to_owned());
+        let found = blocking(move || library.find(&wanted)).await.map_err(|error| error.full())?;
+        let held = found.ok_or_else(|| format!("no image {name}"))?;
+        self.artifact(&held.info.id).await
+    }
+
+    async fn module(&self, digest: Digest, module: Bytes) -> Result<Arc<Artifact>, String> {
+        let bytes = module.clone();
+        let flavor = tokio::task::spawn_blocking(move || detect(&bytes)).await;
+        let flavor = flavor.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let source = ModuleSource { digest, flavor, bytes: ModuleBytes::Memory(module) };
+        let kind = self.cache.load(&source).await.map_err(|error| error.to_string())?;
+        Ok(Arc::new(Artifact { kind, flavor, config: ImageConfig::default() }))
+    }
+}
+
+#[async_trait]
+impl ImageService for ImageStore {
+    async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
+        let (library, wanted) = (self.library.clone(), reference.to_owned());
+        let found = blocking(move || library.find(&wanted)).await;
+        Ok(found.map_err(|error| error.for_kubelet(reference))?.map(|held| held.info))
+    }
+
+    async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
+        Ok(self.puller.pull(reference, credentials).await?.info)
+    }
+
+    async fn prepare(&self, id: &str) -> Result<(), ImageError> {
+        self.load(id).await.map(drop).map_err(|error| unready(&error, id))
+    }
+
+    fn progress(&self, image: &str) -> Option<Progress> {
+        if let Ok(id) = image.parse::<Digest>() {
+            let held = self.library.identified(&id).ok()??;
+            return self.cache.progress(&held.module.digest);
+        }
+        self.puller.progress(image)
+    }
+
+    async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
+        let library = self.library.clone();
+        let listed = blocking(move || library.list()).await;
+        let listed = listed.map_err(|error| ImageError::Store(error.full()))?;
+        Ok(listed.into_iter().map(|held| held.info).collect())
+    }
+
+    async fn remove(&self, reference: &str) -> Result<(), ImageError> {
+        let (library, cache, loaded) = (self.library.clone(), self.cache.clone(), self.loaded.clone());
+        let wanted = reference.to_owned();
+        let removed = blocking(move || {
+            if library.remove(&wanted)? {
+                let held = library.list()?;
+                loaded.retain(|id| held.iter().any(|held| held.info.id == id.to_string()));
+                let modules = held.into_iter().map(|held| held.module.digest).collect();
+                if let Err(error) = cache.retain(&modules) {
+                    // The removal is repeated when the node starts.
+                    tracing::warn!(%error, "the compiled code of a removed image could not be removed");
+                }
+            }
+            Ok(())
+        });
+        removed.await.map_err(|error| error.for_kubelet(reference))
+    }
+
+    fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
+        Some(self.volumes.clone())
+    }
+}
+
+/// The error for the kubelet about a module that is not ready to run.
+fn unready(error: &ArtifactError, reference: &str) -> ImageError {
+    let name = reference.to_owned();
+    match error {
+        ArtifactError::Refused(_) => ImageError::Unsupported { name, why: error.to_string() },
+        ArtifactError::Compiler(_)
+        | ArtifactError::OutOfMemory { .. }
+        | ArtifactError::Damaged(_)
+        | ArtifactError::NotFound(_) => ImageError::Pull { name, why: error.to_string() },
+        ArtifactError::Cache { .. } => ImageError::Store(error.to_string()),
+    }
+}
