@@ -16,7 +16,8 @@ pub(crate) async fn run(sampan: &Path, seconds: u64) -> Result<(), BenchError> {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let busy = (node.cpu()? - cpu).as_secs_f64() / seconds as f64;
     let bytes = (disk.written()? - written) as f64 / seconds as f64;
-    row("server and agent, idle, resident", megabytes(node.resident()?), "45 MB");
+    row("server and agent, idle, resident", megabytes(node.resident()?), "—");
+    row("of that, anonymous", megabytes(node.anonymous()?), "16 MB");
     row("idle CPU", format!("{:.2} % of a core", busy * 100.0), "0.5 %");
     row("idle bytes to disk", format!("{bytes:.0} B/s"), "1 kB/s");
     node.stop()

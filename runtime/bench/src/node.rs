@@ -151,6 +151,11 @@ impl NodeProcess {
         crate::process::resident(self.child.id())
     }
 
+    /// Resident memory that no file backs, in bytes.
+    pub(crate) fn anonymous(&self) -> Result<u64, BenchError> {
+        crate::process::memory(self.child.id(), "RssAnon:")
+    }
+
     /// CPU time used so far, user and system.
     pub(crate) fn cpu(&self) -> Result<Duration, BenchError> {
         crate::process::cpu(self.child.id())

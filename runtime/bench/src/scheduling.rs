@@ -157,9 +157,9 @@ async fn through_the_api(sampan: &Path) -> Result<(), BenchError> {
     row("control plane of 5,000 nodes and 70,000 pods, resident", megabytes(plane.resident()?), "—");
     heartbeats.abort();
     plane.stop()?;
-    for (rule, what, budget) in Rule::ALL {
+    for (rule, what, _) in Rule::ALL {
         let rate = bind_waiting(sampan, directory.path(), rule).await?;
-        row(&format!("pods bound a second, {what}"), format!("{rate:.0}"), budget);
+        row(&format!("pods bound a second, {what}"), format!("{rate:.0}"), "2,000");
     }
     Ok(())
 }

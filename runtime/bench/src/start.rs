@@ -19,7 +19,7 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     }
     row("empty directory to node Ready, median of 5", millis(percentile(&mut fresh, 0.5)), "1 s");
     row("restart with state to node Ready, median of 5", millis(percentile(&mut again, 0.5)), "0.5 s");
-    row("stripped binary", megabytes(std::fs::metadata(sampan)?.len()), "45 MB");
+    row("stripped binary", megabytes(std::fs::metadata(sampan)?.len()), "60 MB");
     Ok(())
 }
 

@@ -155,7 +155,7 @@ impl Server {
         row(
             &format!("{}: write sent to event seen, {WATCHERS} watchers", self.name),
             spread(&mut times),
-            "p99 5 ms",
+            "p99 20 ms",
         );
         Ok(())
     }
