@@ -4,6 +4,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
 
 say() { printf '\n== %s (%s)\n' "$*" "$(date +%T)"; }
+# not_checked TEXT: reports a check that this machine cannot run. With CI=true that is a failure.
+not_checked() { echo "NOT CHECKED: $*"; [ "${CI:-}" != true ] || exit 1; }
 need() { command -v "$1" >/dev/null || { echo "missing: $1 ($2)"; exit 1; }; }
 # install PROGRAM PACKAGE...: Debian packages, where the program is missing.
 install() {
@@ -24,7 +26,7 @@ as_user() {
   if unshare --mount --net true 2>/dev/null; then
     .ci/as-user "$@"
   else
-    echo "NOT CHECKED: that an ordinary user can run this, and that it leaves no trace (this machine allows no namespaces)"
+    not_checked "that an ordinary user can run this, and that it leaves no trace (this machine allows no namespaces)"
     "$@"
   fi
 }
@@ -38,22 +40,22 @@ as_root() {
   if unshare --net true 2>/dev/null; then
     SAMPAN_TEST_AS_ROOT=1 CARGO_NET_OFFLINE=true isolated "$@"
   else
-    echo "NOT CHECKED: clusters with root's privileges (this machine allows no network namespaces)"
+    not_checked "clusters with root's privileges (this machine allows no network namespaces)"
   fi
 }
 # faults BINARY COUNT: servers in network namespaces of their own, under faults. Also needs loop devices.
 faults() {
-  install ip iproute2; install nft nftables; install mkfs.ext4 e2fsprogs
-  # Changes the servers' clocks; without it, the clock fault is skipped.
-  [ -e /usr/lib/"$(uname -m)"-linux-gnu/faketime/libfaketime.so.1 ] || apt-get install -qy faketime || true
-  local disk machine="sampan-ci-$$"
+  install ip iproute2; install nft nftables; install mkfs.ext4 e2fsprogs; install faketime faketime
+  local disk skipped machine="sampan-ci-$$"
   disk=$(mktemp -d)
   truncate -s 8M "$disk/image" && mkfs.ext4 -q "$disk/image" && mkdir "$disk/mount"
   if ip netns add "$machine" 2>/dev/null && ip netns del "$machine" &&
     mount -o loop "$disk/image" "$disk/mount" 2>/dev/null && umount "$disk/mount"; then
-    target/debug/sampan-bench faults --sampan "$1" --faults "$2"
+    target/debug/sampan-bench faults --sampan "$1" --faults "$2" | tee "$disk/output"
+    # The benchmark leaves out the faults that this machine does not support, and names them.
+    if skipped=$(grep '^skipped: ' "$disk/output"); then not_checked "some faults ($skipped)"; fi
   else
-    echo "NOT CHECKED: servers under faults (this machine allows no network namespaces, or no loop devices)"
+    not_checked "servers under faults (this machine allows no network namespaces, or no loop devices)"
   fi
   rm -r "$disk"
 }
@@ -64,7 +66,7 @@ application() {
   if ip netns add "$machine" 2>/dev/null && ip netns del "$machine"; then
     cargo test --workspace --test all -- --ignored --test-threads 1 application:: a_first_start_on_a_full_disk
   else
-    echo "NOT CHECKED: an application on several machines, a full disk (this machine allows no network namespaces)"
+    not_checked "an application on several machines, a full disk (this machine allows no network namespaces)"
   fi
 }
 # network_scenario KUBECTL PART...: parts of .ci/network-scenario.
@@ -73,7 +75,7 @@ network_scenario() {
   if [ -e /proc/net/if_inet6 ] && unshare --mount --net true 2>/dev/null; then
     for part in "${@:2}"; do .ci/network-scenario target/debug/sampan "$1" "$part"; done
   else
-    echo "NOT CHECKED: the network (this machine allows no network namespaces, or has no IPv6)"
+    not_checked "the network (this machine allows no network namespaces, or has no IPv6)"
   fi
 }
 need cargo "install Rust with rustup"

@@ -118,6 +118,9 @@ def same_quantities(found, wanted, what=""):
 
 def run(world, wanted, slow, workers=6):
     """Runs the checks, prints a line for each, and returns how many failed."""
+    unknown = {*wanted} - {name for one in CHECKS for name in (one[0], f"{one[0]}.{one[2].__name__}")}
+    if unknown:
+        raise SystemExit(f"FAILED  unknown area or check: {', '.join(sorted(unknown))}")
     chosen = [one for one in CHECKS if (not wanted or {one[0], f"{one[0]}.{one[2].__name__}"} & {*wanted}) and (slow or not one[4])]
     if slow == "only":
         chosen = [one for one in chosen if one[4]]
