@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::process::{Output, Stdio};
-use std::time::Instant;
 
 use super::toolbox;
 
@@ -15,14 +14,12 @@ fn sh(directory: &std::path::Path, script: &str) -> Output {
 #[test]
 fn a_pipe_carries_lines_while_its_left_side_still_runs() {
     let directory = tempfile::tempdir().unwrap();
-    let script = "i=0; while [ $i -lt 600 ]; do echo line $i; i=$((i+1)); sleep 0.1; done | grep line | cat";
+    let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.1; done | grep line | cat";
     let mut child = toolbox(directory.path(), &["sh", "-c", script]).stdout(Stdio::piped()).spawn().unwrap();
-    let started = Instant::now();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "line 0");
     assert_eq!(lines.next().unwrap().unwrap(), "line 1");
-    // The whole script would take a minute.
-    assert!(started.elapsed().as_secs() < 50);
+    assert!(child.try_wait().unwrap().is_none());
     child.kill().unwrap();
     child.wait().unwrap();
 }
