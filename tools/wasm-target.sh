@@ -43,6 +43,7 @@ has_all() {
 # not notice when a standard library was built anew.
 print_environment() {
   echo "export RUSTC='$dir/rustc'"
+  echo "export CARGO_CLIPPY='$dir/cargo-clippy'"
   echo "export CARGO_TARGET_DIR='${CARGO_TARGET_DIR:-target}/wasm-$(cat "$dir/id")'"
 }
 
@@ -60,7 +61,7 @@ if [ "${WASM_FORCE_DEBIAN:-0}" != 1 ]; then
   say "the compiler lacks a target; 'rustup target add $targets' is the usual way"
 fi
 
-if [ -x "$dir/rustc" ] && [ -f "$dir/id" ] && has_all "$dir/rustc"; then
+if [ -x "$dir/rustc" ] && [ -x "$dir/cargo-clippy" ] && [ -f "$dir/id" ] && has_all "$dir/rustc"; then
   say "using $dir"
   print_environment
   exit 0
@@ -103,7 +104,7 @@ echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $su
 (
   cd "$work/debs"
   apt-get "${system[@]}" download "rustc-web=$version" "rust-web-src=$version" "libstd-rust-web-dev=$version" \
-    "libstd-rust-web-$series=$version" "$llvm" >&2
+    "libstd-rust-web-$series=$version" "rust-web-clippy=$version" "$llvm" >&2
   apt-get "${suite_only[@]}" update >&2
   apt-get "${suite_only[@]}" download wasi-libc >&2
   sha256sum ./*.deb >"$dir/debs.sha256"
@@ -115,11 +116,13 @@ echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $su
 mkdir -p "$root/lib/rustlib/$host/bin"
 cp -a "$linkers/." "$root/lib/rustlib/$host/bin/"
 multiarch=$(dpkg-architecture -qDEB_HOST_MULTIARCH 2>/dev/null || gcc -dumpmachine)
-cat >"$dir/rustc" <<WRAPPER
+for program in rustc cargo-clippy; do
+  cat >"$dir/$program" <<WRAPPER
 #!/bin/sh
-LD_LIBRARY_PATH=$root/lib/$multiarch\${LD_LIBRARY_PATH:+:\$LD_LIBRARY_PATH} exec $root/bin/rustc "\$@"
+LD_LIBRARY_PATH=$root/lib/$multiarch\${LD_LIBRARY_PATH:+:\$LD_LIBRARY_PATH} exec $root/bin/$program "\$@"
 WRAPPER
-chmod +x "$dir/rustc"
+  chmod +x "$dir/$program"
+done
 
 # Libraries and C start files lie where rustup would have put them. The bitcode lets guests be
 # optimised across crates.
