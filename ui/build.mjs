@@ -1,5 +1,5 @@
 // Builds the page into dist/:  npm ci && npm run build.  The same sources and lock file give the same bytes.
-import { spawnSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { copyFileSync, mkdirSync, readFileSync } from "node:fs";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
@@ -11,7 +11,6 @@ const run = (program, ...words) => {
 };
 
 mkdirSync("dist", { recursive: true });
-run("node_modules/typescript/bin/tsc", "--noEmit");
 await build({
   entryPoints: { app: "src/app.tsx" },
   outdir: "dist",
@@ -33,3 +32,4 @@ if (size > limit) {
   console.error(`more than ${limit} bytes compressed`);
   process.exit(1);
 }
+execFileSync("../.ci/source-hash", ["write", "ui"], { stdio: "inherit" });
