@@ -30,6 +30,13 @@ as_user() {
     "$@"
   fi
 }
+# The guests' own tests, which run natively. Crates without tests are left out: their bindings are slow to compile.
+guest_tests() {
+  local manifest=(--locked --manifest-path modules/Cargo.toml) packages
+  packages=$(git grep -lF '#[test]' -- 'modules/*.rs' | sed -E 's|modules/([^/]*)/.*|--package=\1|' | sort -u)
+  cargo fetch --quiet "${manifest[@]}"
+  CARGO_PROFILE_DEV_DEBUG=false as_user cargo test "${manifest[@]}" --target-dir target/guests $packages
+}
 # isolated COMMAND...: in a network namespace that has only the loopback interface.
 isolated() {
   install ip iproute2
