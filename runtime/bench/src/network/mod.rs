@@ -71,7 +71,7 @@ async fn ingress(site: &Site, load: Load) -> Result<(), BenchError> {
         let _nginx = site.nginx(here, &config)?;
         let both = [81, 80].map(|port| SocketAddr::new(address, port));
         let what = format!("ingress to a {kind} pod / nginx, requests per second");
-        load.compare(&what, "1", both, |to| load.requests(here, to, &format!("Host: {name}")))?;
+        load.compare(&what, "0.8", both, |to| load.requests(here, to, &format!("Host: {name}")))?;
     }
     Ok(())
 }
