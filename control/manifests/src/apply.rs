@@ -27,13 +27,16 @@ const REPLACED: [&str; 2] = ["Pod", "Job"];
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Target {
+    /// The object's API group and version.
     pub api_version: String,
+    /// The object's kind.
     pub kind: String,
     /// `None` for objects of the whole cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// The object's name.
     pub name: String,
-    /// The kind in URLs.
+    /// The resource's plural name, as used in URLs.
     pub(crate) plural: String,
 }
 
@@ -65,8 +68,11 @@ impl std::fmt::Display for Target {
 /// The result of applying an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
+    /// The object did not exist and was created.
     Created,
+    /// The object existed and was updated.
     Configured,
+    /// The object already matched the manifest.
     Unchanged,
     /// It could not be changed, so it was deleted and created again.
     Replaced,
@@ -83,22 +89,22 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// Why the API refused a request.
+/// Why a request to the API failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
+pub struct ApplyError {
     code: u16,
     reason: String,
     message: String,
 }
 
-impl Refusal {
+impl ApplyError {
     fn new(message: impl Into<String>) -> Self {
         Self { code: 0, reason: String::new(), message: message.into() }
     }
 
     /// Whether the error may be temporary.
-    fn passes(&self) -> bool {
+    fn is_transient(&self) -> bool {
         matches!(self.code, 429 | 500..)
             || matches!(self.reason.as_str(), "Conflict" | "AlreadyExists")
             // A new namespace has no default service account yet.
@@ -107,7 +113,7 @@ impl Refusal {
 }
 
 /// A response of the API.
-struct Answer {
+struct ApiResponse {
     object: Value,
     warnings: Vec<String>,
 }
@@ -126,12 +132,14 @@ impl Applier {
     }
 
     /// Creates or changes the object; also returns the API's warnings.
-    pub async fn apply(&self, object: &Value) -> Result<(Target, Outcome, Vec<String>), Refusal> {
+    pub async fn apply(&self, object: &Value) -> Result<(Target, Outcome, Vec<String>), ApplyError> {
         let target = self.target(object).await?;
         let until = Instant::now() + RETRY_FOR;
         loop {
             match self.attempt(&target, object).await {
-                Err(refusal) if refusal.passes() && Instant::now() < until => tokio::time::sleep(PAUSE).await,
+                Err(refusal) if refusal.is_transient() && Instant::now() < until => {
+                    tokio::time::sleep(PAUSE).await
+                }
                 Err(refusal) => return Err(refusal),
                 Ok((outcome, warnings)) => return Ok((target, outcome, warnings)),
             }
@@ -143,15 +151,15 @@ impl Applier {
     ///
     /// # Errors
     /// With the reason for the refusal.
-    pub async fn check(&self, object: &Value) -> Result<(), Refusal> {
+    pub async fn check(&self, object: &Value) -> Result<(), ApplyError> {
         let target = self.target(object).await?;
-        let noted = noted(object);
+        let annotated = annotated(object);
         let answer = match self.get(&target).await? {
-            None => self.write(Method::POST, &target.collection(), &noted, "&dryRun=All").await,
+            None => self.write(Method::POST, &target.collection(), &annotated, "&dryRun=All").await,
             // Objects of these kinds are replaced if they cannot be changed.
             Some(_) if REPLACED.contains(&target.kind.as_str()) => return Ok(()),
             Some(live) => {
-                self.write(Method::PUT, &target.path(), &merged(&noted, &live), "&dryRun=All").await
+                self.write(Method::PUT, &target.path(), &merged(&annotated, &live), "&dryRun=All").await
             }
         };
         match answer {
@@ -160,18 +168,18 @@ impl Applier {
         }
     }
 
-    async fn attempt(&self, target: &Target, object: &Value) -> Result<(Outcome, Vec<String>), Refusal> {
-        let noted = noted(object);
+    async fn attempt(&self, target: &Target, object: &Value) -> Result<(Outcome, Vec<String>), ApplyError> {
+        let annotated = annotated(object);
         let Some(live) = self.get(target).await? else {
-            let made = self.create(target, &noted).await?;
+            let made = self.create(target, &annotated).await?;
             return Ok((Outcome::Created, made.warnings));
         };
         if live.pointer("/metadata/deletionTimestamp").is_some() {
             self.wait_deleted(target).await?;
-            let made = self.create(target, &noted).await?;
+            let made = self.create(target, &annotated).await?;
             return Ok((Outcome::Created, made.warnings));
         }
-        let wanted = merged(&noted, &live);
+        let wanted = merged(&annotated, &live);
         if wanted == live {
             return Ok((Outcome::Unchanged, Vec::new()));
         }
@@ -184,7 +192,7 @@ impl Applier {
             Err(refusal) if refusal.code == 422 && REPLACED.contains(&target.kind.as_str()) => {
                 self.delete(target).await?;
                 self.wait_deleted(target).await?;
-                let made = self.create(target, &noted).await?;
+                let made = self.create(target, &annotated).await?;
                 Ok((Outcome::Replaced, made.warnings))
             }
             Err(refusal) => Err(refusal),
@@ -192,7 +200,7 @@ impl Applier {
     }
 
     /// The live object, if it exists.
-    pub async fn get(&self, target: &Target) -> Result<Option<Value>, Refusal> {
+    pub async fn get(&self, target: &Target) -> Result<Option<Value>, ApplyError> {
         match self.call(Method::GET, &target.path(), None).await {
             Ok(answer) => Ok(Some(answer.object)),
             Err(refusal) if refusal.code == 404 => Ok(None),
@@ -207,7 +215,7 @@ impl Applier {
         plural: &str,
         by: &str,
         selector: &str,
-    ) -> Result<Vec<Value>, Refusal> {
+    ) -> Result<Vec<Value>, ApplyError> {
         let selector = percent_encoding::utf8_percent_encode(selector, percent_encoding::NON_ALPHANUMERIC);
         let path = format!("/api/v1/namespaces/{namespace}/{plural}?{by}={selector}");
         let mut list = self.call(Method::GET, &path, None).await?.object;
@@ -217,7 +225,7 @@ impl Applier {
         }
     }
 
-    async fn create(&self, target: &Target, object: &Value) -> Result<Answer, Refusal> {
+    async fn create(&self, target: &Target, object: &Value) -> Result<ApiResponse, ApplyError> {
         self.write(Method::POST, &target.collection(), object, "").await
     }
 
@@ -228,14 +236,14 @@ impl Applier {
         path: &str,
         object: &Value,
         options: &str,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<ApiResponse, ApplyError> {
         let manager = self.manager;
         let path = format!("{path}?fieldManager={manager}&fieldValidation=Strict{options}");
         self.call(method, &path, Some(object)).await
     }
 
     /// Deletes the object and its dependents. A missing object is no error.
-    pub async fn delete(&self, target: &Target) -> Result<(), Refusal> {
+    pub async fn delete(&self, target: &Target) -> Result<(), ApplyError> {
         let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
         match self.call(Method::DELETE, &target.path(), Some(&options)).await {
             Err(refusal) if refusal.code != 404 => Err(refusal),
@@ -244,12 +252,12 @@ impl Applier {
     }
 
     /// Waits until an object that is being deleted does not exist any more.
-    async fn wait_deleted(&self, target: &Target) -> Result<(), Refusal> {
+    async fn wait_deleted(&self, target: &Target) -> Result<(), ApplyError> {
         const MAX_WAIT: Duration = Duration::from_secs(90);
         let until = Instant::now() + MAX_WAIT;
         while self.get(target).await?.is_some() {
             if Instant::now() >= until {
-                return Err(Refusal::new("the object is being deleted, but still exists"));
+                return Err(ApplyError::new("the object is being deleted, but still exists"));
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -257,7 +265,7 @@ impl Applier {
     }
 
     /// Finds an object's address in the API.
-    pub(super) async fn target(&self, object: &Value) -> Result<Target, Refusal> {
+    pub(super) async fn target(&self, object: &Value) -> Result<Target, ApplyError> {
         let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (api_version, kind, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
         let resource = self.resource(&api_version, &kind).await?;
@@ -269,7 +277,7 @@ impl Applier {
         Ok(Target { api_version, kind, namespace, name, plural: resource.name })
     }
 
-    async fn resource(&self, api_version: &str, kind: &str) -> Result<APIResource, Refusal> {
+    async fn resource(&self, api_version: &str, kind: &str) -> Result<APIResource, ApplyError> {
         let of_kind = |all: &[APIResource]| {
             all.iter().find(|resource| resource.kind == kind && !resource.name.contains('/')).cloned()
         };
@@ -284,15 +292,20 @@ impl Applier {
         let all = match all {
             Ok(all) => all.resources,
             Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
-            Err(error) => return Err(Refusal::new(sampan_util::error::chain(&error))),
+            Err(error) => return Err(ApplyError::new(sampan_util::error::chain(&error))),
         };
         let found = of_kind(&all);
         self.resources.lock().insert(api_version.to_owned(), all);
-        found.ok_or_else(|| Refusal::new(format!("no kind {kind:?} in version {api_version:?} here")))
+        found.ok_or_else(|| ApplyError::new(format!("no kind {kind:?} in version {api_version:?} here")))
     }
 
-    async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, Refusal> {
-        let failed = |error: &dyn std::error::Error| Refusal::new(sampan_util::error::chain(error));
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<ApiResponse, ApplyError> {
+        let failed = |error: &dyn std::error::Error| ApplyError::new(sampan_util::error::chain(error));
         let bytes = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
         let request = Request::builder()
             .method(method)
@@ -309,17 +322,17 @@ impl Applier {
         }
         let warnings = head.headers.get_all(http::header::WARNING).iter();
         let warnings = warnings.filter_map(|value| warning(value.to_str().ok()?)).collect();
-        Ok(Answer { object, warnings })
+        Ok(ApiResponse { object, warnings })
     }
 }
 
-fn refusal(code: StatusCode, status: &Value) -> Refusal {
+fn refusal(code: StatusCode, status: &Value) -> ApplyError {
     let text = |key: &str| status.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let message = match text("message") {
         none if none.is_empty() => format!("the API returned {code}"),
         message => message,
     };
-    Refusal { code: code.as_u16(), reason: text("reason"), message }
+    ApplyError { code: code.as_u16(), reason: text("reason"), message }
 }
 
 /// The text of a warning header, `299 - "text"`.
@@ -329,31 +342,34 @@ fn warning(header: &str) -> Option<String> {
 }
 
 /// The object with kubectl's annotation.
-fn noted(object: &Value) -> Value {
+fn annotated(object: &Value) -> Value {
     let mut object = object.clone();
-    let note = {
+    let annotation = {
         if let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut)
         {
             annotations.remove(LAST_APPLIED);
         }
-        super::outline::note(&object)
+        super::outline::annotation(&object)
     };
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         match metadata.entry("annotations").or_insert_with(|| json!({})) {
-            Value::Object(annotations) => drop(annotations.insert(LAST_APPLIED.to_owned(), note.into())),
-            none => *none = json!({ LAST_APPLIED: note }),
+            Value::Object(annotations) => {
+                drop(annotations.insert(LAST_APPLIED.to_owned(), annotation.into()))
+            }
+            none => *none = json!({ LAST_APPLIED: annotation }),
         }
     }
     object
 }
 
 /// The live object with the changes of the manifest.
-fn merged(noted: &Value, live: &Value) -> Value {
-    let text = |key: &str| noted.get(key).and_then(Value::as_str).unwrap_or_default();
+fn merged(annotated: &Value, live: &Value) -> Value {
+    let text = |key: &str| annotated.get(key).and_then(Value::as_str).unwrap_or_default();
     let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
-    let note = live.pointer("/metadata/annotations").and_then(|all| all.get(LAST_APPLIED));
-    let before = note.and_then(|note| serde_json::from_str(note.as_str()?).ok()).unwrap_or_default();
-    three_way::merge(schema::kind(group, version, text("kind")), &before, noted, live)
+    let annotation = live.pointer("/metadata/annotations").and_then(|all| all.get(LAST_APPLIED));
+    let before =
+        annotation.and_then(|annotation| serde_json::from_str(annotation.as_str()?).ok()).unwrap_or_default();
+    three_way::merge(schema::kind(group, version, text("kind")), &before, annotated, live)
 }
 
 #[cfg(test)]
@@ -380,19 +396,19 @@ mod tests {
     fn the_applied_object_is_stored_as_kubectl_does() {
         let file =
             json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"x": "1"}});
-        let first = noted(&file);
-        let note = first["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap();
-        assert_eq!(serde_json::from_str::<Value>(note).unwrap(), file);
-        assert!(note.ends_with('\n'));
+        let first = annotated(&file);
+        let annotation = first["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap();
+        assert_eq!(serde_json::from_str::<Value>(annotation).unwrap(), file);
+        assert!(annotation.ends_with('\n'));
         // kubectl's output can be applied again.
         let mut bare = first.clone();
         bare["metadata"]["annotations"] = json!({});
-        assert_eq!(noted(&first), noted(&bare));
+        assert_eq!(annotated(&first), annotated(&bare));
 
         let mut live = first.clone();
         live["metadata"]["uid"] = json!("u");
         assert_eq!(merged(&first, &live), live);
-        let changed = noted(
+        let changed = annotated(
             &json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"y": "1"}}),
         );
         assert_eq!(merged(&changed, &live)["data"], json!({"y": "1"}));

@@ -7,16 +7,19 @@ use sampan_api::codec::{json, yaml};
 use sampan_api::{schema, strict};
 use serde_json::Value;
 
-/// An object with its place in the files.
+/// An object with its location in the files.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Manifest {
-    pub place: Place,
+    /// Where the object is defined.
+    pub location: Location,
+    /// The parsed object.
     pub object: Value,
 }
 
-/// An object's place in the files.
+/// An object's location in the files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
+    /// The file's path.
     pub file: PathBuf,
     /// The number of the document, from 1; `None`: the file has only one.
     pub document: Option<usize>,
@@ -24,7 +27,7 @@ pub struct Place {
     pub what: String,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.file.display())?;
         if let Some(document) = self.document {
@@ -36,9 +39,11 @@ impl std::fmt::Display for Place {
 
 /// An error in a file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{place}: {what}")]
-pub struct Mistake {
-    pub place: Place,
+#[error("{location}: {what}")]
+pub struct ManifestError {
+    /// Where the error is.
+    pub location: Location,
+    /// The error message.
     pub what: String,
 }
 
@@ -46,7 +51,7 @@ pub struct Mistake {
 #[derive(Debug, Default)]
 pub(super) struct Content {
     pub(super) manifests: Vec<Manifest>,
-    pub(super) mistakes: Vec<Mistake>,
+    pub(super) errors: Vec<ManifestError>,
     /// Whether some document looks like a Kubernetes object.
     pub(super) of_kubernetes: bool,
 }
@@ -57,14 +62,15 @@ pub(super) fn read(file: &Path, text: &str) -> Content {
     let many = parsed.len() > 1;
     let mut content = Content::default();
     for (index, document) in parsed.into_iter().enumerate() {
-        let place = Place { file: file.to_owned(), document: many.then_some(index + 1), what: String::new() };
+        let location =
+            Location { file: file.to_owned(), document: many.then_some(index + 1), what: String::new() };
         match document {
             Ok(Value::Null) => {}
             Ok(object) => {
                 content.of_kubernetes |= object.get("kind").is_some() && object.get("apiVersion").is_some();
-                expand(place, object, &mut content);
+                expand(location, object, &mut content);
             }
-            Err(what) => content.mistakes.push(Mistake { place, what }),
+            Err(what) => content.errors.push(ManifestError { location, what }),
         }
     }
     content
@@ -153,12 +159,12 @@ fn split(text: &str) -> Vec<(usize, String)> {
 }
 
 /// Splits lists into objects, and validates each object as far as that is possible without a server.
-fn expand(mut place: Place, object: Value, content: &mut Content) {
+fn expand(mut location: Location, object: Value, content: &mut Content) {
     let text = |key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (version, kind) = (text("apiVersion"), text("kind"));
     let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
-    place.what = format!("{kind} {name}").trim().to_owned();
-    let mut wrong = |what: String| content.mistakes.push(Mistake { place: place.clone(), what });
+    location.what = format!("{kind} {name}").trim().to_owned();
+    let mut wrong = |what: String| content.errors.push(ManifestError { location: location.clone(), what });
     if !object.is_object() {
         return wrong("must be an object with apiVersion, kind and metadata".to_owned());
     }
@@ -177,7 +183,7 @@ fn expand(mut place: Place, object: Value, content: &mut Content) {
                 members.entry("apiVersion").or_insert_with(|| version.clone().into());
                 members.entry("kind").or_insert_with(|| of.into());
             }
-            expand(place.clone(), item, content);
+            expand(location.clone(), item, content);
         }
         return;
     }
@@ -191,7 +197,7 @@ fn expand(mut place: Place, object: Value, content: &mut Content) {
             Err(error) => wrong(error.to_string()),
         }
     }
-    content.manifests.push(Manifest { place, object });
+    content.manifests.push(Manifest { location, object });
 }
 
 #[cfg(test)]
@@ -200,8 +206,8 @@ mod tests {
 
     fn parts(text: &str) -> (Vec<String>, Vec<String>) {
         let content = read(Path::new("f.yaml"), text);
-        let whats = content.manifests.iter().map(|manifest| manifest.place.what.clone()).collect();
-        (whats, content.mistakes.iter().map(ToString::to_string).collect())
+        let whats = content.manifests.iter().map(|manifest| manifest.location.what.clone()).collect();
+        (whats, content.errors.iter().map(ToString::to_string).collect())
     }
 
     #[test]
@@ -225,9 +231,9 @@ mod tests {
             ("---\n---\n# nothing\n".to_owned(), &[]),
             (format!("{}data:\n  text: |\n    a\n    ---\n    b\n", map("a")), &["ConfigMap a"]),
         ] {
-            let (found, mistakes) = parts(&text);
+            let (found, errors) = parts(&text);
             assert_eq!(
-                (found.iter().map(String::as_str).collect::<Vec<_>>().as_slice(), &mistakes[..]),
+                (found.iter().map(String::as_str).collect::<Vec<_>>().as_slice(), &errors[..]),
                 (expected, &[][..]),
                 "{text}"
             );
@@ -256,11 +262,11 @@ mod tests {
             (&format!("{good}---\na: b\n  c: d\n"), "f.yaml, document 2: not YAML: "),
             (r#"{"apiVersion": "v1", "kind": "Pod", "kind": "Pod"}"#, "f.yaml: duplicate field kind"),
         ] {
-            let (_, mistakes) = parts(text);
-            assert!(mistakes.len() == 1 && mistakes[0].starts_with(expected), "{text}: {mistakes:?}");
+            let (_, errors) = parts(text);
+            assert!(errors.len() == 1 && errors[0].starts_with(expected), "{text}: {errors:?}");
         }
-        let (_, mistakes) = parts(&format!("{good}---\na: b\n  c: d\n"));
-        assert!(mistakes[0].contains("line 6"), "{mistakes:?}");
+        let (_, errors) = parts(&format!("{good}---\na: b\n  c: d\n"));
+        assert!(errors[0].contains("line 6"), "{errors:?}");
     }
 
     #[test]
@@ -268,7 +274,7 @@ mod tests {
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\nspec:\n  containers: []\n  volumes:\n  \
                     - name: v\n    configMap: {name: m, defaultMode: 0644, optional: yes}\n";
         let content = read(Path::new("f.yaml"), text);
-        assert_eq!(content.mistakes, []);
+        assert_eq!(content.errors, []);
         let map = &content.manifests[0].object["spec"]["volumes"][0]["configMap"];
         assert_eq!((&map["defaultMode"], &map["optional"]), (&420.into(), &true.into()));
     }

@@ -1,29 +1,31 @@
-//! Finds and reads manifests: the given files, and the YAML and JSON files in the given folders.
+//! Finds and reads manifests: the given files, and the YAML and JSON files in the given directories.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use sampan_util::text;
 
-use super::documents::{self, Manifest, Mistake, Place};
+use super::documents::{self, Location, Manifest, ManifestError};
 
-/// All objects of files and folders.
+/// All objects of files and directories.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
+    /// The objects that were read.
     pub manifests: Vec<Manifest>,
-    pub mistakes: Vec<Mistake>,
-    /// Files in folders that have no Kubernetes object.
+    /// The errors in the files.
+    pub errors: Vec<ManifestError>,
+    /// Files in directories that have no Kubernetes object.
     pub others: Vec<PathBuf>,
 }
 
-/// Reads the files, and the folders with all subfolders.
+/// Reads the files, and the directories with all subdirectories.
 pub fn load(paths: &[PathBuf]) -> Loaded {
     let mut loaded = Loaded::default();
     for path in paths {
         if path.is_dir() {
-            let before = loaded.manifests.len() + loaded.mistakes.len();
-            folder(path, &mut loaded);
-            if loaded.manifests.len() + loaded.mistakes.len() == before {
+            let before = loaded.manifests.len() + loaded.errors.len();
+            directory(path, &mut loaded);
+            if loaded.manifests.len() + loaded.errors.len() == before {
                 loaded.fail(path, "has no .yaml, .yml or .json file with a Kubernetes object");
             }
         } else {
@@ -33,19 +35,19 @@ pub fn load(paths: &[PathBuf]) -> Loaded {
     loaded
 }
 
-/// Whether a file was named by the user, or found in a folder.
+/// Whether a file was named by the user, or found in a directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Named {
     Yes,
     No,
 }
 
-fn folder(path: &Path, loaded: &mut Loaded) {
+fn directory(path: &Path, loaded: &mut Loaded) {
     match entries(path) {
         Ok(entries) => {
             for entry in entries {
                 if entry.is_dir() {
-                    folder(&entry, loaded);
+                    directory(&entry, loaded);
                 } else if is_manifest(&entry) {
                     file(&entry, Named::No, loaded);
                 }
@@ -55,7 +57,7 @@ fn folder(path: &Path, loaded: &mut Loaded) {
     }
 }
 
-/// The entries of a folder, sorted by name, without hidden ones, which belong to editors and Git.
+/// The entries of a directory, sorted by name, without hidden ones, which belong to editors and Git.
 pub(super) fn entries(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path)? {
@@ -68,7 +70,7 @@ pub(super) fn entries(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Whether a file in a folder is read.
+/// Whether a file in a directory is read.
 pub(super) fn is_manifest(path: &Path) -> bool {
     let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
     ["yaml", "yml", "json"].iter().any(|known| known.eq_ignore_ascii_case(extension))
@@ -82,21 +84,21 @@ fn file(path: &Path, named: Named, loaded: &mut Loaded) {
     };
     let content = documents::read(path, &text);
     if content.of_kubernetes || named == Named::Yes {
-        if content.manifests.is_empty() && content.mistakes.is_empty() {
+        if content.manifests.is_empty() && content.errors.is_empty() {
             return loaded.fail(path, "has no object");
         }
         loaded.manifests.extend(content.manifests);
-        loaded.mistakes.extend(content.mistakes);
+        loaded.errors.extend(content.errors);
     } else {
-        // Folders may have other files too: package.json, docker-compose.yaml.
+        // Directories may have other files too: package.json, docker-compose.yaml.
         loaded.others.push(path.to_owned());
     }
 }
 
 impl Loaded {
     fn fail(&mut self, path: &Path, what: &str) {
-        let place = Place { file: path.to_owned(), ..Place::default() };
-        self.mistakes.push(Mistake { place, what: what.to_owned() });
+        let location = Location { file: path.to_owned(), ..Location::default() };
+        self.errors.push(ManifestError { location, what: what.to_owned() });
     }
 }
 
@@ -121,13 +123,13 @@ mod tests {
         let package = write("package.json", r#"{"name": "x"}"#);
         let empty = write("empty/read.me", "");
         let loaded = load(&[root.path().to_owned()]);
-        let names: Vec<_> = loaded.manifests.iter().map(|manifest| manifest.place.what.as_str()).collect();
+        let names: Vec<_> = loaded.manifests.iter().map(|manifest| manifest.location.what.as_str()).collect();
         assert_eq!(names, ["ConfigMap a", "ConfigMap b"]);
-        assert_eq!((loaded.mistakes, loaded.others), (vec![], vec![package.clone()]));
+        assert_eq!((loaded.errors, loaded.others), (vec![], vec![package.clone()]));
 
         // A file that is given explicitly must be valid.
         let loaded = load(&[package, empty.parent().unwrap().to_owned(), root.path().join("none.yaml")]);
-        let told: Vec<_> = loaded.mistakes.iter().map(ToString::to_string).collect();
+        let told: Vec<_> = loaded.errors.iter().map(ToString::to_string).collect();
         assert!(told[0].ends_with("package.json: apiVersion is missing"), "{told:?}");
         assert!(told[1].contains("has no .yaml") && told[2].contains("cannot be read"), "{told:?}");
     }

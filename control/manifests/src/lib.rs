@@ -1,22 +1,22 @@
 //! Manifests: parsed, validated, sorted, and applied as `kubectl apply` does.
 //!
-//! Used by `sampan dev PATH`, and for the data directory's folder `manifests`.
+//! Used by `sampan dev PATH`, and for the data directory's subdirectory `manifests`.
 
 mod apply;
+mod directory;
 mod documents;
 mod files;
-mod folder;
-mod notes;
+mod inventory;
 mod order;
 mod outline;
 
 use serde_json::Value;
 
-pub use apply::{Applier, Outcome, Refusal, Target};
-pub use documents::{Manifest, Mistake, Place, read_one, without_empty_documents};
+pub use apply::{Applier, ApplyError, Outcome, Target};
+pub use directory::{DIRECTORY, DirectorySync};
+pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_documents};
 pub use files::load;
-pub use folder::{FOLDER, Folder};
-pub use notes::{Applied, Notes, superfluous, union};
+pub use inventory::{Applied, Inventory, superfluous, union};
 pub use order::sort;
 
 impl Manifest {
@@ -37,7 +37,7 @@ impl Manifest {
     }
 
     /// An error about the object that was found after parsing.
-    pub fn mistake(&self, what: impl Into<String>) -> Mistake {
-        Mistake { place: self.place.clone(), what: what.into() }
+    pub fn error(&self, what: impl Into<String>) -> ManifestError {
+        ManifestError { location: self.location.clone(), what: what.into() }
     }
 }

@@ -65,7 +65,7 @@ mod tests {
         let mut manifests: Vec<_> = given
             .iter()
             .map(|kind| Manifest {
-                place: super::super::documents::Place::default(),
+                location: super::super::documents::Location::default(),
                 object: json!({"kind": kind}),
             })
             .collect();

@@ -1,26 +1,26 @@
-//! What the annotation of the last applied object holds. An object's annotations may have 256 KiB together, so that of
+//! The value of the last-applied annotation. An object's annotations may have 256 KiB together, so the annotation of
 //! a large object is only an outline: enough to find the fields that a later version of its file drops.
 
 use serde_json::{Value, json};
 
 /// The longest annotation, in bytes; the rest is left for other annotations.
 const LONGEST: usize = 240 << 10;
-/// Longer texts are no names, by which the elements of lists are merged.
+/// Longer strings cannot be the names by which the elements of lists are merged.
 const LONGEST_NAME: usize = 253;
 
-/// The object as JSON; if that is too long, without its long texts, and then without the elements of its lists.
-pub(super) fn note(object: &Value) -> String {
+/// The object as JSON; if that is too long, without its long strings, and then without the elements of its lists.
+pub(super) fn annotation(object: &Value) -> String {
     let cuts: [fn(&Value) -> Option<Value>; 3] = [
         |_| None,
         |value| value.as_str().filter(|text| text.len() > LONGEST_NAME).map(|_| json!("")),
         |value| value.as_array().map(|_| json!([])),
     ];
     let mut outline = object.clone();
-    let mut notes = cuts.into_iter().map(|shorter| {
+    let mut inventory = cuts.into_iter().map(|shorter| {
         cut(&mut outline, shorter);
         format!("{outline}\n")
     });
-    notes.find(|note| note.len() <= LONGEST).unwrap_or_else(|| "{}\n".to_owned())
+    inventory.find(|annotation| annotation.len() <= LONGEST).unwrap_or_else(|| "{}\n".to_owned())
 }
 
 fn cut(value: &mut Value, shorter: fn(&Value) -> Option<Value>) {
@@ -43,7 +43,7 @@ mod tests {
             (json!({"a": "x".repeat(LONGEST), "b": ["c"]}), json!({"a": "", "b": ["c"]})),
             (json!({"a": vec!["x".repeat(200); 2_000], "b": 1}), json!({"a": [], "b": 1})),
         ] {
-            assert_eq!(note(&object), format!("{expected}\n"));
+            assert_eq!(annotation(&object), format!("{expected}\n"));
         }
     }
 }

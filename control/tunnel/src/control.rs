@@ -8,13 +8,13 @@ use tokio::sync::watch;
 
 use crate::servers::{ServerInfo, ServersView};
 
-/// A list of servers is small.
+/// Maximum size of a message, in bytes; a list of servers is small.
 const LIMIT: usize = 256 << 10;
 
 /// A message of a server. Variants and fields are only ever appended.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
-    /// The servers as of now.
+    /// The current servers.
     Servers { servers: Vec<Server>, leader: Option<[u8; 32]> },
 }
 

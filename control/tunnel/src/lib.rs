@@ -1,12 +1,12 @@
 //! The servers' side: nodes' connections, their requests to the API, and requests to their kubelets.
 //!
-//! A node's streams are served as the user that its certificate names: the connection was judged
+//! A node's streams are served as the user that its certificate names: the connection was authenticated
 //! before it came here, and nothing in a request can claim another name. A request to a node goes to
 //! this process's own node, over the node's connection, or over the server that the node is
 //! connected to ([`relay`]); a relayed request is never relayed again.
 
 pub mod control;
-mod copies;
+mod duplicates;
 mod local;
 mod pods;
 mod relay;
@@ -28,15 +28,15 @@ use sampan_apiserver::{
 use sampan_streaming::upgrade;
 use sampan_transport::{Connection, KeyId, PeerIdentity, Purpose, Role, Stream};
 
-use copies::Comings;
+use duplicates::ConnectionHistory;
 use relay::NodeLocations;
 
 pub use local::LocalNode;
 pub use servers::{ServerInfo, Servers, ServersView};
 
 /// A connection that a newer one of the same node has replaced is closed after this time, so that
-/// what is under way on it can end.
-const REPLACED: Duration = Duration::from_secs(30);
+/// requests in flight on it can complete.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node that is connected to this server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,11 +45,11 @@ pub struct NodeConnection {
     pub node: String,
     /// Its key.
     pub key: KeyId,
-    /// From where.
+    /// The node's remote address.
     pub remote: SocketAddr,
-    /// Whether over QUIC; else over TCP.
+    /// Whether the connection uses QUIC rather than TCP.
     pub quic: bool,
-    /// Since when.
+    /// When the node connected.
     pub since: Timestamp,
 }
 
@@ -64,7 +64,7 @@ struct Shared {
     own: KeyId,
     servers: Arc<dyn Servers>,
     api: OnceLock<ApiServer>,
-    /// Where it listens.
+    /// The address on which the API server listens.
     api_address: OnceLock<SocketAddr>,
     local: OnceLock<Arc<dyn LocalNode>>,
     revocations: OnceLock<Arc<dyn Revocations>>,
@@ -74,13 +74,13 @@ struct Shared {
 
 #[derive(Default)]
 struct Nodes {
-    /// The connections of each, the one in use last: a node tries several ways at once, and one that it
+    /// Each node's connections, the current one last: a node tries several routes at once, and a connection that it
     /// abandons may come in after the one that it keeps.
     by_name: HashMap<String, Vec<Entry>>,
-    /// Those for pods, by the node's name.
+    /// The connections for pod traffic, by node name.
     lines: HashMap<String, Connection>,
     next_id: u64,
-    comings: Comings,
+    history: ConnectionHistory,
 }
 
 impl Nodes {
@@ -97,7 +97,7 @@ struct Entry {
 }
 
 /// How a node is reached from here.
-enum Way {
+enum NodeRoute {
     Local(Arc<dyn LocalNode>),
     Direct(Connection),
 }
@@ -111,7 +111,7 @@ impl std::fmt::Debug for TunnelServer {
 }
 
 impl TunnelServer {
-    /// A tunnel server of the server with this key. It serves no requests until [`TunnelServer::attach`].
+    /// Creates the tunnel server for the server with this key. It serves no requests until [`TunnelServer::attach`].
     pub fn new(own: KeyId, servers: Arc<dyn Servers>) -> Self {
         let shared = Shared {
             own,
@@ -126,8 +126,8 @@ impl TunnelServer {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Nodes' requests go to this API server from now on. (The API server is made with the tunnel server
-    /// as its connector, so it comes later; a second one is ignored.)
+    /// Sends nodes' requests to this API server from now on. The API server is created later than the tunnel
+    /// server, which is its connector. A second call is ignored.
     pub fn attach(&self, api: ApiServer) {
         drop(self.shared.api.set(api));
     }
@@ -146,7 +146,7 @@ impl TunnelServer {
     /// This process runs a node itself, which is reached without a connection. A second one is
     /// ignored.
     pub fn connect_local(&self, node: Arc<dyn LocalNode>) {
-        node.set_pod_route(self.way_of_own_node());
+        node.set_pod_route(self.local_pod_route());
         drop(self.shared.local.set(node));
     }
 
@@ -192,7 +192,7 @@ impl TunnelServer {
         all
     }
 
-    /// Serves a node's connection until it ends. One of another role is closed.
+    /// Serves a node's connection until it ends. A connection from a peer with another role is closed.
     pub async fn serve(&self, connection: Connection) {
         let peer = connection.peer().clone();
         let (Role::Node, Some(api)) = (peer.role, self.shared.api.get()) else {
@@ -204,7 +204,7 @@ impl TunnelServer {
             return connection.close(&why);
         }
         let service = api.service(UserInfo::node(&peer.name));
-        let id = self.enter(&connection);
+        let id = self.register(&connection);
         let serving = async {
             loop {
                 match connection.accept().await {
@@ -227,8 +227,8 @@ impl TunnelServer {
             }
         };
         tracing::info!(node = peer.name, why, "a node's connection has ended");
-        self.leave(&peer.name, id);
-        self.leave_line(&peer.name);
+        self.unregister(&peer.name, id);
+        self.unregister_line(&peer.name);
     }
 
     /// Serves a stream of a node.
@@ -249,11 +249,11 @@ impl TunnelServer {
     /// Serves a stream of [`Purpose::Relay`] that another server opened: to a node of this process,
     /// or one that is connected here.
     pub async fn serve_relay(&self, stream: Stream) {
-        relay::serve(stream, |node| self.way(node)).await;
+        relay::serve(stream, |node| self.route(node)).await;
     }
 
-    /// Enters a connection, in the place of an older one of the same node.
-    fn enter(&self, connection: &Connection) -> u64 {
+    /// Registers a connection, which replaces an older one of the same node.
+    fn register(&self, connection: &Connection) -> u64 {
         let peer = connection.peer();
         tracing::info!(node = peer.name, remote = %connection.remote(), quic = connection.is_quic(), "a node has connected");
         let mut nodes = self.shared.nodes.lock();
@@ -265,7 +265,7 @@ impl TunnelServer {
         entries.push(entry);
         let same = older.as_ref().is_some_and(|(_, old)| old.peer().key == peer.key);
         let beside = older.as_ref().is_some_and(|(_, old)| old.close_reason().is_none());
-        let two = nodes.comings.note(&peer.name, connection.remote(), same && beside, Instant::now());
+        let two = nodes.history.record(&peer.name, connection.remote(), same && beside, Instant::now());
         drop(nodes);
         if let Some((one, other)) = two {
             tracing::error!(
@@ -280,7 +280,7 @@ impl TunnelServer {
         if older.peer().key == peer.key {
             let (tunnels, name) = (self.clone(), peer.name.clone());
             sampan_util::spawn(async move {
-                tokio::time::sleep(REPLACED).await;
+                tokio::time::sleep(DRAIN_TIMEOUT).await;
                 // The node may have closed the newer connection at once.
                 if tunnels.shared.nodes.lock().current(&name).is_none_or(|current| current.id != old) {
                     older.close("replaced by a newer connection of the same node");
@@ -293,7 +293,7 @@ impl TunnelServer {
         id
     }
 
-    fn leave(&self, name: &str, id: u64) {
+    fn unregister(&self, name: &str, id: u64) {
         let mut nodes = self.shared.nodes.lock();
         if let Some(entries) = nodes.by_name.get_mut(name) {
             entries.retain(|entry| entry.id != id);
@@ -304,11 +304,11 @@ impl TunnelServer {
     }
 
     /// How to reach a node from here, without another server.
-    fn way(&self, node: &str) -> Option<Way> {
+    fn route(&self, node: &str) -> Option<NodeRoute> {
         if let Some(local) = self.shared.local.get().filter(|local| local.name() == node) {
-            return Some(Way::Local(Arc::clone(local)));
+            return Some(NodeRoute::Local(Arc::clone(local)));
         }
-        self.shared.nodes.lock().current(node).map(|entry| Way::Direct(entry.connection.clone()))
+        self.shared.nodes.lock().current(node).map(|entry| NodeRoute::Direct(entry.connection.clone()))
     }
 
     /// The other servers.
@@ -317,7 +317,7 @@ impl TunnelServer {
         view.servers.into_iter().filter(|server| server.key != self.shared.own).collect()
     }
 
-    /// A stream to a node's kubelet by way of another server.
+    /// Opens a stream to a node's kubelet through another server.
     async fn elsewhere(&self, node: &str) -> Option<Stream> {
         let others = self.others();
         self.shared.node_locations.open(&*self.shared.servers, &others, node).await
@@ -327,10 +327,10 @@ impl TunnelServer {
 #[async_trait]
 impl NodeConnector for TunnelServer {
     async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>, NodeError> {
-        let direct = match self.way(node) {
-            Some(Way::Local(node)) => return Ok(node.answer(request).await),
+        let direct = match self.route(node) {
+            Some(NodeRoute::Local(node)) => return Ok(node.answer(request).await),
             _ if upgrade::wanted(request.headers()).is_some() => self.beside(node).await?,
-            Some(Way::Direct(connection)) => connection.open(Purpose::Node).await.ok(),
+            Some(NodeRoute::Direct(connection)) => connection.open(Purpose::Node).await.ok(),
             None => None,
         };
         let stream = match direct {

@@ -7,7 +7,7 @@ use http::{Request, Response};
 use sampan_apiserver::Body;
 use sampan_transport::Stream;
 
-use crate::streams::{Ask, PodRoute};
+use crate::streams::{PodRoute, StreamRequest};
 
 /// A node of this process, which the tunnel server reaches without a connection.
 #[async_trait]
@@ -15,11 +15,11 @@ pub trait LocalNode: Send + Sync + 'static {
     /// The node's name.
     fn name(&self) -> &str;
 
-    /// Answers a request as the node's kubelet does.
+    /// Handles a request to the node's kubelet.
     async fn answer(&self, request: Request<Body>) -> Response<Body>;
 
     /// Serves a stream to one of the node's pods, or to its kubelet, on which `ask` was read.
-    async fn serve(&self, stream: Stream, ask: &Ask);
+    async fn serve(&self, stream: Stream, ask: &StreamRequest);
 
     /// Sets the route by which the node reaches the pods of others. A second one is ignored.
     fn set_pod_route(&self, route: Weak<dyn PodRoute>);

@@ -1,6 +1,6 @@
-//! The server's part in connections between pods of different nodes: it passes them on. The node may be
-//! this process's own, be connected here, or to another server; a request that another server passed on
-//! is not passed on again.
+//! The server's part in connections between pods of different nodes: it forwards them. The target node may run in
+//! this process, be connected to this server, or be connected to another one. A request that another server forwarded
+//! is not forwarded again.
 
 use std::sync::{Arc, Weak};
 
@@ -11,11 +11,11 @@ use tokio::net::TcpStream;
 
 use super::{Shared, TunnelServer};
 use crate::ServerInfo;
-use crate::streams::{self, Ask, Fault, Kind, PodRoute};
+use crate::streams::{self, Kind, PodRoute, StreamError, StreamRequest};
 
 impl TunnelServer {
-    /// The way from this process's own node to other nodes' pods.
-    pub(super) fn way_of_own_node(&self) -> Weak<dyn PodRoute> {
+    /// The route from this process's own node to other nodes' pods.
+    pub(super) fn local_pod_route(&self) -> Weak<dyn PodRoute> {
         let shared: Weak<Shared> = Arc::downgrade(&self.shared);
         shared
     }
@@ -25,47 +25,51 @@ impl TunnelServer {
         self.serve_pod_of(stream, from, None).await;
     }
 
-    /// The same, of a connection that was entered under this number as a node's own.
+    /// Like [`Self::serve_pod`]; `id` is the number under which `from` was registered as a node's main connection.
     pub(super) async fn serve_pod_of(&self, mut stream: Stream, from: Connection, id: Option<u64>) {
-        let Some(ask) = streams::asked(&mut stream).await else { return };
+        let Some(ask) = streams::read_request(&mut stream).await else { return };
         let outcome = match &ask {
-            Ask::Known => Ok(()),
-            Ask::Line | Ask::MakeLine => match id.filter(|_| ask == Ask::Line) {
-                Some(id) => {
-                    self.leave(&from.peer().name, id);
-                    self.enter_line(&from);
-                    Ok(())
+            StreamRequest::Known => Ok(()),
+            StreamRequest::Line | StreamRequest::MakeLine => {
+                match id.filter(|_| ask == StreamRequest::Line) {
+                    Some(id) => {
+                        self.unregister(&from.peer().name, id);
+                        self.register_line(&from);
+                        Ok(())
+                    }
+                    None => {
+                        Err(StreamError::new(Kind::Unsupported, "this request is not supported by a server"))
+                    }
                 }
-                None => Err(Fault::new(Kind::Unsupported, "this request is not supported by a server")),
-            },
-            Ask::Kubelet { .. } if from.peer().role != Role::Server => {
-                Err(Fault::new(Kind::Forbidden, "only servers may send requests to kubelets"))
             }
-            Ask::Server => match self.dial_api().await {
+            StreamRequest::Kubelet { .. } if from.peer().role != Role::Server => {
+                Err(StreamError::new(Kind::Forbidden, "only servers may send requests to kubelets"))
+            }
+            StreamRequest::Server => match self.dial_api().await {
                 Ok(api) => {
-                    if streams::go_on(&mut stream).await {
+                    if streams::confirm(&mut stream).await {
                         drop(streams::carry(stream, api).await);
                     }
                     return;
                 }
                 Err(fault) => Err(fault),
             },
-            ask if !ask.may_come_from(from.peer()) => Err(Fault::new(
+            ask if !ask.may_come_from(from.peer()) => Err(StreamError::new(
                 Kind::Forbidden,
                 format!("{} may not send requests for another node", from.peer()),
             )),
-            Ask::Tcp { node, .. }
-            | Ask::Udp { node, .. }
-            | Ask::Kubelet { node }
-            | Ask::Packets { node, .. }
-            | Ask::TcpFrom { node, .. } => {
+            StreamRequest::Tcp { node, .. }
+            | StreamRequest::Udp { node, .. }
+            | StreamRequest::Kubelet { node }
+            | StreamRequest::Packets { node, .. }
+            | StreamRequest::TcpFrom { node, .. } => {
                 if let Some(own) = self.shared.local.get().filter(|own| own.name() == node) {
                     return own.serve(stream, &ask).await;
                 }
                 match self.onward(&ask, node, from.peer().role).await {
                     Ok(onward) => {
-                        if streams::go_on(&mut stream).await {
-                            // Either end may break; both then do.
+                        if streams::confirm(&mut stream).await {
+                            // If either end breaks, the other one is closed too.
                             drop(streams::carry(stream, onward).await);
                         }
                         return;
@@ -77,59 +81,70 @@ impl TunnelServer {
         streams::finish(stream, outcome).await;
     }
 
-    async fn dial_api(&self) -> Result<TcpStream, Fault> {
+    async fn dial_api(&self) -> Result<TcpStream, StreamError> {
         let address = self.shared.api_address.get();
-        let address = address.ok_or_else(|| Fault::new(Kind::Unreachable, "the server is still starting"))?;
+        let address =
+            address.ok_or_else(|| StreamError::new(Kind::Unreachable, "the server is still starting"))?;
         let api = TcpStream::connect(address).await?;
         api.set_nodelay(true)?;
         Ok(api)
     }
 
-    /// A stream to a node's kubelet beside the node's own connection, for as much as a pod may say; none where
-    /// a machine on the way is of an older release.
+    /// Opens a stream to a node's kubelet outside the node's main connection, because it may carry as much data as
+    /// a pod's. Returns `None` if a machine on the route runs an older release.
     pub(super) async fn beside(&self, node: &str) -> Result<Option<Stream>, NodeError> {
-        let ask = Ask::Kubelet { node: node.to_owned() };
+        let ask = StreamRequest::Kubelet { node: node.to_owned() };
         match self.onward(&ask, node, Role::Node).await {
             Ok(stream) => Ok(Some(stream)),
-            Err(Fault { kind: Kind::Unsupported | Kind::Unreachable, .. }) => Ok(None),
+            Err(StreamError { kind: Kind::Unsupported | Kind::Unreachable, .. }) => Ok(None),
             Err(fault) => Err(NodeError::Failed { node: node.to_owned(), source: fault.into() }),
         }
     }
 
-    /// A stream to a pod of another node, for a machine of this role.
-    pub(super) async fn onward(&self, ask: &Ask, node: &str, asking: Role) -> Result<Stream, Fault> {
+    /// Opens a stream to a pod of another node on behalf of a machine with the role `asking`.
+    pub(super) async fn onward(
+        &self,
+        ask: &StreamRequest,
+        node: &str,
+        asking: Role,
+    ) -> Result<Stream, StreamError> {
         match self.here(ask, node).await {
-            Err(Fault { kind: Kind::NotHere, .. }) if asking == Role::Node => {}
+            Err(StreamError { kind: Kind::NotHere, .. }) if asking == Role::Node => {}
             outcome => return outcome,
         }
         let others = self.others();
         let found =
             self.shared.node_locations.find(&others, node, |server| self.ask_server(server, ask)).await;
-        found.unwrap_or_else(|| Err(Fault::unreachable(node)))
+        found.unwrap_or_else(|| Err(StreamError::unreachable(node)))
     }
 
-    /// Over the node's connections to this server.
-    async fn here(&self, ask: &Ask, node: &str) -> Result<Stream, Fault> {
-        let not_here = || Fault::new(Kind::NotHere, format!("node {node:?} is not connected to this server"));
+    /// Opens the stream over the node's connections to this server.
+    async fn here(&self, ask: &StreamRequest, node: &str) -> Result<Stream, StreamError> {
+        let not_here =
+            || StreamError::new(Kind::NotHere, format!("node {node:?} is not connected to this server"));
         if let Some(line) = self.line(node) {
             match streams::ask(&line, ask).await {
-                // It has just ended.
-                Err(Fault { kind: Kind::NotHere, .. }) => {}
+                // The connection has just ended.
+                Err(StreamError { kind: Kind::NotHere, .. }) => {}
                 outcome => return outcome,
             }
         }
         let main = self.shared.nodes.lock().current(node).map(|entry| entry.connection.clone());
-        streams::ask(&main.ok_or_else(not_here)?, &Ask::MakeLine).await?;
+        streams::ask(&main.ok_or_else(not_here)?, &StreamRequest::MakeLine).await?;
         streams::ask(&self.line(node).ok_or_else(not_here)?, ask).await
     }
 
-    /// Another server's answer; `None` where it does not have the node.
-    async fn ask_server(&self, server: &ServerInfo, ask: &Ask) -> Option<Result<Stream, Fault>> {
+    /// Sends the request to another server; returns `None` if the node is not connected to that server.
+    async fn ask_server(
+        &self,
+        server: &ServerInfo,
+        ask: &StreamRequest,
+    ) -> Option<Result<Stream, StreamError>> {
         let asking = async {
             let stream = self.shared.servers.open(server, Purpose::Pod).await.ok()?;
             match streams::ask_on(stream, ask).await {
-                // One of an older release may be the one that has it; another one may be, too.
-                Err(Fault { kind: Kind::NotHere | Kind::Unsupported, .. }) => None,
+                // A server of an older release may have the node, but so may another server.
+                Err(StreamError { kind: Kind::NotHere | Kind::Unsupported, .. }) => None,
                 outcome => Some(outcome),
             }
         };
@@ -141,7 +156,7 @@ impl TunnelServer {
         line.filter(|line| line.close_reason().is_none())
     }
 
-    fn enter_line(&self, line: &Connection) {
+    fn register_line(&self, line: &Connection) {
         line.carry_many();
         let peer = line.peer();
         let older = self.shared.nodes.lock().lines.insert(peer.name.clone(), line.clone());
@@ -151,7 +166,7 @@ impl TunnelServer {
     }
 
     /// Forgets the node's connection for pods, if it has ended.
-    pub(super) fn leave_line(&self, node: &str) {
+    pub(super) fn unregister_line(&self, node: &str) {
         let mut nodes = self.shared.nodes.lock();
         if nodes.lines.get(node).is_some_and(|line| line.close_reason().is_some()) {
             nodes.lines.remove(node);
@@ -166,10 +181,10 @@ impl PodRoute for Shared {
         is_here || TunnelServer { shared: self }.others().iter().any(|server| server.name == node)
     }
 
-    async fn open(self: Arc<Self>, ask: &Ask) -> Result<Stream, Fault> {
-        // Only this process's own node asks here.
-        if *ask == Ask::Server {
-            return Err(Fault::new(Kind::Unsupported, "the API is on this machine"));
+    async fn open(self: Arc<Self>, ask: &StreamRequest) -> Result<Stream, StreamError> {
+        // Only this process's own node calls this.
+        if *ask == StreamRequest::Server {
+            return Err(StreamError::new(Kind::Unsupported, "the API is on this machine"));
         }
         TunnelServer { shared: self }.onward(ask, ask.node().unwrap_or_default(), Role::Node).await
     }

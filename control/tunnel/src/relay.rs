@@ -1,8 +1,8 @@
 //! Requests to nodes that are connected to another server: a stream to that server begins with the
-//! node's name, the answer says whether it is there, and from then on the stream is the node's.
+//! node's name, the response says whether it is there, and from then on the stream is the node's.
 //!
-//! There is no list of which server that is: all are asked at once, and the answer is remembered
-//! for a while. It may be wrong a moment later; then all are asked again.
+//! There is no list of each node's server: all servers are queried at once, and the result is cached
+//! for a while. If the cached entry turns out to be stale, all are queried again.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -17,34 +17,34 @@ use sampan_transport::{KeyId, Purpose, Stream, frame};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use crate::{LocalNode, ServerInfo, Servers, Way};
+use crate::{LocalNode, NodeRoute, ServerInfo, Servers};
 
-/// The longest message: a node's name is short.
+/// Maximum size of a message, in bytes; a node's name is short.
 const LIMIT: usize = 4 << 10;
-/// A server that does not answer within this time whether a node is there is left out.
+/// A server that does not respond to a lookup within this time is skipped.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the server of a node is remembered.
-const REMEMBERED: Duration = Duration::from_secs(30);
-/// More than a cluster has nodes in use at once; beyond it all are forgotten.
-const MOST: usize = 4096;
+/// How long a node's server is cached.
+const CACHE_TTL: Duration = Duration::from_secs(30);
+/// Maximum size of the cache, which is cleared when it is full. A cluster uses fewer nodes at once.
+const MAX_CACHED: usize = 4096;
 
 /// The first message on a stream. Variants are only ever appended.
 #[derive(Debug, Serialize, Deserialize)]
-enum Ask {
-    /// What follows is for this node.
+enum RelayRequest {
+    /// The rest of the stream is for this node.
     Node(String),
 }
 
-/// The answer to it. Variants are only ever appended.
+/// The response to the first message. Variants are only ever appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Answer {
+enum RelayResponse {
     /// The node is here: HTTP/1.1 follows.
     Here,
-    /// It is not.
+    /// The node is not connected to this server.
     NotHere,
 }
 
-/// Where nodes were found.
+/// A cache of the servers to which nodes are connected.
 #[derive(Default)]
 pub(super) struct NodeLocations {
     found: Mutex<HashMap<String, (KeyId, Instant)>>,
@@ -61,8 +61,8 @@ impl NodeLocations {
         self.find(others, node, |server| ask(servers, server, node)).await
     }
 
-    /// What `ask` gets of the server that has the node: where it was last, or the one of `others` that has
-    /// something.
+    /// Calls `ask` for the node's cached server and, if that returns nothing, for all of `others`. Returns the first
+    /// result.
     pub(super) async fn find<'a, T, Fut>(
         &self,
         others: &'a [ServerInfo],
@@ -73,7 +73,7 @@ impl NodeLocations {
         Fut: Future<Output = Option<T>>,
     {
         let remembered =
-            self.found.lock().get(node).filter(|(_, at)| at.elapsed() < REMEMBERED).map(|(key, _)| *key);
+            self.found.lock().get(node).filter(|(_, at)| at.elapsed() < CACHE_TTL).map(|(key, _)| *key);
         if let Some(server) = others.iter().find(|server| Some(server.key) == remembered)
             && let Some(found) = ask(server).await
         {
@@ -94,7 +94,7 @@ impl NodeLocations {
 
     fn remember(&self, node: &str, server: KeyId) {
         let mut found = self.found.lock();
-        if found.len() >= MOST {
+        if found.len() >= MAX_CACHED {
             found.clear();
         }
         found.insert(node.to_owned(), (server, Instant::now()));
@@ -105,25 +105,27 @@ impl NodeLocations {
 async fn ask(servers: &dyn Servers, server: &ServerInfo, node: &str) -> Option<Stream> {
     let asking = async {
         let mut stream = servers.open(server, Purpose::Relay).await.ok()?;
-        frame::write(&mut stream, &Ask::Node(node.to_owned()), LIMIT).await.ok()?;
-        let answer: Option<Answer> = frame::read(&mut stream, LIMIT).await.ok()?;
-        (answer == Some(Answer::Here)).then_some(stream)
+        frame::write(&mut stream, &RelayRequest::Node(node.to_owned()), LIMIT).await.ok()?;
+        let answer: Option<RelayResponse> = frame::read(&mut stream, LIMIT).await.ok()?;
+        (answer == Some(RelayResponse::Here)).then_some(stream)
     };
     timeout(LOOKUP_TIMEOUT, asking).await.ok().flatten()
 }
 
-/// Serves such a stream.
-pub(super) async fn serve(mut stream: Stream, way: impl FnOnce(&str) -> Option<Way>) {
-    let Ok(Ok(Some(Ask::Node(node)))) = timeout(LOOKUP_TIMEOUT, frame::read(&mut stream, LIMIT)).await else {
+/// Serves a relay stream that another server opened.
+pub(super) async fn serve(mut stream: Stream, route: impl FnOnce(&str) -> Option<NodeRoute>) {
+    let Ok(Ok(Some(RelayRequest::Node(node)))) =
+        timeout(LOOKUP_TIMEOUT, frame::read(&mut stream, LIMIT)).await
+    else {
         return;
     };
-    // A way may turn out to be closed when it is tried.
-    let onward = match way(&node) {
+    // A connection may turn out to be closed when it is used.
+    let onward = match route(&node) {
         None => None,
-        Some(Way::Local(node)) => Some(Onward::Local(node)),
-        Some(Way::Direct(connection)) => connection.open(Purpose::Node).await.ok().map(Onward::Node),
+        Some(NodeRoute::Local(node)) => Some(Onward::Local(node)),
+        Some(NodeRoute::Direct(connection)) => connection.open(Purpose::Node).await.ok().map(Onward::Node),
     };
-    let answer = if onward.is_some() { Answer::Here } else { Answer::NotHere };
+    let answer = if onward.is_some() { RelayResponse::Here } else { RelayResponse::NotHere };
     if frame::write(&mut stream, &answer, LIMIT).await.is_err() {
         return;
     }
@@ -137,13 +139,13 @@ pub(super) async fn serve(mut stream: Stream, way: impl FnOnce(&str) -> Option<W
             http1::serve(stream, kubelet).await;
         }
         Some(Onward::Node(mut node)) => {
-            // Either end may break; both then do.
+            // If either end breaks, the other one is closed too.
             drop(tokio::io::copy_bidirectional(&mut stream, &mut node).await);
         }
     }
 }
 
-/// Where a relayed stream goes on.
+/// The destination of a relayed stream.
 enum Onward {
     Local(Arc<dyn LocalNode>),
     Node(Stream),

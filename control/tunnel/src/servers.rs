@@ -11,23 +11,23 @@ pub struct ServerInfo {
     pub name: String,
     /// Its machine key.
     pub key: KeyId,
-    /// Where it is reached: `host:port`, in the order in which to try.
+    /// Its addresses as `host:port`, in the order in which they are tried.
     pub addresses: Vec<String>,
 }
 
-/// The servers as of now.
+/// The current servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServersView {
-    /// All of them.
+    /// All servers.
     pub servers: Vec<ServerInfo>,
-    /// The key of the one that leads, if one does.
+    /// The leader's key, if there is a leader.
     pub leader: Option<KeyId>,
 }
 
 /// What a server's [`crate::TunnelServer`] knows of the other servers: the members of the cluster.
 #[async_trait]
 pub trait Servers: Send + Sync + 'static {
-    /// All servers, this one included, and who leads; each change is published.
+    /// Watches all servers, including this one, and the leader.
     fn view(&self) -> watch::Receiver<ServersView>;
 
     /// Opens a stream to another server.

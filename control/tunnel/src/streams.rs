@@ -1,9 +1,9 @@
-//! Streams to pods and kubelets of other nodes: from the node that asks to the server that it is connected
+//! Streams to pods and kubelets of other nodes: from the requesting node to the server that it is connected
 //! to, perhaps over another server, to the pod's node, which connects to its own pod.
 //!
-//! A stream begins with an [`Ask`]. Each peer passes it on or does it, and the answer comes back the same way:
-//! one round trip. Then bytes go through as they are; an end in one direction is passed on, and a stream that
-//! breaks breaks the whole way.
+//! A stream begins with a [`StreamRequest`]. Each peer forwards or handles it, and the response returns over the same
+//! route, in one round trip. Then bytes pass through unchanged. The end of one direction is forwarded, and a stream
+//! that breaks at one hop breaks along the whole route.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,21 +17,21 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The longest message: the name of a node and an address are short.
+/// Maximum size of a message, in bytes; a node's name and an address are short.
 const LIMIT: usize = 4 << 10;
-/// How long an answer may take: the pod's node dials meanwhile.
+/// The time limit for a response, which includes the time in which the pod's node connects to the pod.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// What a connection holds in each direction between two reads.
+/// The size of a connection's buffer in each direction, in bytes.
 const BUFFER: usize = 32 << 10;
 
-/// What a stream is for. Variants and fields are only ever appended.
+/// The request with which a stream begins. Variants and fields are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Whether such streams are known at all. An older peer refuses the stream.
+pub enum StreamRequest {
+    /// Checks whether the peer supports these streams. An older peer refuses the stream.
     Known,
-    /// From a node on a new connection: this one is for pods.
+    /// A node marks a new connection as its connection for pod traffic.
     Line,
-    /// From a server on a node's connection: make one for pods.
+    /// A server tells a node to open a connection for pod traffic.
     MakeLine,
     /// A TCP connection to a pod.
     Tcp {
@@ -47,13 +47,13 @@ pub enum Ask {
         /// The pod's address and port.
         to: SocketAddr,
     },
-    /// A request of a server to a node's kubelet that goes on with another protocol: as much may come as
-    /// from a pod.
+    /// A server's request to a node's kubelet that upgrades to another protocol, and so may carry as much data as
+    /// a pod's stream.
     Kubelet {
         /// The kubelet's node.
         node: String,
     },
-    /// A connection to the port at which the asked server serves the API: for clients in pods, which speak
+    /// A connection to the API port of the server that receives the request: for clients in pods, which speak
     /// TLS with it themselves.
     Server,
     /// Packets between the pods of two nodes, in both directions: each one follows its length, two bytes in big-endian
@@ -77,7 +77,7 @@ pub enum Ask {
     },
 }
 
-impl Ask {
+impl StreamRequest {
     /// The node whose pod or kubelet is to be reached, where there is one.
     pub fn node(&self) -> Option<&str> {
         match self {
@@ -105,46 +105,46 @@ impl Ask {
     }
 }
 
-/// The answer to it. Variants are only ever appended.
+/// The response to a [`StreamRequest`]. Variants are only ever appended.
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+enum StreamResponse {
     /// The request succeeded. Where it was for a pod, the pod's data follows.
     Done,
     /// The request failed.
-    Failed(Fault),
+    Failed(StreamError),
 }
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{why}")]
-pub struct Fault {
-    /// What can be done about it.
+pub struct StreamError {
+    /// The category of the error.
     pub kind: Kind,
-    /// What went wrong, for people.
+    /// The error message.
     pub why: String,
 }
 
-/// What can be done about it. Variants are only ever appended.
+/// The category of a [`StreamError`], by what the caller can do about it. Variants are only ever appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// The node is not connected to this server; it may be to another one.
     NotHere,
-    /// There is no way to the node now.
+    /// There is currently no route to the node.
     Unreachable,
-    /// Nothing listens there.
+    /// Nothing listens at the address.
     Refused,
-    /// The pod did not answer.
+    /// The pod did not respond.
     TimedOut,
-    /// A machine in between is too old for this.
+    /// A machine on the route runs a release that does not support the request.
     Unsupported,
-    /// The address is none of a pod of that node.
+    /// The request is not permitted, for example because the address belongs to no pod of that node.
     Forbidden,
-    /// Anything else.
+    /// Any other error.
     Other,
 }
 
-impl Fault {
-    /// A failure of this kind.
+impl StreamError {
+    /// Creates an error of this kind.
     pub fn new(kind: Kind, why: impl Into<String>) -> Self {
         Self { kind, why: why.into() }
     }
@@ -158,8 +158,8 @@ impl Fault {
     }
 }
 
-impl From<Fault> for io::Error {
-    fn from(fault: Fault) -> Self {
+impl From<StreamError> for io::Error {
+    fn from(fault: StreamError) -> Self {
         let kind = match fault.kind {
             Kind::NotHere | Kind::Unreachable => io::ErrorKind::HostUnreachable,
             Kind::Refused => io::ErrorKind::ConnectionRefused,
@@ -172,7 +172,7 @@ impl From<Fault> for io::Error {
     }
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for StreamError {
     fn from(error: io::Error) -> Self {
         let kind = match error.kind() {
             io::ErrorKind::ConnectionRefused => Kind::Refused,
@@ -188,45 +188,45 @@ impl From<io::Error> for Fault {
 /// server.
 #[async_trait]
 pub trait PodRoute: Send + Sync + 'static {
-    /// A stream on which `ask` was answered well.
-    async fn open(self: Arc<Self>, ask: &Ask) -> Result<Stream, Fault>;
+    /// Sends the request on a new stream, and returns the stream if the request succeeds.
+    async fn open(self: Arc<Self>, ask: &StreamRequest) -> Result<Stream, StreamError>;
 
     /// Whether streams to this node pass no third machine.
     fn is_direct(self: Arc<Self>, node: &str) -> bool;
 }
 
-/// Opens a stream on a connection and asks. A connection that has ended, or does before the answer, is
+/// Opens a stream on a connection and sends the request. If the connection ends before the response, the error is
 /// [`Kind::NotHere`]: its peer may be somewhere else by now.
-pub async fn ask(connection: &Connection, ask: &Ask) -> Result<Stream, Fault> {
-    let lost = |error: &dyn std::error::Error| Fault::new(Kind::NotHere, error.to_string());
+pub async fn ask(connection: &Connection, ask: &StreamRequest) -> Result<Stream, StreamError> {
+    let lost = |error: &dyn std::error::Error| StreamError::new(Kind::NotHere, error.to_string());
     let opening = async {
         let stream = connection.open(Purpose::Pod).await.map_err(|error| lost(&error))?;
         ask_on(stream, ask).await
     };
     timeout(DIAL_TIMEOUT, opening).await.unwrap_or_else(|_| {
-        Err(Fault::new(Kind::TimedOut, format!("{} does not respond", connection.peer())))
+        Err(StreamError::new(Kind::TimedOut, format!("{} does not respond", connection.peer())))
     })
 }
 
-/// Asks on a stream that was just opened.
-pub async fn ask_on(mut stream: Stream, ask: &Ask) -> Result<Stream, Fault> {
+/// Sends the request on a stream that was just opened, and waits for the response.
+pub async fn ask_on(mut stream: Stream, ask: &StreamRequest) -> Result<Stream, StreamError> {
     let lost = |error: FrameError| match error {
         FrameError::Io(error) if error.kind() == io::ErrorKind::Unsupported => {
-            Fault::new(Kind::Unsupported, error.to_string())
+            StreamError::new(Kind::Unsupported, error.to_string())
         }
-        error => Fault::new(Kind::NotHere, error.to_string()),
+        error => StreamError::new(Kind::NotHere, error.to_string()),
     };
     frame::write(&mut stream, ask, LIMIT).await.map_err(lost)?;
     match frame::read(&mut stream, LIMIT).await.map_err(lost)? {
-        Some(Answer::Done) => Ok(stream),
-        Some(Answer::Failed(fault)) => Err(fault),
-        None => Err(Fault::new(Kind::NotHere, "the stream ended before a response")),
+        Some(StreamResponse::Done) => Ok(stream),
+        Some(StreamResponse::Failed(fault)) => Err(fault),
+        None => Err(StreamError::new(Kind::NotHere, "the stream ended before a response")),
     }
 }
 
 /// The request at the beginning of a stream that a peer opened; `None` if it does not come in time, or
 /// is newer than this build.
-pub async fn asked(stream: &mut Stream) -> Option<Ask> {
+pub async fn read_request(stream: &mut Stream) -> Option<StreamRequest> {
     match timeout(DIAL_TIMEOUT, frame::read(stream, LIMIT)).await {
         Ok(Ok(ask)) => ask,
         Ok(Err(error)) => {
@@ -240,21 +240,21 @@ pub async fn asked(stream: &mut Stream) -> Option<Ask> {
     }
 }
 
-/// Answers that the request succeeded; false where the answer could not be sent.
-pub async fn go_on(stream: &mut Stream) -> bool {
-    frame::write(stream, &Answer::Done, LIMIT).await.is_ok()
+/// Responds that the request succeeded; returns false if the response could not be sent.
+pub async fn confirm(stream: &mut Stream) -> bool {
+    frame::write(stream, &StreamResponse::Done, LIMIT).await.is_ok()
 }
 
-/// Answers on a stream that has no more to carry.
-pub async fn finish(mut stream: Stream, outcome: Result<(), Fault>) {
-    let answer = outcome.map_or_else(Answer::Failed, |()| Answer::Done);
+/// Sends the response and closes the stream.
+pub async fn finish(mut stream: Stream, outcome: Result<(), StreamError>) {
+    let answer = outcome.map_or_else(StreamResponse::Failed, |()| StreamResponse::Done);
     if frame::write(&mut stream, &answer, LIMIT).await.is_ok() {
-        // Dropping the stream before its end would discard the answer.
+        // Dropping the stream before its end would discard the response.
         drop(stream.shutdown().await);
     }
 }
 
-/// Carries bytes both ways until both have ended, or one end breaks.
+/// Copies bytes in both directions until both have ended, or one end breaks.
 pub async fn carry<A, B>(mut near: A, mut far: B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
@@ -272,19 +272,19 @@ mod tests {
         for kind in
             [io::ErrorKind::ConnectionRefused, io::ErrorKind::TimedOut, io::ErrorKind::HostUnreachable]
         {
-            let there = Fault::from(io::Error::from(kind));
+            let there = StreamError::from(io::Error::from(kind));
             assert_eq!(io::Error::from(there).kind(), kind);
         }
-        let error = io::Error::from(Fault::new(Kind::NotHere, "x"));
+        let error = io::Error::from(StreamError::new(Kind::NotHere, "x"));
         assert_eq!((error.kind(), error.to_string()), (io::ErrorKind::HostUnreachable, "x".to_owned()));
     }
 
     #[test]
     fn messages_are_on_the_wire_as_they_were() {
         let to = "10.42.1.2:80".parse().unwrap();
-        let ask = Ask::Tcp { node: "n".into(), to };
+        let ask = StreamRequest::Tcp { node: "n".into(), to };
         assert_eq!(postcard::to_stdvec(&ask).unwrap(), [3, 1, b'n', 0, 10, 42, 1, 2, 80]);
-        let fault = Answer::Failed(Fault::new(Kind::Refused, "w"));
+        let fault = StreamResponse::Failed(StreamError::new(Kind::Refused, "w"));
         assert_eq!(postcard::to_stdvec(&fault).unwrap(), [1, 2, 1, b'w']);
     }
 }

@@ -21,7 +21,7 @@ use tower::ServiceExt;
 use crate::packets::Packets;
 use crate::pods::datagrams::OverStream;
 use crate::pods::direct::Direct;
-use crate::pods::{Ask, PodRoute, deliver};
+use crate::pods::{PodRoute, StreamRequest, deliver};
 
 /// Whether an address and port are those of a pod of this node.
 pub type IsPod = Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>;
@@ -134,7 +134,7 @@ impl NodeRouter {
     }
 
     /// Opens a stream to a pod of another node.
-    pub(crate) async fn open(&self, ask: &Ask) -> io::Result<Stream> {
+    pub(crate) async fn open(&self, ask: &StreamRequest) -> io::Result<Stream> {
         if ask.node() == Some(&self.node) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -145,9 +145,12 @@ impl NodeRouter {
         let none = || io::Error::new(io::ErrorKind::HostUnreachable, "there is no connection to other nodes");
         let route = self.elsewhere.get().and_then(Weak::upgrade).ok_or_else(none)?;
         Ok(match (ask, self.packets()) {
-            (Ask::Tcp { node, .. } | Ask::TcpFrom { node, .. } | Ask::Udp { node, .. }, Some(packets))
-                if !route.clone().is_direct(node) =>
-            {
+            (
+                StreamRequest::Tcp { node, .. }
+                | StreamRequest::TcpFrom { node, .. }
+                | StreamRequest::Udp { node, .. },
+                Some(packets),
+            ) if !route.clone().is_direct(node) => {
                 self.direct.open(packets, node, ask, route.open(ask)).await?
             }
             _ => route.open(ask).await?,
@@ -205,7 +208,7 @@ impl LocalNode for NodeRouter {
         Self::answer(self, request).await
     }
 
-    async fn serve(&self, stream: Stream, ask: &Ask) {
+    async fn serve(&self, stream: Stream, ask: &StreamRequest) {
         deliver::serve(stream, ask, self).await;
     }
 
@@ -217,20 +220,20 @@ impl LocalNode for NodeRouter {
 #[async_trait]
 impl RemotePods for NodeRouter {
     async fn connect(&self, node: &str, to: SocketAddr) -> io::Result<BoxedStream> {
-        Ok(Box::new(self.open(&Ask::Tcp { node: node.to_owned(), to }).await?))
+        Ok(Box::new(self.open(&StreamRequest::Tcp { node: node.to_owned(), to }).await?))
     }
 
     async fn connect_from(&self, node: &str, to: SocketAddr, client: IpAddr) -> io::Result<BoxedStream> {
         let (node, from) = (node.to_owned(), self.node.clone());
-        Ok(Box::new(self.open(&Ask::TcpFrom { node, to, from, client }).await?))
+        Ok(Box::new(self.open(&StreamRequest::TcpFrom { node, to, from, client }).await?))
     }
 
     async fn api(&self) -> io::Result<BoxedStream> {
-        Ok(Box::new(self.open(&Ask::Server).await?))
+        Ok(Box::new(self.open(&StreamRequest::Server).await?))
     }
 
     async fn datagrams(&self, node: &str, to: SocketAddr) -> io::Result<BoxedDatagrams> {
-        let stream = self.open(&Ask::Udp { node: node.to_owned(), to }).await?;
+        let stream = self.open(&StreamRequest::Udp { node: node.to_owned(), to }).await?;
         Ok(Box::new(OverStream::new(stream)))
     }
 }

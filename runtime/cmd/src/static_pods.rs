@@ -147,12 +147,12 @@ fn is_manifest(path: &Path) -> bool {
 /// The pods of a file, or its errors.
 fn read(path: &Path) -> Result<Vec<StaticPod>, Vec<String>> {
     let loaded = manifests::load(&[path.to_owned()]);
-    let mut mistakes: Vec<String> = loaded.mistakes.iter().map(ToString::to_string).collect();
+    let mut mistakes: Vec<String> = loaded.errors.iter().map(ToString::to_string).collect();
     let mut pods = Vec::new();
     for manifest in &loaded.manifests {
         match pod(path, manifest) {
             Ok(pod) => pods.push(pod),
-            Err(what) => mistakes.extend(what.iter().map(|what| manifest.mistake(what).to_string())),
+            Err(what) => mistakes.extend(what.iter().map(|what| manifest.error(what).to_string())),
         }
     }
     if mistakes.is_empty() { Ok(pods) } else { Err(mistakes) }

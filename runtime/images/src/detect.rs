@@ -12,7 +12,7 @@ const MAX_LISTED: usize = 5;
 /// Why bytes cannot be run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unrunnable {
-    /// The bytes are no WebAssembly.
+    /// The bytes are not WebAssembly.
     #[error("the file is not WebAssembly")]
     NotWebAssembly,
     /// The module is in the text format.

@@ -12,13 +12,13 @@ use sha2::{Digest as _, Sha256};
 #[serde(try_from = "String", into = "String")]
 pub struct Digest([u8; 32]);
 
-/// Why a text is no valid digest.
+/// Why a string is not a valid digest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DigestError {
-    /// Another algorithm.
+    /// The algorithm is not SHA-256.
     #[error("unsupported digest algorithm {0:?}")]
     Algorithm(String),
-    /// Not 64 lower-case hexadecimal digits after the algorithm.
+    /// The algorithm is not followed by 64 lower-case hexadecimal digits.
     #[error("malformed digest {0:?}")]
     Malformed(String),
 }

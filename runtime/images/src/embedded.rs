@@ -19,7 +19,7 @@ pub(crate) struct Embedded {
     pub config: ImageConfig,
 }
 
-/// What `build.rs` made of a module.
+/// Includes a module as `build.rs` packed it.
 macro_rules! module {
     ($file:literal) => {
         include_bytes!(concat!(env!("OUT_DIR"), "/", $file))
@@ -51,7 +51,7 @@ static IMAGES: LazyLock<Vec<Embedded>> = LazyLock::new(|| {
     MODULES.iter().filter_map(image).collect()
 });
 
-/// All of them.
+/// All built-in images.
 pub(crate) fn all() -> &'static [Embedded] {
     &IMAGES
 }

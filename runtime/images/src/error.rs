@@ -16,7 +16,7 @@ pub enum LibraryError {
     Name {
         /// The name.
         name: String,
-        /// Why.
+        /// Why it is invalid.
         source: ReferenceError,
     },
     /// The name belongs to a built-in image.
@@ -25,7 +25,7 @@ pub enum LibraryError {
     /// An image was imported under a digest instead of a name.
     #[error("{0:?} names a digest; an import needs a name and a tag")]
     DigestGiven(String),
-    /// The file is no image, or a damaged one.
+    /// The file is not an image, or is damaged.
     #[error("{}: {why}", .path.display())]
     Broken {
         /// The file.
@@ -68,7 +68,7 @@ impl LibraryError {
         move |source| Self::Io { doing, path, source }
     }
 
-    /// The message with that of its source, for interfaces that take a text.
+    /// The message with that of its source, for interfaces that take a string.
     #[must_use]
     pub fn full(&self) -> String {
         match self {
@@ -91,16 +91,16 @@ impl LibraryError {
 
 /// What is wrong with an image that is being read; the file's name is added by the caller.
 #[derive(Debug)]
-pub(crate) enum Fault {
-    /// Damaged, or no image.
+pub(crate) enum ImportError {
+    /// The image is damaged, or the file is not an image.
     Broken(String),
-    /// Valid, but not supported on this node.
+    /// The image is valid, but not supported on this node.
     Unsupported(String),
     /// Reading or writing failed.
     Io(&'static str, PathBuf, io::Error),
 }
 
-impl Fault {
+impl ImportError {
     pub(crate) fn broken(why: impl Into<String>) -> Self {
         Self::Broken(why.into())
     }
@@ -126,7 +126,7 @@ impl Fault {
     }
 }
 
-impl From<Unrunnable> for Fault {
+impl From<Unrunnable> for ImportError {
     fn from(unrunnable: Unrunnable) -> Self {
         match unrunnable {
             Unrunnable::NotWebAssembly | Unrunnable::Invalid(_) => Self::Broken(unrunnable.to_string()),

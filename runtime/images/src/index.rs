@@ -20,7 +20,7 @@ const MIN_PREFIX: usize = 6;
 pub(crate) enum Origin {
     /// A user imported it: it is never looked for in a registry.
     Imported,
-    /// A registry.
+    /// It was pulled from a registry.
     Pulled,
 }
 

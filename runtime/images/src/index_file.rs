@@ -20,7 +20,7 @@ use crate::durable;
 /// The inode, modification time and size of the file, which differ between any two versions of it.
 type Stamp = (u64, i64, i64, u64);
 
-/// What indexes of all versions have.
+/// The field that all versions of the index have.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,

@@ -27,8 +27,8 @@ use sampan_cri::ImageInfo;
 
 use super::Reference;
 use super::embedded::{self, Embedded};
-use super::error::{Fault, LibraryError};
-use super::import::{self, Blob, Descriptor, Found};
+use super::error::{ImportError, LibraryError};
+use super::import::{self, Blob, Descriptor, ImportedImage};
 use super::index::{HANDLER, Index, Origin, Program, Record};
 use super::index_file::{IndexFile, Lock};
 use super::registry::Destination;
@@ -36,7 +36,7 @@ use crate::{Digest, Hashing, ImageConfig, ModuleBytes, ModuleSource, durable};
 
 /// An image of the node, with everything that is needed to run it.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct StoredImage {
     /// The image in the kubelet's form.
     pub info: ImageInfo,
     /// Its module.
@@ -85,7 +85,7 @@ impl Library {
     ///
     /// # Errors
     /// When the reference is invalid or the index cannot be read.
-    pub fn find(&self, reference: &str) -> Result<Option<Held>, LibraryError> {
+    pub fn find(&self, reference: &str) -> Result<Option<StoredImage>, LibraryError> {
         if let Ok(id) = reference.parse::<Digest>()
             && let Some(held) = self.identified(&id)?
         {
@@ -102,7 +102,7 @@ impl Library {
     ///
     /// # Errors
     /// When the index cannot be read.
-    pub fn identified(&self, id: &Digest) -> Result<Option<Held>, LibraryError> {
+    pub fn identified(&self, id: &Digest) -> Result<Option<StoredImage>, LibraryError> {
         if let Some(image) = embedded::all().iter().find(|image| image.module.digest == *id) {
             return Ok(Some(image.held()));
         }
@@ -113,7 +113,7 @@ impl Library {
     ///
     /// # Errors
     /// When the index cannot be read.
-    pub fn list(&self) -> Result<Vec<Held>, LibraryError> {
+    pub fn list(&self) -> Result<Vec<StoredImage>, LibraryError> {
         let index = self.index()?;
         let imported = index.images.iter().map(|record| self.held(record));
         Ok(embedded::all().iter().map(Embedded::held).chain(imported).collect())
@@ -132,7 +132,7 @@ impl Library {
     ///
     /// # Errors
     /// When the name or the file is invalid, or the image cannot run here; nothing has changed then.
-    pub fn import(&self, name: &str, file: &Path) -> Result<Held, LibraryError> {
+    pub fn import(&self, name: &str, file: &Path) -> Result<StoredImage, LibraryError> {
         let reference = parse(name)?;
         if reference.digest().is_some() {
             return Err(LibraryError::DigestGiven(name.to_owned()));
@@ -148,7 +148,7 @@ impl Library {
     ///
     /// # Errors
     /// When the name is invalid, or one of the libraries cannot be used.
-    pub fn take_over(&self, other: &Self, name: &str) -> Result<Option<Held>, LibraryError> {
+    pub fn take_over(&self, other: &Self, name: &str) -> Result<Option<StoredImage>, LibraryError> {
         let reference = parse(name)?;
         if built_in(&reference).is_some() {
             return Ok(None);
@@ -213,7 +213,7 @@ impl Library {
         there.is_ok_and(|(found, _)| found == *digest)
     }
 
-    fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<Held, LibraryError> {
+    fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<StoredImage, LibraryError> {
         let _lock = self.lock()?;
         let staging = tempfile::tempdir_in(&self.tmp)
             .map_err(LibraryError::io("creating a directory in", &self.tmp))?;
@@ -221,7 +221,7 @@ impl Library {
         if let Some(digest) = reference.digest()
             && !found.digests.iter().any(|found| found.to_string() == digest)
         {
-            return Err(Fault::broken(format!("the image does not match digest {digest}")).of(file));
+            return Err(ImportError::broken(format!("the image does not match digest {digest}")).of(file));
         }
         for blob in found.blobs() {
             self.adopt(blob).map_err(|fault| fault.of(file))?;
@@ -261,10 +261,10 @@ impl Library {
         Ok(true)
     }
 
-    fn held(&self, record: &Record) -> Held {
+    fn held(&self, record: &Record) -> StoredImage {
         let program = &record.content;
         let bytes = ModuleBytes::File(self.blobs.join(program.module.hex()));
-        Held {
+        StoredImage {
             info: record.info(HANDLER),
             module: ModuleSource { digest: program.module, flavor: program.flavor, bytes },
             config: ImageConfig {
@@ -281,25 +281,26 @@ impl Library {
     }
 
     /// Copies a blob into the library unless the library has it already, complete.
-    fn adopt(&self, blob: &Blob) -> Result<(), Fault> {
+    fn adopt(&self, blob: &Blob) -> Result<(), ImportError> {
         let path = self.blobs.join(blob.digest.hex());
         if self.has(&blob.digest) {
             return Ok(());
         }
-        let mut from = File::open(&blob.path).map_err(Fault::io("reading", &blob.path))?;
-        let file = tempfile::NamedTempFile::new_in(&self.tmp).map_err(Fault::io("writing", &self.tmp))?;
+        let mut from = File::open(&blob.path).map_err(ImportError::io("reading", &blob.path))?;
+        let file =
+            tempfile::NamedTempFile::new_in(&self.tmp).map_err(ImportError::io("writing", &self.tmp))?;
         let mut to = Hashing::new(file);
-        io::copy(&mut from, &mut to).map_err(Fault::io("writing", &path))?;
-        to.get_ref().as_file().sync_all().map_err(Fault::io("writing", &path))?;
+        io::copy(&mut from, &mut to).map_err(ImportError::io("writing", &path))?;
+        to.get_ref().as_file().sync_all().map_err(ImportError::io("writing", &path))?;
         let (digest, file) = to.into_parts();
         if digest != blob.digest {
-            return Err(Fault::broken("the file changed while it was read"));
+            return Err(ImportError::broken("the file changed while it was read"));
         }
-        file.persist(&path).map_err(|error| Fault::io("writing", &path)(error.error))?;
+        file.persist(&path).map_err(|error| ImportError::io("writing", &path)(error.error))?;
         Ok(())
     }
 
-    /// The present index.
+    /// The current index.
     fn index(&self) -> Result<Arc<Index>, LibraryError> {
         self.list.read()
     }
@@ -319,9 +320,9 @@ impl Library {
 }
 
 impl Destination for Library {
-    type Kept = Held;
+    type Stored = StoredImage;
 
-    fn known(&self, reference: &Reference, digest: &Digest) -> Result<Option<Held>, LibraryError> {
+    fn known(&self, reference: &Reference, digest: &Digest) -> Result<Option<StoredImage>, LibraryError> {
         let find = |index: &Index| index.images.iter().find(|image| image.digests.contains(digest)).cloned();
         match find(&*self.index()?) {
             None => return Ok(None),
@@ -350,18 +351,18 @@ impl Destination for Library {
         self.directory.join(PARTS)
     }
 
-    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, Fault> {
+    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, ImportError> {
         import::missing(layout, image)
     }
 
-    fn take(&self, image: &Reference, layout: &Path) -> Result<Held, LibraryError> {
+    fn take(&self, image: &Reference, layout: &Path) -> Result<StoredImage, LibraryError> {
         self.add(image, layout, Origin::Pulled)
     }
 }
 
 impl Embedded {
-    fn held(&self) -> Held {
-        Held {
+    fn held(&self) -> StoredImage {
+        StoredImage {
             info: ImageInfo {
                 id: self.module.digest.to_string(),
                 names: vec![self.name.to_owned()],
@@ -386,7 +387,7 @@ fn built_in(name: &Reference) -> Option<&'static Embedded> {
     embedded::all().iter().find(|image| image.name == name)
 }
 
-fn record(found: &Found, origin: Origin) -> Record {
+fn record(found: &ImportedImage, origin: Origin) -> Record {
     Record {
         id: found.id,
         names: std::collections::BTreeSet::new(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::Digest;
 
-/// How a module is run, by its exports: an HTTP handler before a command.
+/// How a module is run, by its exports; an HTTP handler takes precedence over a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Flavor {
     /// A component that exports `wasi:http/incoming-handler@0.2`.
@@ -41,7 +41,7 @@ pub struct ImageConfig {
 /// Where a module's bytes are.
 #[derive(Clone, Debug)]
 pub enum ModuleBytes {
-    /// In this program, as a Zstandard frame that states their number.
+    /// In this program, as a Zstandard frame that states the uncompressed size.
     Embedded(&'static [u8]),
     /// In a file that does not change.
     File(PathBuf),
@@ -62,7 +62,7 @@ impl ModuleBytes {
         }
     }
 
-    /// Their number; zero if the file cannot be read.
+    /// The module's size in bytes; zero if the file cannot be read.
     pub fn size(&self) -> u64 {
         match self {
             Self::Embedded(bytes) => {

@@ -6,7 +6,7 @@ use futures::future::FutureExt as _;
 use sampan_cri::{ImageError, Progress, PullCredentials};
 
 use crate::single_flight::SingleFlight;
-use crate::{Held, Library, LibraryError, Reference, Registry};
+use crate::{Library, LibraryError, Reference, Registry, StoredImage};
 
 /// An image's full name, and the credentials for its registry.
 pub(crate) type PullKey = (String, Vec<PullCredentials>);
@@ -15,11 +15,11 @@ pub(crate) type PullKey = (String, Vec<PullCredentials>);
 pub struct Puller {
     library: Arc<Library>,
     registry: Option<Arc<Registry>>,
-    pulls: SingleFlight<PullKey, Result<Held, ImageError>>,
+    pulls: SingleFlight<PullKey, Result<StoredImage, ImageError>>,
 }
 
 impl Puller {
-    /// Without a registry client it finds only the images that the library has.
+    /// Creates a puller. Without a registry client it finds only the images that the library has.
     #[must_use]
     pub fn new(library: Arc<Library>, registry: Option<Arc<Registry>>) -> Self {
         Self { library, registry, pulls: SingleFlight::default() }
@@ -29,7 +29,11 @@ impl Puller {
     ///
     /// # Errors
     /// See [`ImageError`].
-    pub async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<Held, ImageError> {
+    pub async fn pull(
+        &self,
+        reference: &str,
+        credentials: &[PullCredentials],
+    ) -> Result<StoredImage, ImageError> {
         let (library, wanted) = (self.library.clone(), reference.to_owned());
         let found = blocking(move || library.find(&wanted)).await;
         let found = found.map_err(|error| error.for_kubelet(reference))?;
@@ -50,7 +54,7 @@ impl Puller {
         Ok(held)
     }
 
-    /// How far the pull of an image is, if one is in progress.
+    /// The progress of an image's pull, if one is running.
     #[must_use]
     pub fn progress(&self, reference: &str) -> Option<Progress> {
         let name = reference.parse::<Reference>().ok()?.to_string();
@@ -63,7 +67,7 @@ impl Puller {
         registry: &Arc<Registry>,
         name: Reference,
         credentials: &[PullCredentials],
-    ) -> Result<Held, ImageError> {
+    ) -> Result<StoredImage, ImageError> {
         let key = (name.to_string(), credentials.to_vec());
         let begin = |stage| {
             let (registry, library, credentials) =

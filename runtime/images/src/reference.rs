@@ -1,5 +1,5 @@
 //! Parses image references as Docker and Kubernetes do: `nginx` is
-//! `docker.io/library/nginx:latest`. Pure; the errors have the texts that Kubernetes'
+//! `docker.io/library/nginx:latest`. Pure; the errors have the messages that Kubernetes'
 //! users know.
 
 use std::fmt;
@@ -23,7 +23,7 @@ pub struct Reference {
     digest: Option<String>,
 }
 
-/// Why a text is no valid reference.
+/// Why a string is not a valid reference.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReferenceError {
     /// It has a wrong format.
@@ -32,7 +32,7 @@ pub enum ReferenceError {
     /// The path has upper-case letters.
     #[error("invalid reference format: repository name ({0}) must be lowercase")]
     Uppercase(String),
-    /// Too long.
+    /// The repository name is too long.
     #[error("repository name must not be more than {MAX_PATH} characters")]
     TooLong,
     /// A name of 64 hexadecimal digits, which could be an image's ID.

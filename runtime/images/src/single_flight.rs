@@ -28,13 +28,13 @@ impl Stage {
 /// A piece of work that others can join.
 pub type Joined<T> = Shared<BoxFuture<'static, T>>;
 
-struct Underway<T> {
+struct InFlight<T> {
     work: WeakShared<BoxFuture<'static, T>>,
     stage: Stage,
 }
 
 /// Work in progress, by key.
-pub struct SingleFlight<K, T>(Mutex<HashMap<K, Underway<T>>>);
+pub struct SingleFlight<K, T>(Mutex<HashMap<K, InFlight<T>>>);
 
 impl<K, T> Default for SingleFlight<K, T> {
     fn default() -> Self {
@@ -55,7 +55,7 @@ impl<K: Eq + Hash, T: Clone> SingleFlight<K, T> {
         let work = begin(stage.clone()).shared();
         // `downgrade` returns nothing only for a future that has completed, which cannot be joined.
         if let Some(weak) = work.downgrade() {
-            all.insert(key, Underway { work: weak, stage });
+            all.insert(key, InFlight { work: weak, stage });
         }
         work
     }
@@ -95,14 +95,14 @@ mod tests {
     #[tokio::test]
     async fn work_is_done_once_for_all_waiting_tasks() {
         let together = SingleFlight::default();
-        let (begun, go_on) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
+        let (begun, resume) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
         let join = |key: u32| {
-            let (begun, go_on) = (begun.clone(), go_on.clone());
+            let (begun, resume) = (begun.clone(), resume.clone());
             together.join(key, |stage| {
                 begun.fetch_add(1, SeqCst);
                 async move {
                     stage.set(Progress::Waiting);
-                    go_on.notified().await;
+                    resume.notified().await;
                     7
                 }
                 .boxed()
@@ -117,10 +117,10 @@ mod tests {
         // The first task is aborted; the second still gets the result.
         first.abort();
         first.await.unwrap_err();
-        go_on.notify_one();
+        resume.notify_one();
         assert_eq!((second.await.unwrap(), begun.load(SeqCst)), (7, 1));
         assert_eq!(together.progress(&1), None);
-        go_on.notify_one();
+        resume.notify_one();
         assert_eq!((join(1).await, begun.load(SeqCst)), (7, 2));
     }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use sampan_cri::ImageInfo;
 use serde::{Deserialize, Serialize};
 
-use super::error::{Fault, LibraryError};
+use super::error::{ImportError, LibraryError};
 use super::import::{self, Descriptor};
 use super::index::{Index, Origin, Record};
 use super::index_file::IndexFile;
@@ -124,7 +124,7 @@ impl VolumeLibrary {
         if let Some(digest) = reference.digest()
             && !unpacked.digests.iter().any(|found| found.to_string() == digest)
         {
-            return Err(Fault::broken(format!("the image does not match digest {digest}")).of(file));
+            return Err(ImportError::broken(format!("the image does not match digest {digest}")).of(file));
         }
         let place = self.directory.join(unpacked.id.hex());
         if !place.exists() {
@@ -132,7 +132,7 @@ impl VolumeLibrary {
         }
         let (id, digests, size) = (unpacked.id, unpacked.digests, unpacked.size);
         let names = std::collections::BTreeSet::new();
-        self.note(reference, Record { id, names, digests, origin, size, content: Files {} })
+        self.add_to_index(reference, Record { id, names, digests, origin, size, content: Files {} })
     }
 
     /// Moves a directory to its final path, after all its files have been written to the disk.
@@ -144,7 +144,7 @@ impl VolumeLibrary {
 
     /// Adds an image to the index under a name, and also under its digest in the same repository, so that the image
     /// stays when the name refers to another one.
-    fn note(&self, reference: &Reference, record: Record<Files>) -> Result<ImageInfo, LibraryError> {
+    fn add_to_index(&self, reference: &Reference, record: Record<Files>) -> Result<ImageInfo, LibraryError> {
         let mut index = Index::clone(&*self.list.read()?);
         let by_digest = format!("{}@{}", reference.repository(), record.id).parse().ok();
         for name in by_digest.iter().chain([reference]) {
@@ -169,7 +169,7 @@ impl VolumeLibrary {
 }
 
 impl Destination for VolumeLibrary {
-    type Kept = ImageInfo;
+    type Stored = ImageInfo;
 
     fn known(&self, image: &Reference, digest: &Digest) -> Result<Option<ImageInfo>, LibraryError> {
         let find = |index: &Index<Files>| {
@@ -181,7 +181,7 @@ impl Destination for VolumeLibrary {
         }
         let _lock = self.list.lock(&self.tmp())?;
         // The image may have been removed before this process got the lock.
-        find(&*self.list.read()?).map(|record| self.note(image, record)).transpose()
+        find(&*self.list.read()?).map(|record| self.add_to_index(image, record)).transpose()
     }
 
     fn staging(&self) -> Result<tempfile::TempDir, LibraryError> {
@@ -192,7 +192,7 @@ impl Destination for VolumeLibrary {
         self.images.parts()
     }
 
-    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, Fault> {
+    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, ImportError> {
         import::missing_files(layout, image)
     }
 

@@ -1,4 +1,4 @@
-//! Request and response bodies: forwarded in pieces, never buffered as a whole.
+//! Request and response bodies: streamed in chunks, never buffered as a whole.
 
 use std::io;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ pub(super) enum BodyError {
     TooLarge,
 }
 
-/// When the last piece of a client's body was passed on, and whether that was its end.
+/// When the last chunk of a client's body was forwarded, and whether that was its end.
 #[derive(Clone)]
 pub(super) struct Progress(Arc<Mutex<(Instant, bool)>>);
 
@@ -39,7 +39,7 @@ impl Progress {
         *self.0.lock() = (Instant::now(), is_complete);
     }
 
-    /// Returns when no piece has been passed on for `send`, or the body has been complete for `read`.
+    /// Returns when no chunk has been forwarded for `send`, or the body has been complete for `read`.
     pub(super) async fn stalled(&self, send: Duration, read: Duration) {
         loop {
             let ((last, is_complete), now) = (*self.0.lock(), Instant::now());
@@ -103,7 +103,7 @@ impl Body for Upload {
 
 /// A response's body.
 pub(super) enum Download {
-    /// A text of the proxy itself.
+    /// A body that the proxy generated itself.
     Text(Option<Bytes>),
     /// A backend's response. After its end the connection is used again.
     Backend(Incoming, Option<Lease>),

@@ -19,7 +19,7 @@ use super::routes::Routes;
 /// The common name of the certificate for hosts without a secret.
 const NAME: &str = "sampan default certificate";
 
-/// See the module's description.
+/// Selects the certificate for a client's TLS connection by its host name.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
     pub(super) routes: RwLock<Arc<Routes>>,
@@ -31,7 +31,7 @@ impl Certificates {
     /// A secret was added, changed or deleted.
     ///
     /// # Errors
-    /// When it has no usable certificate: the text says why.
+    /// When the secret has no usable certificate; the message says why.
     pub(super) fn put(&self, name: &ObjectKey, secret: Option<&Secret>) -> Result<(), String> {
         // The old certificate is no longer used, even if the new one is invalid.
         self.keys.write().remove(name);

@@ -26,7 +26,7 @@ pub(super) enum Failure {
     /// The service has no endpoint.
     #[error("the service has no endpoints")]
     NoEndpoint,
-    /// None of them could be reached.
+    /// No endpoint could be reached.
     #[error("no endpoint can be reached")]
     Unreachable(#[source] io::Error),
     /// The response took too long.
@@ -41,7 +41,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// No endpoint is left to try; the last one, if there was one, failed like this.
+    /// The error when no endpoint is left to try; `failed` is the error of the last one, if there was one.
     fn of_last(failed: Option<io::Error>) -> Self {
         match failed {
             Some(error) if error.kind() == io::ErrorKind::TimedOut => Self::TimedOut,
@@ -75,7 +75,7 @@ impl From<hyper::Error> for Failure {
 }
 
 /// The properties of the connection that a request needs.
-pub(super) struct Way<'a> {
+pub(super) struct ConnectParams<'a> {
     pub(super) port: &'a ServicePort,
     pub(super) client: IpAddr,
     pub(super) settings: &'a Settings,
@@ -105,7 +105,7 @@ impl Dialler {
     /// Sends a request to an endpoint.
     pub(super) async fn send(
         &self,
-        way: &Way<'_>,
+        way: &ConnectParams<'_>,
         request: Request<Upload>,
     ) -> Result<Response<Download>, Failure> {
         let mut failed = None;
@@ -146,7 +146,7 @@ impl Dialler {
         Err(Failure::of_last(failed))
     }
 
-    fn waiting(&self, way: &Way<'_>, target: &Target) -> Option<Connection> {
+    fn waiting(&self, way: &ConnectParams<'_>, target: &Target) -> Option<Connection> {
         if way.is_upgrade {
             return None;
         }
@@ -162,7 +162,7 @@ impl Dialler {
     }
 
     /// Connects to an endpoint, with TLS if the backend speaks that.
-    async fn open(&self, way: &Way<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
+    async fn open(&self, way: &ConnectParams<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
         let connecting = async {
             let stream = self.proxy.connect(way.port, endpoint).await?;
             match way.speaks {
@@ -175,7 +175,12 @@ impl Dialler {
         tokio::time::timeout(way.settings.connect, connecting).await?
     }
 
-    async fn connect(&self, way: &Way<'_>, endpoint: &Endpoint, target: Target) -> io::Result<Connection> {
+    async fn connect(
+        &self,
+        way: &ConnectParams<'_>,
+        endpoint: &Endpoint,
+        target: Target,
+    ) -> io::Result<Connection> {
         let stream = self.open(way, endpoint).await?;
         match way.speaks {
             BackendProtocol::Http2 | BackendProtocol::Http2Tls => {

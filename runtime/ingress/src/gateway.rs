@@ -16,15 +16,15 @@ use super::settings::Settings;
 
 /// All rules, the most specific first.
 #[derive(Debug, Default)]
-pub(super) struct Gateways(Vec<Ready>);
+pub(super) struct Gateways(Vec<CompiledRule>);
 
 /// A rule with its expressions compiled.
 #[derive(Debug)]
-pub(super) struct Ready {
+pub(super) struct CompiledRule {
     rule: Rule,
     path: Matcher,
-    headers: Vec<Wanted>,
-    parameters: Vec<Wanted>,
+    headers: Vec<FieldMatch>,
+    parameters: Vec<FieldMatch>,
     /// The backends with their weights. Requests for a backend that is `None` fail.
     backends: Vec<(u32, Option<Route>)>,
     /// The route object that the rule comes from.
@@ -32,43 +32,43 @@ pub(super) struct Ready {
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct FieldMatch {
     name: String,
     value: Value,
 }
 
 #[derive(Debug)]
 enum Value {
-    Text(String),
+    Exact(String),
     Pattern(Regex),
 }
 
-impl Wanted {
+impl FieldMatch {
     fn new(wanted: &Match) -> Option<Self> {
         let value = if wanted.pattern {
             Value::Pattern(pattern(&wanted.value)?)
         } else {
-            Value::Text(wanted.value.clone())
+            Value::Exact(wanted.value.clone())
         };
         Some(Self { name: wanted.name.clone(), value })
     }
 
     fn is(&self, value: &str) -> bool {
         match &self.value {
-            Value::Text(text) => text == value,
+            Value::Exact(text) => text == value,
             Value::Pattern(pattern) => pattern.is_match(value),
         }
     }
 }
 
-/// Compiles an expression that must match the whole text.
+/// Compiles a regular expression that must match the whole string.
 fn pattern(text: &str) -> Option<Regex> {
     RegexBuilder::new(&format!("^(?:{text})$")).size_limit(PATTERN_SIZE).build().ok()
 }
 
 impl Gateways {
     pub(super) fn new(table: Table) -> Self {
-        Self(table.rules.into_iter().filter_map(Ready::new).collect())
+        Self(table.rules.into_iter().filter_map(CompiledRule::new).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -81,12 +81,12 @@ impl Gateways {
     }
 
     /// The rule that applies to a request; `host` is in lower case and has no port.
-    pub(super) fn find(&self, parts: &request::Parts, host: &str, tls: bool) -> Option<&Ready> {
+    pub(super) fn find(&self, parts: &request::Parts, host: &str, tls: bool) -> Option<&CompiledRule> {
         self.0.iter().find(|ready| ready.rule.tls == tls && ready.is_for(parts, host))
     }
 }
 
-impl Ready {
+impl CompiledRule {
     /// `None` if one of the rule's regular expressions is invalid: such a rule matches no request.
     fn new(rule: Rule) -> Option<Self> {
         let path = match &rule.path {
@@ -94,7 +94,7 @@ impl Ready {
             Path::Prefix(path) => Matcher::Prefix(path.trim_end_matches('/').to_owned()),
             Path::Pattern(text) => Matcher::Pattern(pattern(text)?),
         };
-        let all = |wanted: &[Match]| wanted.iter().map(Wanted::new).collect::<Option<Vec<_>>>();
+        let all = |wanted: &[Match]| wanted.iter().map(FieldMatch::new).collect::<Option<Vec<_>>>();
         let (headers, parameters) = (all(&rule.headers)?, all(&rule.parameters)?);
         let route = ObjectKey::new(rule.namespace.as_str(), rule.route.as_str());
         let (matcher, rewrite) = rewriting(&rule, &path);
@@ -119,12 +119,12 @@ impl Ready {
     }
 
     fn is_for(&self, parts: &request::Parts, host: &str) -> bool {
-        let has_header = |wanted: &Wanted| {
+        let has_header = |wanted: &FieldMatch| {
             let held = parts.headers.get(wanted.name.as_str());
             held.and_then(|held| held.to_str().ok()).is_some_and(|held| wanted.is(held))
         };
         let query = parts.uri.query().unwrap_or_default();
-        let has_parameter = |wanted: &Wanted| {
+        let has_parameter = |wanted: &FieldMatch| {
             let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
             // If a parameter is there several times, only the first one is compared.
             pairs.find(|(name, _)| *name == wanted.name).is_some_and(|(_, value)| wanted.is(value))
@@ -187,7 +187,7 @@ impl Ready {
     }
 
     /// Changes the headers of the response to the client.
-    pub(super) fn change_answer(&self, headers: &mut HeaderMap) {
+    pub(super) fn change_response(&self, headers: &mut HeaderMap) {
         change(headers, &self.rule.changes.answer);
     }
 }
@@ -227,13 +227,13 @@ mod tests {
 
     use super::*;
 
-    fn ready(rule: serde_json::Value) -> Ready {
+    fn ready(rule: serde_json::Value) -> CompiledRule {
         let mut whole =
             json!({"namespace": "ns", "route": "r", "tls": false, "host": "", "path": {"Prefix": "/"}});
         for (name, value) in rule.as_object().unwrap() {
             whole[name] = value.clone();
         }
-        Ready::new(serde_json::from_value(whole).unwrap()).unwrap()
+        CompiledRule::new(serde_json::from_value(whole).unwrap()).unwrap()
     }
 
     fn parts(method: &str, uri: &str, headers: &[(&str, &str)]) -> request::Parts {

@@ -97,7 +97,7 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| is_grpc_type(value.as_bytes()))
 }
 
-/// The same by the value of `Content-Type`.
+/// Whether a `Content-Type` value is that of a gRPC call.
 pub(super) fn is_grpc_type(value: &[u8]) -> bool {
     value.strip_prefix(b"application/grpc").is_some_and(|rest| !rest.starts_with(b"-web"))
 }
@@ -131,7 +131,7 @@ pub(super) fn clean(headers: &mut HeaderMap) {
 }
 
 /// Converts a client's request to one for a backend. `host` is the host for the backend, `path` the path
-/// if it is rewritten. `None` if they are no valid header values.
+/// if it is rewritten. Returns `None` if they are not valid header values.
 pub(super) fn forward(
     parts: &mut request::Parts,
     client: &Client,
@@ -144,7 +144,7 @@ pub(super) fn forward(
     let asked = self::host(parts).unwrap_or_default().to_owned();
     let headers = &mut parts.headers;
     clean(headers);
-    // Those that the client sent are replaced.
+    // Forwarding headers that the client sent are replaced.
     headers.reserve(X_FORWARDED.len());
     for (name, value) in client.forwarded(asked.as_bytes()) {
         headers.insert(name, HeaderValue::from_bytes(value).ok()?);

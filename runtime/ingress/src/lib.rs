@@ -1,6 +1,6 @@
 //! Ingresses: requests from outside reach services by their hosts and paths.
 //!
-//! A pure table ([`Routes`]) says which rule a request is for; it is made anew when an ingress or a class changes.
+//! A pure table ([`Routes`]) says which rule a request is for; it is rebuilt when an ingress or a class changes.
 //! Below it lies a thin proxy: sockets on the machine's own addresses ([`listen`]), clients' connections
 //! ([`serve`]), one request at a time ([`respond`]), and connections to endpoints, which are kept for a while
 //! ([`dial`], [`pool`]). Endpoints come from the table of services that the service proxy has. Without an ingress
@@ -59,7 +59,7 @@ use secrets::Secrets;
 use serve::Kind;
 
 /// The pause before a port that could not be opened is tried again.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Receives messages for users about an ingress or, without one, about the node: a reason in one word, and a sentence.
 pub type Report = dyn Fn(Option<&ObjectKey>, &str, String) + Send + Sync;
@@ -67,9 +67,9 @@ pub type Report = dyn Fn(Option<&ObjectKey>, &str, String) + Send + Sync;
 /// The ports for clients; 0 disables one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
-    /// For HTTP.
+    /// The port for HTTP.
     pub http: u16,
-    /// For HTTPS.
+    /// The port for HTTPS.
     pub https: u16,
 }
 
@@ -124,7 +124,7 @@ impl Inner {
     }
 }
 
-/// See the module's description.
+/// The reverse proxy that serves ingresses and gateways on a node.
 pub struct IngressProxy {
     inner: Arc<Inner>,
     addresses: watch::Receiver<BTreeSet<IpAddr>>,
@@ -136,7 +136,7 @@ pub struct IngressProxy {
     client: kube::Client,
     secrets: Secrets,
     /// The messages that were reported already.
-    told: Vec<(ObjectKey, String)>,
+    reported: Vec<(ObjectKey, String)>,
 }
 
 impl IngressProxy {
@@ -174,7 +174,7 @@ impl IngressProxy {
             table: Arc::default(),
             client: config.client.clone(),
             secrets: Secrets::new(config.client, certificates, config.report),
-            told: Vec::new(),
+            reported: Vec::new(),
         })
     }
 
@@ -186,9 +186,9 @@ impl IngressProxy {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => break,
-                () = self.changed.notified() => serves = self.learn(),
+                () = self.changed.notified() => serves = self.rebuild_routes(),
                 Ok(()) = self.addresses.changed() => {}
-                () = tokio::time::sleep(TRY_AGAIN), if listeners.are_troubled() => {}
+                () = tokio::time::sleep(RETRY_DELAY), if listeners.any_failed() => {}
             }
             if serves {
                 let addresses = self.addresses.borrow_and_update().clone();
@@ -225,16 +225,16 @@ impl IngressProxy {
     }
 
     /// Rebuilds the table of routes; returns whether there is anything to serve.
-    fn learn(&mut self) -> bool {
+    fn rebuild_routes(&mut self) -> bool {
         let classes: Vec<Class> = self.classes.list().iter().map(|class| view(class)).collect();
         let routes = Routes::new(&self.ingresses.list(), &classes);
         let routes = Arc::new(routes.with_gateways(self.table.lock().clone()));
         let secrets = routes.secrets().cloned().collect();
         let serves = !routes.is_empty();
-        for (ingress, text) in routes.complaints.iter().filter(|complaint| !self.told.contains(complaint)) {
+        for (ingress, text) in routes.errors.iter().filter(|complaint| !self.reported.contains(complaint)) {
             (self.inner.report)(Some(ingress), "NotUnderstood", text.clone());
         }
-        self.told.clone_from(&routes.complaints);
+        self.reported.clone_from(&routes.errors);
         *self.inner.certificates.routes.write() = routes;
         self.secrets.follow(&secrets);
         serves

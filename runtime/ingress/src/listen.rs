@@ -33,7 +33,7 @@ pub(super) struct Listeners(HashMap<(SocketAddr, Kind), State>);
 
 impl Listeners {
     /// Whether some port could not be opened.
-    pub(super) fn are_troubled(&self) -> bool {
+    pub(super) fn any_failed(&self) -> bool {
         self.0.values().any(|state| matches!(state, State::Refused))
     }
 
@@ -110,8 +110,8 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
     }
 }
 
-/// Waits for a place for a client, while further ones are in the kernel's backlog. It takes at most until a connection
-/// has been idle for a moment, because those with a request in progress count against their service instead.
+/// Waits until a client can be admitted; further clients wait in the kernel's backlog. This takes at most until some
+/// connection has been idle briefly, because those with a request in progress count against their service instead.
 async fn admit(by: &Inner) -> Connection {
     loop {
         if let Some(admitted) = by.clients.admit(Instant::now()) {

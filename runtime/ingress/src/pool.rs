@@ -47,22 +47,22 @@ struct Idle {
 }
 
 #[derive(Default)]
-struct Held {
+struct PoolState {
     singles: HashMap<Target, Vec<(Single, Idle)>>,
     shared: HashMap<Target, (Shared, Instant)>,
     /// Whether a task that closes idle connections is running.
     swept: bool,
 }
 
-impl Held {
+impl PoolState {
     fn is_empty(&self) -> bool {
         self.singles.is_empty() && self.shared.is_empty()
     }
 }
 
-/// See the module's description. Cheap to clone.
+/// The pool of idle connections to backends. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Pool(Arc<Mutex<Held>>, Share);
+pub(super) struct Pool(Arc<Mutex<PoolState>>, Share);
 
 /// A connection in use; when dropped, it returns to the pool.
 pub(super) struct Lease {

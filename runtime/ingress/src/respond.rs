@@ -16,8 +16,8 @@ use sampan_util::error::chain;
 
 use super::Inner;
 use super::body::{Download, Progress, Upload};
-use super::dial::{Failure, Way};
-use super::gateway::Ready;
+use super::dial::{ConnectParams, Failure};
+use super::gateway::CompiledRule;
 use super::headers::{self, Client};
 use super::routes::{Backend, Route, Routes};
 use super::settings::{BackendProtocol, Redirect, Settings};
@@ -44,7 +44,7 @@ impl Inner {
             route.settings.logged.then(|| (Instant::now(), format!("{} {}", parts.method, parts.uri)));
         let response = match self.own_response(&parts.uri, &host, &routes, route, client) {
             Some(own) => own,
-            None => self.ask(route, parts, body, (&written, client)).await,
+            None => self.forward_request(route, parts, body, (&written, client)).await,
         };
         if let Some((begun, asked)) = logged {
             let (ingress, status, client) = (&route.ingress, response.status().as_u16(), client.address);
@@ -58,7 +58,7 @@ impl Inner {
     /// Responds to a request as a rule of the Gateway API says.
     async fn by_gateway(
         &self,
-        rule: &Ready,
+        rule: &CompiledRule,
         mut parts: request::Parts,
         body: Incoming,
         (written, client): (&str, &Client),
@@ -67,11 +67,11 @@ impl Inner {
             redirect(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), &to)
         } else if let Some(route) = rule.backend(getrandom::u32().unwrap_or_default()) {
             rule.change_request(&mut parts.headers);
-            self.ask(route, parts, body, (written, client)).await
+            self.forward_request(route, parts, body, (written, client)).await
         } else {
             status(StatusCode::INTERNAL_SERVER_ERROR)
         };
-        rule.change_answer(response.headers_mut());
+        rule.change_response(response.headers_mut());
         response
     }
 
@@ -106,7 +106,7 @@ impl Inner {
         settings.root.as_ref().filter(|_| uri.path() == "/").map(|root| redirect(StatusCode::FOUND, root))
     }
 
-    async fn ask(
+    async fn forward_request(
         &self,
         route: &Route,
         mut parts: request::Parts,
@@ -128,7 +128,7 @@ impl Inner {
             return status(StatusCode::PAYLOAD_TOO_LARGE);
         }
         let is_upgrade = headers::wants_upgrade(&parts);
-        let way = Way {
+        let way = ConnectParams {
             port: &port,
             client: client.address,
             settings,

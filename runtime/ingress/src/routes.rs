@@ -23,7 +23,7 @@ pub(super) const PATTERN_SIZE: usize = 1 << 20;
 pub enum Backend {
     /// A port of a service.
     Service(ObjectKey, PortRef),
-    /// An object that is no service; this cluster does not support those.
+    /// A backend that is not a service; such backends are not supported.
     Object,
 }
 
@@ -99,7 +99,7 @@ struct Host {
     default: Option<Route>,
 }
 
-/// See the module's description.
+/// The routing table: the rules and certificates of all ingresses and gateways, by host.
 #[derive(Debug, Default)]
 pub struct Routes {
     /// By host name; a wildcard begins with `*.`; the empty name means any host.
@@ -114,7 +114,7 @@ pub struct Routes {
     /// The rules of the Gateway API; they take precedence over those of ingresses.
     pub(super) gateways: Gateways,
     /// Errors to report to users: the ingress, and a message.
-    pub complaints: Vec<(ObjectKey, String)>,
+    pub errors: Vec<(ObjectKey, String)>,
 }
 
 /// The class that an ingress names.
@@ -177,7 +177,7 @@ impl Routes {
         let key = ObjectKey::of(ingress);
         let (settings, wrong) =
             Settings::read(ingress.metadata.annotations.as_ref().unwrap_or(&Default::default()));
-        self.complaints.extend(wrong.into_iter().map(|text| (key.clone(), text)));
+        self.errors.extend(wrong.into_iter().map(|text| (key.clone(), text)));
         let settings = Arc::new(settings);
         let route = |matcher, backend| Route {
             matcher,
@@ -197,7 +197,7 @@ impl Routes {
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 match matcher(path, &settings) {
                     Ok(matcher) => host.routes.push(route(matcher, backend(&key.namespace, &path.backend))),
-                    Err(text) => self.complaints.push((key.clone(), text)),
+                    Err(text) => self.errors.push((key.clone(), text)),
                 }
             }
             if host.default.is_none() {
@@ -406,7 +406,7 @@ mod tests {
         let routes = Routes::new(&[ingress("i", annotations, rules(&[("a.b", paths)]))], &[]);
         assert_eq!(found(&routes, "a.b", "/b"), "b");
         assert_eq!(
-            routes.complaints,
+            routes.errors,
             [(ObjectKey::new("ns", "i"), "invalid regular expression \"/a(\"".to_owned())]
         );
     }

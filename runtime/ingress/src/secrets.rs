@@ -11,7 +11,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::Report;
 use super::certificates::Certificates;
 
-/// See the module's description.
+/// The watches on the TLS secrets that ingresses name.
 pub(super) struct Secrets {
     client: kube::Client,
     certificates: Arc<Certificates>,

@@ -33,7 +33,7 @@ pub(super) enum Kind {
 
 impl Inner {
     /// Serves a connection to its end, or until the ingress stops: then requests in progress are completed.
-    /// An idle connection also ends when a new client needs its place.
+    /// An idle connection also ends when it is evicted to admit a new client.
     pub(super) async fn serve(
         self: Arc<Self>,
         connection: TcpStream,
@@ -43,11 +43,11 @@ impl Inner {
     ) {
         let admitted = Arc::new(admitted);
         let (serving, evicted) =
-            (pin!(self.greet(connection, client, kind, admitted.clone())), pin!(admitted.evicted()));
+            (pin!(self.handshake(connection, client, kind, admitted.clone())), pin!(admitted.evicted()));
         select(serving, evicted).await;
     }
 
-    async fn greet(
+    async fn handshake(
         self: Arc<Self>,
         mut connection: TcpStream,
         client: SocketAddr,
@@ -67,9 +67,9 @@ impl Inner {
         }
         let client = Client::new(address, port, kind == Kind::Tls, admitted);
         match kind {
-            Kind::Plain => self.speak(Box::new(connection), client).await,
+            Kind::Plain => self.serve_http(Box::new(connection), client).await,
             Kind::Tls => match tokio::time::timeout(HANDSHAKE, self.tls.accept(connection)).await {
-                Ok(Ok(connection)) => self.speak(Box::new(connection), client).await,
+                Ok(Ok(connection)) => self.serve_http(Box::new(connection), client).await,
                 Ok(Err(error)) => {
                     tracing::debug!(client = %client.address, %error, "a TLS handshake with a client failed")
                 }
@@ -80,7 +80,7 @@ impl Inner {
         }
     }
 
-    async fn speak(self: &Arc<Self>, connection: BoxedStream, client: Client) {
+    async fn serve_http(self: &Arc<Self>, connection: BoxedStream, client: Client) {
         let address = client.address;
         let shared = Arc::new((Arc::clone(self), client));
         let service: Service = Box::new(move |request| {

@@ -35,7 +35,7 @@ pub struct Redirect {
     pub status: u16,
 }
 
-/// See the module's description.
+/// The settings that an ingress's annotations specify.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The path for backends; `$1` is the first group of the rule's path.
@@ -44,7 +44,7 @@ pub struct Settings {
     pub patterns: bool,
     /// Whether HTTP requests are redirected to HTTPS if the host has a certificate.
     pub to_tls: bool,
-    /// The same for hosts without a certificate here.
+    /// Whether HTTP requests are redirected to HTTPS even if the host has no certificate here.
     pub always_to_tls: bool,
     /// The largest request body in bytes.
     pub largest_body: Option<u64>,
@@ -52,7 +52,7 @@ pub struct Settings {
     pub connect: Duration,
     /// The time limit until a response begins.
     pub read: Duration,
-    /// The time limit between two pieces of a request's body; `None`: the same as `read`.
+    /// The time limit between two chunks of a request's body; `None`: the same as `read`.
     pub send: Option<Duration>,
     /// The backends' protocol.
     pub speaks: BackendProtocol,
@@ -161,7 +161,7 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// `60`, `60s`. Capped at 136 years, so that adding it to the clock cannot overflow.
+/// Parses a duration such as `60` or `60s`. It is capped at 136 years, so that adding it to the clock cannot overflow.
 fn seconds(text: &str) -> Option<Duration> {
     text.strip_suffix('s')
         .unwrap_or(text)
@@ -170,7 +170,7 @@ fn seconds(text: &str) -> Option<Duration> {
         .map(|count: u64| Duration::from_secs(count.min(u32::MAX.into())))
 }
 
-/// `8m`, `512k`, `0`.
+/// Parses a size such as `8m`, `512k` or `0`.
 fn size(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let (digits, unit) = match text.strip_suffix(['k', 'm', 'g']) {

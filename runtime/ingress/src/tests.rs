@@ -443,10 +443,10 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
     let own = BTreeSet::from([taken.1.ip()]);
     let mut listeners = Listeners::default();
     listeners.keep(&inner, &own);
-    assert!(listeners.are_troubled());
+    assert!(listeners.any_failed());
     drop(taken.0);
     listeners.keep(&inner, &own);
-    assert!(!listeners.are_troubled());
+    assert!(!listeners.any_failed());
     assert_eq!(*told.lock(), ["IngressPortUnavailable"]);
     assert_eq!(ask(taken.1, "a.b", "/", "").await.0.as_u16(), 404);
     listeners.clear();

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use sampan_network::Overlay;
 use sampan_network::overlay::{MTU, Machine, PacketLinks};
 use sampan_transport::{Connection, Role, Stream, Target};
-use sampan_tunnel::streams::{self, Ask, Fault, Kind};
+use sampan_tunnel::streams::{self, Kind, StreamError, StreamRequest};
 use tokio::sync::{mpsc, watch};
 
 use crate::pods::deliver;
@@ -89,26 +89,26 @@ impl Packets {
 
     /// Opens a stream to a node by way of the servers. If the node is itself a server's, the stream ends at that
     /// server.
-    async fn over_servers(&self, node: &str) -> Result<Stream, Fault> {
+    async fn over_servers(&self, node: &str) -> Result<Stream, StreamError> {
         Ok(self.0.node.open(&self.ask(node)).await?)
     }
 
     /// Opens a stream over a new connection to the node's machine.
-    async fn directly(&self, node: &str) -> Result<Stream, Fault> {
+    async fn directly(&self, node: &str) -> Result<Stream, StreamError> {
         streams::ask(&self.connect(node).await?, &self.ask(node)).await
     }
 
     /// Opens a connection for pods to the node's machine. One to a server stays open after it was dropped.
-    pub(crate) async fn connect(&self, node: &str) -> Result<Connection, Fault> {
+    pub(crate) async fn connect(&self, node: &str) -> Result<Connection, StreamError> {
         let (endpoint, target) = self.0.node.endpoint().zip(self.target(node)).ok_or_else(|| {
-            Fault::new(Kind::Unreachable, "the node advertises no address for direct connections")
+            StreamError::new(Kind::Unreachable, "the node advertises no address for direct connections")
         })?;
         let connected = endpoint.connect(&target).await;
-        let connection = connected.map_err(|error| Fault::new(Kind::Unreachable, error.to_string()))?;
+        let connection = connected.map_err(|error| StreamError::new(Kind::Unreachable, error.to_string()))?;
         connection.carry_many();
         if target.role == Role::Server && endpoint.identity().own().role == Role::Node {
             // Without this request, the server would take the connection for this node's main connection.
-            streams::ask(&connection, &Ask::Line).await?;
+            streams::ask(&connection, &StreamRequest::Line).await?;
         }
         if target.role == Role::Server {
             sampan_util::spawn(deliver::serve_line(connection.clone(), self.0.node.clone()));
@@ -116,8 +116,8 @@ impl Packets {
         Ok(connection)
     }
 
-    fn ask(&self, node: &str) -> Ask {
-        Ask::Packets { node: node.to_owned(), from: self.0.node.node().to_owned() }
+    fn ask(&self, node: &str) -> StreamRequest {
+        StreamRequest::Packets { node: node.to_owned(), from: self.0.node.node().to_owned() }
     }
 
     fn target(&self, node: &str) -> Option<Target> {

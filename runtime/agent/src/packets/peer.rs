@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use sampan_transport::Stream;
-use sampan_tunnel::streams::Fault;
+use sampan_tunnel::streams::StreamError;
 use sampan_util::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -57,7 +57,7 @@ pub(super) struct Peer {
     node: String,
     ways: Vec<Way>,
     held: Vec<Bytes>,
-    making: FuturesUnordered<BoxFuture<'static, (By, Result<Stream, Fault>)>>,
+    making: FuturesUnordered<BoxFuture<'static, (By, Result<Stream, StreamError>)>>,
     attempts: [Attempts; 2],
     /// When the last packet was sent.
     sent: Instant,
@@ -222,7 +222,7 @@ impl Peer {
         }
     }
 
-    fn made(&mut self, by: By, made: Result<Stream, Fault>) {
+    fn made(&mut self, by: By, made: Result<Stream, StreamError>) {
         let attempts = self.attempts.iter_mut().find(|attempts| attempts.by == by);
         if let Some(attempts) = attempts {
             attempts.under_way = false;

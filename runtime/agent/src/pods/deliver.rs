@@ -9,7 +9,7 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::lines::Lines;
-use super::{Ask, Fault, Kind, datagrams};
+use super::{Kind, StreamError, StreamRequest, datagrams};
 use crate::router::NodeRouter;
 use sampan_apiserver::http1;
 
@@ -17,57 +17,60 @@ use sampan_apiserver::http1;
 const DIAL: Duration = Duration::from_secs(5);
 
 /// Connects a stream to one of this node's pods, after a response that says so.
-pub(crate) async fn serve(mut stream: Stream, ask: &Ask, node: &NodeRouter) {
+pub(crate) async fn serve(mut stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
     let peer = stream.connection().map(|connection| connection.peer().clone());
-    let may = |ask: &Ask, peer: &PeerIdentity| match ask {
-        Ask::Kubelet { .. } => peer.role == Role::Server,
+    let may = |ask: &StreamRequest, peer: &PeerIdentity| match ask {
+        StreamRequest::Kubelet { .. } => peer.role == Role::Server,
         ask => ask.may_come_from(peer),
     };
     if peer.is_some_and(|peer| !may(ask, &peer)) {
-        return super::finish(stream, Err(Fault::new(Kind::Forbidden, "a node may not send this request")))
-            .await;
+        return super::finish(
+            stream,
+            Err(StreamError::new(Kind::Forbidden, "a node may not send this request")),
+        )
+        .await;
     }
     match ask {
-        Ask::Packets { node: name, from } => match node.packets().filter(|_| name == node.node()) {
+        StreamRequest::Packets { node: name, from } => match node.packets().filter(|_| name == node.node()) {
             Some(packets) => {
-                if super::go_on(&mut stream).await {
+                if super::confirm(&mut stream).await {
                     packets.take(from, stream);
                 }
             }
             None => {
                 super::finish(
                     stream,
-                    Err(Fault::new(Kind::Unsupported, "this node does not forward packets")),
+                    Err(StreamError::new(Kind::Unsupported, "this node does not forward packets")),
                 )
                 .await
             }
         },
-        Ask::Tcp { .. } | Ask::TcpFrom { .. } => match tcp(node, ask).await {
+        StreamRequest::Tcp { .. } | StreamRequest::TcpFrom { .. } => match tcp(node, ask).await {
             Ok(pod) => {
-                if super::go_on(&mut stream).await {
+                if super::confirm(&mut stream).await {
                     carry(stream, pod).await;
                 }
             }
             Err(fault) => super::finish(stream, Err(fault)).await,
         },
-        Ask::Udp { node: name, to } => match udp(node, name, *to).await {
+        StreamRequest::Udp { node: name, to } => match udp(node, name, *to).await {
             Ok(pod) => {
-                if super::go_on(&mut stream).await {
+                if super::confirm(&mut stream).await {
                     datagrams::serve(stream, pod).await;
                 }
             }
             Err(fault) => super::finish(stream, Err(fault)).await,
         },
-        Ask::Kubelet { .. } => {
-            if super::go_on(&mut stream).await {
+        StreamRequest::Kubelet { .. } => {
+            if super::confirm(&mut stream).await {
                 http1::serve(stream, node.service()).await;
             }
         }
-        Ask::Known => super::finish(stream, Ok(())).await,
-        Ask::Line | Ask::MakeLine | Ask::Server => {
+        StreamRequest::Known => super::finish(stream, Ok(())).await,
+        StreamRequest::Line | StreamRequest::MakeLine | StreamRequest::Server => {
             super::finish(
                 stream,
-                Err(Fault::new(Kind::Unsupported, "this request is not supported by a node")),
+                Err(StreamError::new(Kind::Unsupported, "this request is not supported by a node")),
             )
             .await;
         }
@@ -83,24 +86,24 @@ async fn carry(stream: Stream, mut pod: TcpStream) {
     }
 }
 
-fn check(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<(), Fault> {
+fn check(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<(), StreamError> {
     if name != node.node() {
-        return Err(Fault::new(Kind::NotHere, format!("this is node {:?}, not {name:?}", node.node())));
+        return Err(StreamError::new(Kind::NotHere, format!("this is node {:?}, not {name:?}", node.node())));
     }
     if !node.has_pod_at(to) {
-        return Err(Fault::new(Kind::Forbidden, format!("{to} is not a pod address of node {name:?}")));
+        return Err(StreamError::new(Kind::Forbidden, format!("{to} is not a pod address of node {name:?}")));
     }
     Ok(())
 }
 
-async fn tcp(node: &NodeRouter, ask: &Ask) -> Result<TcpStream, Fault> {
+async fn tcp(node: &NodeRouter, ask: &StreamRequest) -> Result<TcpStream, StreamError> {
     let (name, to, client) = match ask {
-        Ask::Tcp { node, to } => (node, *to, None),
-        Ask::TcpFrom { node, to, from, client } => (node, *to, Some((from, *client))),
-        _ => return Err(Fault::new(Kind::Unsupported, "the request is not for a TCP connection")),
+        StreamRequest::Tcp { node, to } => (node, *to, None),
+        StreamRequest::TcpFrom { node, to, from, client } => (node, *to, Some((from, *client))),
+        _ => return Err(StreamError::new(Kind::Unsupported, "the request is not for a TCP connection")),
     };
     check(node, name, to)?;
-    let late = || Fault::new(Kind::TimedOut, format!("the pod at {to} does not respond"));
+    let late = || StreamError::new(Kind::TimedOut, format!("the pod at {to} does not respond"));
     let pod = timeout(DIAL, dial(node, to, client)).await.map_err(|_| late())??;
     pod.set_nodelay(true)?;
     Ok(pod)
@@ -112,18 +115,18 @@ async fn dial(
     node: &NodeRouter,
     to: SocketAddr,
     client: Option<(&String, IpAddr)>,
-) -> Result<TcpStream, Fault> {
+) -> Result<TcpStream, StreamError> {
     let Some((from, client)) = client else { return Ok(TcpStream::connect(to).await?) };
     let source = node.packets().and_then(|packets| packets.overlay().stand_in(from, client));
     let source = source.ok_or_else(|| {
-        Fault::new(Kind::Forbidden, format!("{client} is not a pod address of node {from:?}"))
+        StreamError::new(Kind::Forbidden, format!("{client} is not a pod address of node {from:?}"))
     })?;
     let socket = TcpSocket::new_v4()?;
     socket.bind(SocketAddr::new(source.into(), 0))?;
     Ok(socket.connect(to).await?)
 }
 
-async fn udp(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<UdpSocket, Fault> {
+async fn udp(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<UdpSocket, StreamError> {
     check(node, name, to)?;
     let any: SocketAddr = if to.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(any).await?;
@@ -154,9 +157,9 @@ pub(crate) fn take(
         Purpose::Pod => {
             let beside = beside.map(|(lines, main)| (lines.clone(), main.clone()));
             sampan_util::spawn(async move {
-                match (super::asked(&mut stream).await, beside) {
+                match (super::read_request(&mut stream).await, beside) {
                     (None, _) => {}
-                    (Some(Ask::MakeLine), Some((lines, main))) => {
+                    (Some(StreamRequest::MakeLine), Some((lines, main))) => {
                         let made = lines.beside(&main).await.map(drop);
                         super::finish(stream, made).await;
                     }

@@ -12,7 +12,7 @@ use sampan_transport::{Connection, Role, Stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Ask, Fault, Kind};
+use super::{Kind, StreamError, StreamRequest};
 use crate::packets::Packets;
 
 /// How long a stream waits for the machine before the servers are asked too.
@@ -44,9 +44,9 @@ impl Direct {
         &self,
         packets: &Packets,
         node: &str,
-        ask: &Ask,
-        relayed: impl Future<Output = Result<Stream, Fault>>,
-    ) -> Result<Stream, Fault> {
+        ask: &StreamRequest,
+        relayed: impl Future<Output = Result<Stream, StreamError>>,
+    ) -> Result<Stream, StreamError> {
         let mut state = self.state(packets, node);
         let mut direct = pin!(async {
             let connection = match &*state.wait_for(|state| !matches!(state, State::Connecting)).await.ok()? {
@@ -54,7 +54,7 @@ impl Direct {
                 State::Connecting | State::Failed => return None,
             };
             let opened = super::ask(&connection, ask).await;
-            Some(opened).filter(|opened| !matches!(opened, Err(Fault { kind: Kind::NotHere, .. })))
+            Some(opened).filter(|opened| !matches!(opened, Err(StreamError { kind: Kind::NotHere, .. })))
         });
         match timeout(HEAD_START, &mut direct).await {
             Ok(Some(opened)) => opened,

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use sampan_transport::{Connection, Endpoint, KeyId, Role, Stream, Target};
 use tokio::sync::{Mutex, watch};
 
-use super::{Ask, Fault, Kind, PodRoute, deliver};
+use super::{Kind, PodRoute, StreamError, StreamRequest, deliver};
 use crate::link::LinkState;
 use crate::router::NodeRouter;
 
@@ -50,7 +50,7 @@ impl Lines {
     }
 
     /// The connection for pods to the server of `main`.
-    pub(crate) async fn beside(&self, main: &Connection) -> Result<Connection, Fault> {
+    pub(crate) async fn beside(&self, main: &Connection) -> Result<Connection, StreamError> {
         let key = main.peer().key;
         let mut made = self.0.made.lock().await;
         made.retain(|_, connection| connection.close_reason().is_none());
@@ -58,15 +58,15 @@ impl Lines {
             return Ok(line.clone());
         }
         // A server of an older release would treat the new connection as the node's main one.
-        super::ask(main, &Ask::Known).await?;
+        super::ask(main, &StreamRequest::Known).await?;
         let line = self.0.endpoint.connect(&self.target(main)).await.map_err(|error| {
-            Fault::new(
+            StreamError::new(
                 Kind::Unreachable,
                 format!("failed to open a connection for pod traffic to {}: {error}", main.peer()),
             )
         })?;
         line.carry_many();
-        super::ask(&line, &Ask::Line).await?;
+        super::ask(&line, &StreamRequest::Line).await?;
         sampan_util::spawn(deliver::serve_line(line.clone(), self.0.node.clone()));
         made.insert(key, line.clone());
         Ok(line)
@@ -89,9 +89,9 @@ impl PodRoute for Shared {
         self.current.borrow().as_ref().is_some_and(|main| main.peer().name == node)
     }
 
-    async fn open(self: Arc<Self>, ask: &Ask) -> Result<Stream, Fault> {
+    async fn open(self: Arc<Self>, ask: &StreamRequest) -> Result<Stream, StreamError> {
         let main = self.current.borrow().clone();
-        let main = main.ok_or_else(|| Fault::new(Kind::Unreachable, "no server can be reached"))?;
+        let main = main.ok_or_else(|| StreamError::new(Kind::Unreachable, "no server can be reached"))?;
         let line = Lines(self).beside(&main).await?;
         super::ask(&line, ask).await
     }

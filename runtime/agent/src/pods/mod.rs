@@ -11,4 +11,6 @@ pub(crate) mod deliver;
 pub(crate) mod direct;
 pub(crate) mod lines;
 
-pub(crate) use sampan_tunnel::streams::{Ask, Fault, Kind, PodRoute, ask, asked, carry, finish, go_on};
+pub(crate) use sampan_tunnel::streams::{
+    Kind, PodRoute, StreamError, StreamRequest, ask, carry, confirm, finish, read_request,
+};

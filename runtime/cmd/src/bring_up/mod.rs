@@ -19,7 +19,7 @@ use crate::error::{CommandError, Doing};
 use crate::output::print;
 use crate::sources::{Content, Module, Sources, report};
 pub(crate) use reach::NodeAddresses;
-use sampan_manifests::{Applied, Applier, Manifest, Notes, Refusal, Target, superfluous, union};
+use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, superfluous, union};
 
 /// The field manager's name.
 const MANAGER: &str = "sampan-dev";
@@ -120,7 +120,7 @@ async fn apply(
     let checkable = |manifest: &&Manifest| !manifests.iter().any(|other| other.defines(manifest));
     for manifest in manifests.iter().filter(checkable) {
         if let Err(refusal) = applier.check(&manifest.object).await {
-            mistakes.push(manifest.mistake(refusal.to_string()));
+            mistakes.push(manifest.error(refusal.to_string()));
         }
     }
     if !mistakes.is_empty() {
@@ -135,14 +135,14 @@ async fn apply(
                 let mut text = format!("{target} {outcome}\n");
                 for warning in warnings {
                     // Writing to a String cannot fail.
-                    let _ = writeln!(text, "  {}: {warning}", manifest.place);
+                    let _ = writeln!(text, "  {}: {warning}", manifest.location);
                 }
                 print(&text);
-                let source = sources.name_of(&manifest.place.file).unwrap_or_default();
+                let source = sources.name_of(&manifest.location.file).unwrap_or_default();
                 wanted.entry(source).or_default().insert(target.clone());
                 applied.push(target);
             }
-            Err(refusal) => mistakes.push(manifest.mistake(refusal.to_string())),
+            Err(refusal) => mistakes.push(manifest.error(refusal.to_string())),
         }
     }
     if !mistakes.is_empty() {
@@ -172,8 +172,8 @@ async fn import(modules: Vec<Module>, images: PathBuf) -> Result<(), CommandErro
 
 /// Deletes objects that were in these sources when they were last applied, also by an earlier process, and are not
 /// any more. Objects from other sources stay.
-async fn delete_others(applier: &Applier, wanted: Applied) -> Result<(), Refusal> {
-    let notes = Notes::new(NOTES.to_owned());
+async fn delete_others(applier: &Applier, wanted: Applied) -> Result<(), ApplyError> {
+    let notes = Inventory::new(NOTES.to_owned());
     let (before, others) = notes.read(applier).await?;
     let mut now = before.clone();
     now.extend(wanted);

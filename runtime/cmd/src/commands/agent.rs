@@ -40,7 +40,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
     data_dir::prepare(&settings.node.data_dir)?;
-    let manifests = settings.node.data_dir.join(sampan_manifests::FOLDER);
+    let manifests = settings.node.data_dir.join(sampan_manifests::DIRECTORY);
     if manifests.exists() {
         tracing::warn!(path = %manifests.display(), "manifests are ignored: only servers apply them");
     }

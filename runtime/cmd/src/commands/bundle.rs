@@ -160,7 +160,7 @@ fn apply(file: &Path, key: &Path, data_dir: Option<PathBuf>) -> Result<String, C
         text.push_str("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
         return Ok(text);
     }
-    let folder = data_dir.join(sampan_manifests::FOLDER);
+    let folder = data_dir.join(sampan_manifests::DIRECTORY);
     let list = std::fs::read(staging.path().join(bundle::MANIFESTS)).doing(cannot)?;
     sampan_util::file::make_private_dir(&folder)
         .and_then(|()| {

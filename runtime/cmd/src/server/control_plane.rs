@@ -29,7 +29,7 @@ use crate::error::{CommandError, Doing};
 use crate::leading::while_leading;
 use crate::machine;
 use crate::settings::Settings;
-use sampan_manifests::Folder;
+use sampan_manifests::DirectorySync;
 
 /// How often a server checks whether its address has changed.
 const LOOK: Duration = Duration::from_secs(1);
@@ -116,7 +116,7 @@ impl ControlPlane {
 /// Applies the manifests in this server's folder.
 fn manifests(components: &mut Components, settings: &Settings, api: &ApiServer) {
     let client = kube::Client::new(api.service(UserInfo::admin("sampan:manifests")), "default");
-    let folder = Folder::new(&settings.node.data_dir, &settings.node.name, client);
+    let folder = DirectorySync::new(&settings.node.data_dir, &settings.node.name, client);
     components.start("manifests", STOP_TIMEOUT, |shutdown| folder.run(shutdown));
 }
 

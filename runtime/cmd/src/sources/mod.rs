@@ -14,7 +14,7 @@ pub(crate) use project::{FILE, Module};
 use self::project::Project;
 use self::stamps::Stamps;
 use crate::error::CommandError;
-use sampan_manifests::{self as manifests, Manifest, Mistake};
+use sampan_manifests::{self as manifests, Manifest, ManifestError};
 
 /// How often the files are checked for changes.
 const LOOK: Duration = Duration::from_millis(500);
@@ -76,8 +76,8 @@ impl Sources {
         let places =
             self.paths.iter().zip(&projects).flat_map(|(path, project)| places(path, project.as_ref()));
         let mut loaded = manifests::load(&places.collect::<Vec<_>>());
-        if !loaded.mistakes.is_empty() {
-            return Err(report(&loaded.mistakes));
+        if !loaded.errors.is_empty() {
+            return Err(report(&loaded.errors));
         }
         for file in &loaded.others {
             crate::output::print(&format!(
@@ -155,7 +155,7 @@ fn name_images(value: &mut Value, modules: &[Module]) {
 
 /// An error with all mistakes, a line each.
 #[allow(clippy::print_stderr, reason = "the command line's own voice")]
-pub(crate) fn report(mistakes: &[Mistake]) -> CommandError {
+pub(crate) fn report(mistakes: &[ManifestError]) -> CommandError {
     mistakes.iter().for_each(|mistake| eprintln!("{mistake}"));
     CommandError::new(match mistakes.len() {
         1 => "there is an error in the manifests".to_owned(),
@@ -182,7 +182,7 @@ mod tests {
         let [manifest] = sources.first.manifests.as_slice() else { panic!("{sources:?}") };
         assert_eq!(manifest.object["spec"]["containers"][0]["image"], "app:2d711642b726");
         assert_eq!(manifest.object["spec"]["containers"][1]["image"], "app2");
-        assert_eq!(sources.name_of(&manifest.place.file), sources.names().next());
+        assert_eq!(sources.name_of(&manifest.location.file), sources.names().next());
         assert_eq!(sources.stamps(), sources.first.stamps);
         write("a.wasm", "longer, and built");
         assert_eq!(sources.stamps(), sources.first.stamps, "what is built is no source");

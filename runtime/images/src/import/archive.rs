@@ -7,19 +7,19 @@ use std::path::{Component, Path, PathBuf};
 
 use tar::{Archive, EntryType};
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::limits::{self, Bounded};
 use super::source;
 
 /// Unpacks an archive into a new directory.
-pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), Fault> {
-    fs::create_dir_all(to).map_err(Fault::io("creating", to))?;
-    let reader = source::decompressed(archive).map_err(Fault::io("reading", archive))?;
+pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), ImportError> {
+    fs::create_dir_all(to).map_err(ImportError::io("creating", to))?;
+    let reader = source::decompressed(archive).map_err(ImportError::io("reading", archive))?;
     let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
     let entries = archive.entries().map_err(broken)?;
     for (count, entry) in entries.enumerate() {
         if count >= limits::FILES {
-            return Err(Fault::broken("the archive holds too many files"));
+            return Err(ImportError::broken("the archive holds too many files"));
         }
         let mut entry = entry.map_err(broken)?;
         let name = inside(&entry.path_bytes())?;
@@ -28,9 +28,9 @@ pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), Fault> {
         }
         let (size, path) = (entry.size(), to.join(&name));
         if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory).map_err(Fault::io("creating", directory))?;
+            fs::create_dir_all(directory).map_err(ImportError::io("creating", directory))?;
         }
-        let mut file = File::create(&path).map_err(Fault::io("writing", &path))?;
+        let mut file = File::create(&path).map_err(ImportError::io("writing", &path))?;
         copy(&mut entry, &mut file, size, &path)?;
     }
     // The checksum of a compressed archive is at its end, so the archive is read to its end.
@@ -39,7 +39,7 @@ pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), Fault> {
 }
 
 /// Copies an entry; fails if the archive ends before the entry does.
-fn copy(entry: &mut impl io::Read, file: &mut File, size: u64, path: &Path) -> Result<(), Fault> {
+fn copy(entry: &mut impl io::Read, file: &mut File, size: u64, path: &Path) -> Result<(), ImportError> {
     let mut buffer = vec![0; 128 << 10];
     let mut copied = 0;
     loop {
@@ -48,15 +48,15 @@ fn copy(entry: &mut impl io::Read, file: &mut File, size: u64, path: &Path) -> R
             break;
         }
         let bytes = buffer.get(..read).unwrap_or_default();
-        io::Write::write_all(file, bytes).map_err(Fault::io("writing", path))?;
+        io::Write::write_all(file, bytes).map_err(ImportError::io("writing", path))?;
         copied += read as u64;
     }
-    if copied == size { Ok(()) } else { Err(Fault::broken("the archive is truncated")) }
+    if copied == size { Ok(()) } else { Err(ImportError::broken("the archive is truncated")) }
 }
 
 /// The error for a failed read of the archive.
-pub(super) fn broken(error: io::Error) -> Fault {
-    Fault::broken(format!("the archive is corrupt: {error}"))
+pub(super) fn broken(error: io::Error) -> ImportError {
+    ImportError::broken(format!("the archive is corrupt: {error}"))
 }
 
 /// Whether an entry is a file with content.
@@ -66,7 +66,7 @@ pub(super) fn is_regular(entry: EntryType) -> bool {
 
 /// Normalises an entry's name. A name that leads out of the archive is an error, because it is never
 /// an accident.
-pub(super) fn inside(name: &[u8]) -> Result<PathBuf, Fault> {
+pub(super) fn inside(name: &[u8]) -> Result<PathBuf, ImportError> {
     let text = String::from_utf8_lossy(name);
     let mut inside = PathBuf::new();
     for component in Path::new(text.as_ref()).components() {
@@ -74,7 +74,7 @@ pub(super) fn inside(name: &[u8]) -> Result<PathBuf, Fault> {
             Component::Normal(part) => inside.push(part),
             Component::CurDir | Component::RootDir => {}
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(Fault::broken(format!("the entry {text:?} leads out of the archive")));
+                return Err(ImportError::broken(format!("the entry {text:?} leads out of the archive")));
             }
         }
     }

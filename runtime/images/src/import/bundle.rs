@@ -8,22 +8,22 @@ use std::path::{Component, Path, PathBuf};
 
 use tar::{Builder, EntryType, Header};
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 
 /// The compression level: fast.
 const LEVEL: i32 = 1;
 
-/// The place to which an image's files are written. Callers add directories and files first and links last, and no
+/// The destination of an image's files. Callers add directories and files first and links last, and no
 /// path leads through a link.
 pub(super) trait Files {
     /// Adds a directory, and its parent directories if they are missing.
-    fn directory(&mut self, path: &Path) -> Result<(), Fault>;
+    fn directory(&mut self, path: &Path) -> Result<(), ImportError>;
 
     /// Adds a file; of its permissions only the executable bit is kept.
-    fn file(&mut self, path: &Path, size: u64, mode: u32, content: impl Read) -> Result<(), Fault>;
+    fn file(&mut self, path: &Path, size: u64, mode: u32, content: impl Read) -> Result<(), ImportError>;
 
     /// Adds a link to another path, relative to the image's root.
-    fn link(&mut self, path: &Path, to: &Path) -> Result<(), Fault>;
+    fn link(&mut self, path: &Path, to: &Path) -> Result<(), ImportError>;
 }
 
 /// The relative target of a link at `path` that leads to `to`; both paths are relative to the image's root.
@@ -47,46 +47,46 @@ pub(super) struct Bundle {
 }
 
 impl Bundle {
-    pub(super) fn create(path: &Path) -> Result<Self, Fault> {
-        let failed = || Fault::io("writing", path);
+    pub(super) fn create(path: &Path) -> Result<Self, ImportError> {
+        let failed = || ImportError::io("writing", path);
         let file = File::create(path).map_err(failed())?;
         let encoder = zstd::stream::write::Encoder::new(file, LEVEL).map_err(failed())?;
         Ok(Self { path: path.to_owned(), archive: Builder::new(encoder), directories: BTreeSet::new() })
     }
 
     /// Completes the archive.
-    pub(super) fn finish(self) -> Result<(), Fault> {
+    pub(super) fn finish(self) -> Result<(), ImportError> {
         let path = self.path;
         let done = self.archive.into_inner().and_then(zstd::stream::write::Encoder::finish);
-        done.map(drop).map_err(Fault::io("writing", &path))
+        done.map(drop).map_err(ImportError::io("writing", &path))
     }
 }
 
 impl Files for Bundle {
-    fn directory(&mut self, path: &Path) -> Result<(), Fault> {
+    fn directory(&mut self, path: &Path) -> Result<(), ImportError> {
         let all: Vec<_> = path.ancestors().filter(|path| !path.as_os_str().is_empty()).collect();
         for directory in all.into_iter().rev() {
             if self.directories.insert(directory.to_owned()) {
                 let mut header = header(EntryType::Directory, 0, 0o755);
                 let added = self.archive.append_data(&mut header, directory, io::empty());
-                added.map_err(Fault::io("writing", &self.path))?;
+                added.map_err(ImportError::io("writing", &self.path))?;
             }
         }
         Ok(())
     }
 
-    fn file(&mut self, path: &Path, size: u64, mode: u32, content: impl Read) -> Result<(), Fault> {
+    fn file(&mut self, path: &Path, size: u64, mode: u32, content: impl Read) -> Result<(), ImportError> {
         self.directory(path.parent().unwrap_or(Path::new("")))?;
         let mut header = header(EntryType::Regular, size, permissions(mode));
         let added = self.archive.append_data(&mut header, path, content);
-        added.map_err(Fault::io("writing", &self.path))
+        added.map_err(ImportError::io("writing", &self.path))
     }
 
-    fn link(&mut self, path: &Path, to: &Path) -> Result<(), Fault> {
+    fn link(&mut self, path: &Path, to: &Path) -> Result<(), ImportError> {
         self.directory(path.parent().unwrap_or(Path::new("")))?;
         let mut header = header(EntryType::Symlink, 0, 0o777);
         let added = self.archive.append_link(&mut header, path, relative(path, to));
-        added.map_err(Fault::io("writing", &self.path))
+        added.map_err(ImportError::io("writing", &self.path))
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::super::{Reference, media_type};
 use super::archive::inside;
 use super::bundle::Files as _;
@@ -35,7 +35,7 @@ pub(crate) struct Unpacked {
 
 /// Unpacks the files of an image to a directory below `staging`. `path` is a file or a directory with one or more
 /// images; if there are several, `wanted` says which one to unpack.
-pub(crate) fn unpack(path: &Path, wanted: &Reference, staging: &Path) -> Result<Unpacked, Fault> {
+pub(crate) fn unpack(path: &Path, wanted: &Reference, staging: &Path) -> Result<Unpacked, ImportError> {
     let root = staging.join("files");
     let mut tree = Tree::create(&root)?;
     let (id, digests) = match source::kind(path)? {
@@ -48,25 +48,30 @@ pub(crate) fn unpack(path: &Path, wanted: &Reference, staging: &Path) -> Result<
 
 type Identity = (Digest, BTreeSet<Digest>);
 
-fn single(path: &Path, tree: &mut Tree) -> Result<Identity, Fault> {
+fn single(path: &Path, tree: &mut Tree) -> Result<Identity, ImportError> {
     let name = path.file_name().map(PathBuf::from).unwrap_or_default();
     place(path, &name, tree)?;
     Ok((digest(path)?, BTreeSet::new()))
 }
 
-fn digest(path: &Path) -> Result<Digest, Fault> {
-    let mut file = File::open(path).map_err(Fault::io("reading", path))?;
-    Ok(Digest::of_reader(&mut file).map_err(Fault::io("reading", path))?.0)
+fn digest(path: &Path) -> Result<Digest, ImportError> {
+    let mut file = File::open(path).map_err(ImportError::io("reading", path))?;
+    Ok(Digest::of_reader(&mut file).map_err(ImportError::io("reading", path))?.0)
 }
 
-fn place(from: &Path, name: &Path, tree: &mut Tree) -> Result<(), Fault> {
-    let file = File::open(from).map_err(Fault::io("reading", from))?;
-    let size = file.metadata().map_err(Fault::io("reading", from))?.len();
+fn place(from: &Path, name: &Path, tree: &mut Tree) -> Result<(), ImportError> {
+    let file = File::open(from).map_err(ImportError::io("reading", from))?;
+    let size = file.metadata().map_err(ImportError::io("reading", from))?.len();
     tree.file(name, size, 0o644, file)
 }
 
 /// Unpacks an archive: the image in it, or else the archive's own files.
-fn of_archive(path: &Path, wanted: &Reference, staging: &Path, tree: &mut Tree) -> Result<Identity, Fault> {
+fn of_archive(
+    path: &Path,
+    wanted: &Reference,
+    staging: &Path,
+    tree: &mut Tree,
+) -> Result<Identity, ImportError> {
     let unpacked = staging.join("archive");
     archive::unpack(path, &unpacked)?;
     // The archive of a web site may also have an `index.json` and a `manifest.json`, so these alone do not show that
@@ -86,7 +91,7 @@ fn of_archive(path: &Path, wanted: &Reference, staging: &Path, tree: &mut Tree) 
     }
 }
 
-fn of_layout(root: &Path, wanted: &Reference, tree: &mut Tree) -> Result<Identity, Fault> {
+fn of_layout(root: &Path, wanted: &Reference, tree: &mut Tree) -> Result<Identity, ImportError> {
     let layout = Layout::new(root);
     let index: ImageIndex = read_json(&root.join(layout::INDEX), layout::INDEX)?;
     let chosen = layout::chosen_files(&layout, &index, wanted)?;
@@ -107,7 +112,7 @@ fn of_layout(root: &Path, wanted: &Reference, tree: &mut Tree) -> Result<Identit
 }
 
 /// Writes the layers of an artifact: each is a file with a name, or an archive of a directory.
-fn artifact(layout: &Layout, manifest: &Manifest, tree: &mut Tree) -> Result<(), Fault> {
+fn artifact(layout: &Layout, manifest: &Manifest, tree: &mut Tree) -> Result<(), ImportError> {
     let mut archives = Vec::new();
     for layer in &manifest.layers {
         let path = layout.blob(layer)?.path;
@@ -125,7 +130,7 @@ fn artifact(layout: &Layout, manifest: &Manifest, tree: &mut Tree) -> Result<(),
 }
 
 /// The file name of a layer, if the image has one for it.
-fn name(layer: &Descriptor) -> Result<Option<PathBuf>, Fault> {
+fn name(layer: &Descriptor) -> Result<Option<PathBuf>, ImportError> {
     let title = layer.annotations.get(TITLE).filter(|title| !title.is_empty());
     let name = title.map(|title| inside(title.as_bytes())).transpose()?;
     Ok(name.filter(|name| !name.as_os_str().is_empty()))

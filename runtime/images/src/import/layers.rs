@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tar::{Archive, EntryType};
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::archive::{broken, inside, is_regular};
 use super::bundle::{self, Bundle};
 use super::limits::{self, Bounded};
@@ -25,7 +25,7 @@ const LINKS: usize = 8;
 
 /// Refuses images for other platforms before their layers are read, unless their program is a module:
 /// common tools build images for WebAssembly that say `linux`.
-pub(super) fn refuse_other_platforms(config: &Config) -> Result<(), Fault> {
+pub(super) fn refuse_other_platforms(config: &Config) -> Result<(), ImportError> {
     let platform = config.platform();
     let program = program(config).unwrap_or_default();
     if platform.is_wasm() || platform.is_unknown() || program.ends_with(".wasm") {
@@ -41,11 +41,11 @@ fn program(config: &Config) -> Option<String> {
 }
 
 /// Unpacks the module to `staging`, and the other files into an archive there.
-pub(super) fn content(layers: &[PathBuf], config: &Config, staging: &Path) -> Result<Content, Fault> {
+pub(super) fn content(layers: &[PathBuf], config: &Config, staging: &Path) -> Result<Content, ImportError> {
     let files = Files::of_image(layers, config)?;
     let chosen =
         files.choose(program(config).as_deref(), &config.image_config().working_dir.unwrap_or_default())?;
-    let Some(layer) = layers.get(chosen.layer) else { return Err(Fault::broken("a layer is missing")) };
+    let Some(layer) = layers.get(chosen.layer) else { return Err(ImportError::broken("a layer is missing")) };
     let to = staging.join("module.wasm");
     extract(layer, &chosen, &to)?;
     let others = files.nodes.iter().any(|(path, node)| *path != chosen.path && *node != Node::Special);
@@ -59,13 +59,17 @@ pub(super) fn content(layers: &[PathBuf], config: &Config, staging: &Path) -> Re
 }
 
 /// Writes all files of a container image.
-pub(super) fn unpack(layers: &[PathBuf], config: &Config, to: &mut impl bundle::Files) -> Result<(), Fault> {
+pub(super) fn unpack(
+    layers: &[PathBuf],
+    config: &Config,
+    to: &mut impl bundle::Files,
+) -> Result<(), ImportError> {
     Files::of_image(layers, config)?.write(layers, to)
 }
 
 /// Writes all files of several archives without an image configuration. Files of later archives replace those of
 /// earlier ones.
-pub(super) fn unpack_archives(archives: &[PathBuf], to: &mut impl bundle::Files) -> Result<(), Fault> {
+pub(super) fn unpack_archives(archives: &[PathBuf], to: &mut impl bundle::Files) -> Result<(), ImportError> {
     let mut files = Files::default();
     for (number, path) in archives.iter().enumerate() {
         files.apply(path, number)?;
@@ -100,11 +104,11 @@ struct Files {
 
 impl Files {
     /// The combined files of an image's layers, which are checked against the digests in its configuration.
-    fn of_image(layers: &[PathBuf], config: &Config) -> Result<Self, Fault> {
+    fn of_image(layers: &[PathBuf], config: &Config) -> Result<Self, ImportError> {
         let diff_ids = &config.rootfs.diff_ids;
         if diff_ids.len() != layers.len() {
             let (named, found) = (diff_ids.len(), layers.len());
-            return Err(Fault::broken(format!(
+            return Err(ImportError::broken(format!(
                 "the configuration names {named} layers, the image has {found}"
             )));
         }
@@ -112,7 +116,7 @@ impl Files {
         for (number, (path, diff_id)) in layers.iter().zip(diff_ids).enumerate() {
             let found = files.apply(path, number)?;
             if found != *diff_id {
-                return Err(Fault::broken(format!(
+                return Err(ImportError::broken(format!(
                     "digest mismatch: the layer {diff_id} has the content of {found}"
                 )));
             }
@@ -121,14 +125,14 @@ impl Files {
     }
 
     /// Applies the next layer; returns the digest of its unpacked archive.
-    fn apply(&mut self, layer: &Path, number: usize) -> Result<String, Fault> {
-        let reader = source::decompressed(layer).map_err(Fault::io("reading", layer))?;
+    fn apply(&mut self, layer: &Path, number: usize) -> Result<String, ImportError> {
+        let reader = source::decompressed(layer).map_err(ImportError::io("reading", layer))?;
         let mut reader = Hashing::new(Bounded::new(reader, limits::UNPACKED));
         let mut archive = Archive::new(&mut reader);
         let mut added = Vec::new();
         for (count, entry) in archive.entries().map_err(broken)?.enumerate() {
             if count >= limits::FILES {
-                return Err(Fault::broken("a layer holds too many files"));
+                return Err(ImportError::broken("a layer holds too many files"));
             }
             let entry = entry.map_err(broken)?;
             let path = inside(&entry.path_bytes())?;
@@ -172,11 +176,11 @@ impl Files {
     }
 
     /// The module: the file that the program's name points to; without a name, the only file.
-    fn choose(&self, program: Option<&str>, working_dir: &str) -> Result<Chosen, Fault> {
+    fn choose(&self, program: Option<&str>, working_dir: &str) -> Result<Chosen, ImportError> {
         let named = match program {
             Some(program) => {
                 if let Some((module, function)) = program.split_once('#') {
-                    return Err(Fault::unsupported(format!(
+                    return Err(ImportError::unsupported(format!(
                         "the entrypoint names the function {function:?} of {module}; only the default entry is supported"
                     )));
                 }
@@ -188,12 +192,12 @@ impl Files {
     }
 
     /// Writes the combined files, each from the last layer that has it.
-    fn write(&self, layers: &[PathBuf], to: &mut impl bundle::Files) -> Result<(), Fault> {
+    fn write(&self, layers: &[PathBuf], to: &mut impl bundle::Files) -> Result<(), ImportError> {
         for directory in &self.directories {
             to.directory(&self.real(directory))?;
         }
         for (number, layer) in layers.iter().enumerate() {
-            let reader = source::decompressed(layer).map_err(Fault::io("reading", layer))?;
+            let reader = source::decompressed(layer).map_err(ImportError::io("reading", layer))?;
             let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
             for entry in archive.entries().map_err(broken)? {
                 let entry = entry.map_err(broken)?;
@@ -229,32 +233,34 @@ impl Files {
         path
     }
 
-    fn only(&self) -> Result<PathBuf, Fault> {
+    fn only(&self) -> Result<PathBuf, ImportError> {
         match self.nodes.keys().collect::<Vec<_>>().as_slice() {
             [only] => Ok((*only).clone()),
-            [] => Err(Fault::broken("the image holds no file")),
-            _ => Err(Fault::unsupported("the image has neither entrypoint nor command to name its module")),
+            [] => Err(ImportError::broken("the image holds no file")),
+            _ => Err(ImportError::unsupported(
+                "the image has neither entrypoint nor command to name its module",
+            )),
         }
     }
 
-    fn follow(&self, path: &Path) -> Result<Chosen, Fault> {
+    fn follow(&self, path: &Path) -> Result<Chosen, ImportError> {
         let mut at = path.to_owned();
         for _ in 0..LINKS {
             match self.nodes.get(&at) {
                 Some(Node::File(layer)) => return Ok(Chosen { path: at, layer: *layer }),
                 Some(Node::Link(to)) => at.clone_from(to),
                 Some(Node::Special) => {
-                    return Err(Fault::broken(format!("/{} is not a regular file", at.display())));
+                    return Err(ImportError::broken(format!("/{} is not a regular file", at.display())));
                 }
                 None => {
-                    return Err(Fault::broken(format!(
+                    return Err(ImportError::broken(format!(
                         "the program /{} is not in the image",
                         path.display()
                     )));
                 }
             }
         }
-        Err(Fault::broken(format!("/{} is a symbolic link loop", path.display())))
+        Err(ImportError::broken(format!("/{} is a symbolic link loop", path.display())))
     }
 }
 
@@ -276,7 +282,7 @@ fn change(
     kind: EntryType,
     link: Option<Vec<u8>>,
     layer: usize,
-) -> Result<Option<Change>, Fault> {
+) -> Result<Option<Change>, ImportError> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let parent = path.parent().map(Path::to_owned).unwrap_or_default();
     if name == OPAQUE {
@@ -314,8 +320,8 @@ fn symlink(target: &Path) -> Node {
 }
 
 /// Unpacks one file from a layer; if the layer has it several times, the last one.
-fn extract(layer: &Path, chosen: &Chosen, to: &Path) -> Result<(), Fault> {
-    let reader = source::decompressed(layer).map_err(Fault::io("reading", layer))?;
+fn extract(layer: &Path, chosen: &Chosen, to: &Path) -> Result<(), ImportError> {
+    let reader = source::decompressed(layer).map_err(ImportError::io("reading", layer))?;
     let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
     let mut done = false;
     for entry in archive.entries().map_err(broken)? {
@@ -324,15 +330,15 @@ fn extract(layer: &Path, chosen: &Chosen, to: &Path) -> Result<(), Fault> {
             continue;
         }
         let size = entry.size();
-        let mut file = File::create(to).map_err(Fault::io("writing", to))?;
-        let copied =
-            io::copy(&mut entry.take(limits::MODULE + 1), &mut file).map_err(Fault::io("writing", to))?;
+        let mut file = File::create(to).map_err(ImportError::io("writing", to))?;
+        let copied = io::copy(&mut entry.take(limits::MODULE + 1), &mut file)
+            .map_err(ImportError::io("writing", to))?;
         if copied != size {
-            return Err(Fault::broken("a layer is truncated, or its module is too large"));
+            return Err(ImportError::broken("a layer is truncated, or its module is too large"));
         }
         done = true;
     }
-    if done { Ok(()) } else { Err(Fault::broken("a layer changed while it was read")) }
+    if done { Ok(()) } else { Err(ImportError::broken("a layer changed while it was read")) }
 }
 
 #[cfg(test)]
@@ -376,7 +382,7 @@ mod tests {
             let found = files(layers).choose(program, directory);
             match (found, expected) {
                 (Ok(chosen), Ok((path, layer))) => assert_eq!(chosen, Chosen { path: path.into(), layer }),
-                (Err(Fault::Broken(why) | Fault::Unsupported(why)), Err(part)) => {
+                (Err(ImportError::Broken(why) | ImportError::Unsupported(why)), Err(part)) => {
                     assert!(why.contains(part), "{why}");
                 }
                 (other, _) => panic!("{program:?}: {other:?}"),
@@ -452,11 +458,11 @@ mod tests {
     fn links_that_lead_nowhere_end() {
         let circle: &[&[_]] = &[&[("a", EntryType::Symlink, "b"), ("b", EntryType::Symlink, "/a")]];
         assert!(
-            matches!(files(circle).choose(Some("a"), ""), Err(Fault::Broken(why)) if why.contains("symbolic link loop"))
+            matches!(files(circle).choose(Some("a"), ""), Err(ImportError::Broken(why)) if why.contains("symbolic link loop"))
         );
         let out: &[&[_]] = &[&[("a", EntryType::Symlink, "../../../etc/passwd")]];
         assert!(
-            matches!(files(out).choose(Some("a"), ""), Err(Fault::Broken(why)) if why.contains("not in the image"))
+            matches!(files(out).choose(Some("a"), ""), Err(ImportError::Broken(why)) if why.contains("not in the image"))
         );
         assert!(change("a".into(), EntryType::Link, Some(b"../x".to_vec()), 0).is_err());
     }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::super::{Reference, media_type};
 use super::oci::{Config, Descriptor, ImageIndex, Manifest, Platform};
-use super::{Blob, Content, Found, archived, layers, limits, module, spin};
+use super::{Blob, Content, ImportedImage, archived, layers, limits, module, spin};
 use crate::{Digest, ImageConfig};
 
 /// The document at the root of a layout.
@@ -34,25 +34,27 @@ impl Layout {
     }
 
     /// The file of a descriptor's blob, after its content was checked.
-    pub(super) fn blob(&self, descriptor: &Descriptor) -> Result<Blob, Fault> {
+    pub(super) fn blob(&self, descriptor: &Descriptor) -> Result<Blob, ImportError> {
         let digest: Digest = descriptor
             .digest
             .parse()
-            .map_err(|error| Fault::broken(format!("invalid descriptor: {error}")))?;
+            .map_err(|error| ImportError::broken(format!("invalid descriptor: {error}")))?;
         let path = self.root.join("blobs/sha256").join(digest.hex());
         let mut file = File::open(&path).map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Fault::broken(format!("the blob {digest} is missing")),
-            _ => Fault::io("reading", &path)(error),
+            std::io::ErrorKind::NotFound => ImportError::broken(format!("the blob {digest} is missing")),
+            _ => ImportError::io("reading", &path)(error),
         })?;
-        let (found, size) = Digest::of_reader(&mut file).map_err(Fault::io("reading", &path))?;
+        let (found, size) = Digest::of_reader(&mut file).map_err(ImportError::io("reading", &path))?;
         if found != digest {
-            return Err(Fault::broken(format!(
+            return Err(ImportError::broken(format!(
                 "digest mismatch: the blob {digest} has the content of {found}"
             )));
         }
         if size != descriptor.size {
             let stated = descriptor.size;
-            return Err(Fault::broken(format!("the blob {digest} has {size} bytes, not {stated} as stated")));
+            return Err(ImportError::broken(format!(
+                "the blob {digest} has {size} bytes, not {stated} as stated"
+            )));
         }
         Ok(Blob { digest, size, path })
     }
@@ -64,7 +66,10 @@ impl Layout {
     }
 
     /// The document of a descriptor.
-    pub(super) fn document<T: DeserializeOwned>(&self, descriptor: &Descriptor) -> Result<(Blob, T), Fault> {
+    pub(super) fn document<T: DeserializeOwned>(
+        &self,
+        descriptor: &Descriptor,
+    ) -> Result<(Blob, T), ImportError> {
         let blob = self.blob(descriptor)?;
         let document = read_json(&blob.path, &descriptor.digest)?;
         Ok((blob, document))
@@ -72,18 +77,18 @@ impl Layout {
 }
 
 /// Reads a JSON document, if it is not too large.
-pub(super) fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T, Fault> {
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T, ImportError> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(Fault::io("reading", path))?;
-    file.take(limits::DOCUMENT + 1).read_to_end(&mut bytes).map_err(Fault::io("reading", path))?;
+    let file = File::open(path).map_err(ImportError::io("reading", path))?;
+    file.take(limits::DOCUMENT + 1).read_to_end(&mut bytes).map_err(ImportError::io("reading", path))?;
     if bytes.len() as u64 > limits::DOCUMENT {
-        return Err(Fault::broken(format!("{name} exceeds the size limit for JSON documents")));
+        return Err(ImportError::broken(format!("{name} exceeds the size limit for JSON documents")));
     }
-    serde_json::from_slice(&bytes).map_err(|error| Fault::broken(format!("{name}: {error}")))
+    serde_json::from_slice(&bytes).map_err(|error| ImportError::broken(format!("{name}: {error}")))
 }
 
 /// Reads the image in a layout.
-pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<Found, Fault> {
+pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<ImportedImage, ImportError> {
     let layout = Layout::new(root);
     let index: ImageIndex = read_json(&root.join(INDEX), INDEX)?;
     let chosen = chosen(&layout, &index, wanted)?;
@@ -93,7 +98,11 @@ pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<Fo
 }
 
 /// The wanted image among those in an index.
-pub(super) fn chosen(layout: &Layout, index: &ImageIndex, wanted: &Reference) -> Result<Candidate, Fault> {
+pub(super) fn chosen(
+    layout: &Layout,
+    index: &ImageIndex,
+    wanted: &Reference,
+) -> Result<Candidate, ImportError> {
     let mut candidates = Vec::new();
     collect(layout, index, &Candidate::default(), 0, &mut candidates)?;
     choose(candidates, wanted)
@@ -106,7 +115,7 @@ pub(super) fn chosen_files(
     layout: &Layout,
     index: &ImageIndex,
     wanted: &Reference,
-) -> Result<Candidate, Fault> {
+) -> Result<Candidate, ImportError> {
     let mut candidates = Vec::new();
     collect(layout, index, &Candidate::default(), 0, &mut candidates)?;
     if candidates.iter().any(|candidate| candidate.is_named(wanted)) {
@@ -121,8 +130,8 @@ pub(super) fn chosen_files(
     candidates.sort_by_key(|candidate| (rank(candidate), candidate.descriptor.digest.clone()));
     candidates.dedup_by(|a, b| a.descriptor.digest == b.descriptor.digest);
     match candidates.as_slice() {
-        [] => Err(Fault::broken("the index names no image")),
-        [first, second, ..] if rank(first) == 1 && rank(second) == 1 => Err(Fault::unsupported(
+        [] => Err(ImportError::broken("the index names no image")),
+        [first, second, ..] if rank(first) == 1 && rank(second) == 1 => Err(ImportError::unsupported(
             "the index holds several images; the given name does not select exactly one",
         )),
         [first, ..] => Ok(first.clone()),
@@ -173,9 +182,9 @@ fn collect(
     above: &Candidate,
     depth: usize,
     into: &mut Vec<Candidate>,
-) -> Result<(), Fault> {
+) -> Result<(), ImportError> {
     if depth > limits::DEPTH {
-        return Err(Fault::broken("image indexes are nested too deeply"));
+        return Err(ImportError::broken("image indexes are nested too deeply"));
     }
     for descriptor in &index.manifests {
         if descriptor.annotations.contains_key(ATTACHED) {
@@ -204,7 +213,7 @@ fn collect(
 }
 
 /// Chooses the wanted image: by name if there are names, then by platform.
-fn choose(mut candidates: Vec<Candidate>, wanted: &Reference) -> Result<Candidate, Fault> {
+fn choose(mut candidates: Vec<Candidate>, wanted: &Reference) -> Result<Candidate, ImportError> {
     if candidates.iter().any(|candidate| candidate.is_named(wanted)) {
         candidates.retain(|candidate| candidate.is_named(wanted));
     }
@@ -224,19 +233,19 @@ fn choose(mut candidates: Vec<Candidate>, wanted: &Reference) -> Result<Candidat
     candidates.dedup_by(|a, b| a.descriptor.digest == b.descriptor.digest);
     let mut candidates = candidates.into_iter();
     match (candidates.next(), candidates.next()) {
-        (None, _) => Err(Fault::broken("the index names no image")),
+        (None, _) => Err(ImportError::broken("the index names no image")),
         // A single image may say that it is for Linux and still contain a WebAssembly module.
         (Some(only), None) => Ok(only),
         (Some(first), Some(second)) => Err(ambiguous(&[first, second], &platforms)),
     }
 }
 
-fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> Fault {
+fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> ImportError {
     if candidates.iter().any(|candidate| candidate.platform().is_wasm() || candidate.platform().is_unknown())
     {
         let names: Vec<_> = candidates.iter().flat_map(|candidate| candidate.names.iter().cloned()).collect();
         let names = if names.is_empty() { String::new() } else { format!(" ({}, …)", names.join(", ")) };
-        return Fault::unsupported(format!(
+        return ImportError::unsupported(format!(
             "the index holds several images{names}; the given name does not select exactly one"
         ));
     }
@@ -245,20 +254,22 @@ fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> Fault {
 }
 
 /// The error for a container image of another platform.
-pub(super) fn not_wasm(platform: &str) -> Fault {
-    Fault::unsupported(format!(
+pub(super) fn not_wasm(platform: &str) -> ImportError {
+    ImportError::unsupported(format!(
         "the image is a container image for {platform}; this node runs WebAssembly (a wasm artifact, or an image for wasi/wasm)"
     ))
 }
 
 /// Refuses manifests that cannot be supported whatever their configuration says.
-pub(super) fn check(manifest: &Manifest) -> Result<(), Fault> {
+pub(super) fn check(manifest: &Manifest) -> Result<(), ImportError> {
     if manifest.schema_version != 2 {
         let version = manifest.schema_version;
-        return Err(Fault::unsupported(format!("manifests of schema version {version} are not supported")));
+        return Err(ImportError::unsupported(format!(
+            "manifests of schema version {version} are not supported"
+        )));
     }
     match of_kind(manifest, media_type::Layer::Encrypted) {
-        Some(layer) => Err(Fault::unsupported(format!("the layer {} is encrypted", layer.digest))),
+        Some(layer) => Err(ImportError::unsupported(format!("the layer {} is encrypted", layer.digest))),
         None => Ok(()),
     }
 }
@@ -269,7 +280,7 @@ pub(super) fn of_kind(manifest: &Manifest, kind: media_type::Layer) -> Option<&D
 }
 
 /// Reads one image.
-fn image(layout: &Layout, descriptor: &Descriptor, staging: &Path) -> Result<Found, Fault> {
+fn image(layout: &Layout, descriptor: &Descriptor, staging: &Path) -> Result<ImportedImage, ImportError> {
     let (manifest_blob, manifest) = layout.document::<Manifest>(descriptor)?;
     check(&manifest)?;
     let kind = media_type::config(&manifest.config.media_type);
@@ -300,13 +311,13 @@ fn image(layout: &Layout, descriptor: &Descriptor, staging: &Path) -> Result<Fou
         }
         (media_type::Config::Other, _) => {
             let media_type = &manifest.config.media_type;
-            return Err(Fault::unsupported(format!(
+            return Err(ImportError::unsupported(format!(
                 "a configuration of type {media_type:?} is not supported"
             )));
         }
     };
     let (module, flavor) = self::module(&content.module)?;
-    Ok(Found {
+    Ok(ImportedImage {
         id: manifest_blob.digest,
         digests: BTreeSet::from([manifest_blob.digest]),
         module,
@@ -318,20 +329,20 @@ fn image(layout: &Layout, descriptor: &Descriptor, staging: &Path) -> Result<Fou
 }
 
 /// The module of an image that consists only of a module.
-fn sole_module(layout: &Layout, manifest: &Manifest) -> Result<Content, Fault> {
+fn sole_module(layout: &Layout, manifest: &Manifest) -> Result<Content, ImportError> {
     let kind = |layer: &Descriptor| media_type::layer(&layer.media_type);
     let layers = manifest.layers.iter().filter(|layer| kind(layer) != media_type::Layer::SpinApplication);
     let layers: Vec<_> = layers.collect();
     if let Some(other) = layers.iter().find(|layer| kind(layer) != media_type::Layer::Module) {
         let media_type = &other.media_type;
-        return Err(Fault::unsupported(format!(
+        return Err(ImportError::unsupported(format!(
             "the image has a layer of type {media_type:?} beside its module; files of images are not supported yet"
         )));
     }
     match layers.as_slice() {
         [only] => Ok(Content { module: layout.blob(only)?.path, files: None }),
-        [] => Err(Fault::broken("the image has no layer")),
-        several => Err(Fault::unsupported(format!(
+        [] => Err(ImportError::broken("the image has no layer")),
+        several => Err(ImportError::unsupported(format!(
             "the image holds {} modules; only one is supported",
             several.len()
         ))),
@@ -344,14 +355,14 @@ fn container(
     manifest: &Manifest,
     config: &Config,
     staging: &Path,
-) -> Result<Content, Fault> {
+) -> Result<Content, ImportError> {
     let kinds: Vec<_> = manifest.layers.iter().map(|layer| media_type::layer(&layer.media_type)).collect();
     if kinds.contains(&media_type::Layer::Module) {
         return sole_module(layout, manifest);
     }
     if let Some(at) = kinds.iter().position(|kind| *kind != media_type::Layer::Files) {
         let media_type = manifest.layers.get(at).map(|layer| layer.media_type.as_str()).unwrap_or_default();
-        return Err(Fault::unsupported(format!("a layer of type {media_type:?} is not supported")));
+        return Err(ImportError::unsupported(format!("a layer of type {media_type:?} is not supported")));
     }
     layers::refuse_other_platforms(config)?;
     let blobs: Result<Vec<_>, _> = manifest.layers.iter().map(|layer| layout.blob(layer)).collect();

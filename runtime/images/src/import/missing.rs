@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::super::{Reference, media_type};
 use super::layout::{self, Layout, read_json};
 use super::oci::{Config, Descriptor, ImageIndex, Manifest};
@@ -14,7 +14,7 @@ use super::{layers, limits, spin};
 ///
 /// # Errors
 /// When the present documents show that the image is broken or cannot run here.
-pub(crate) fn missing(root: &Path, wanted: &Reference) -> Result<Vec<Descriptor>, Fault> {
+pub(crate) fn missing(root: &Path, wanted: &Reference) -> Result<Vec<Descriptor>, ImportError> {
     let layout = Layout::new(root);
     let index: ImageIndex = read_json(&root.join(layout::INDEX), layout::INDEX)?;
     let mut indexes = Vec::new();
@@ -31,11 +31,11 @@ pub(crate) fn missing(root: &Path, wanted: &Reference) -> Result<Vec<Descriptor>
     of_image(&layout, &manifest)
 }
 
-/// The same for an image of which only the files are used, so that its platform does not matter.
+/// Like [`missing`], for an image of which only the files are used, so that its platform does not matter.
 ///
 /// # Errors
 /// When the blobs that are already there show that the image is broken.
-pub(crate) fn missing_files(root: &Path, wanted: &Reference) -> Result<Vec<Descriptor>, Fault> {
+pub(crate) fn missing_files(root: &Path, wanted: &Reference) -> Result<Vec<Descriptor>, ImportError> {
     let layout = Layout::new(root);
     let index: ImageIndex = read_json(&root.join(layout::INDEX), layout::INDEX)?;
     let mut indexes = Vec::new();
@@ -59,7 +59,7 @@ fn missing_indexes(
     index: &ImageIndex,
     depth: usize,
     into: &mut Vec<Descriptor>,
-) -> Result<(), Fault> {
+) -> Result<(), ImportError> {
     let is_index =
         |inner: &&Descriptor| media_type::document(&inner.media_type) == media_type::Document::Index;
     // Deeper indexes are refused when the index is read.
@@ -74,7 +74,7 @@ fn missing_indexes(
 }
 
 /// The missing blobs of an image whose manifest exists: configuration, Spin application, then all others.
-fn of_image(layout: &Layout, manifest: &Manifest) -> Result<Vec<Descriptor>, Fault> {
+fn of_image(layout: &Layout, manifest: &Manifest) -> Result<Vec<Descriptor>, ImportError> {
     let kind = media_type::config(&manifest.config.media_type);
     if kind != media_type::Config::Empty && !layout.has(&manifest.config) {
         return Ok(vec![manifest.config.clone()]);

@@ -1,6 +1,6 @@
 //! Reads images from files: a module, an OCI image layout, or an archive of a layout (or of what
 //! `docker save` writes). All content is checked against its digests.
-//! This module does not depend on the library; it returns the image as [`Found`].
+//! This module does not depend on the library; it returns the image as [`ImportedImage`].
 
 mod archive;
 mod bundle;
@@ -26,7 +26,7 @@ pub(crate) use self::missing::{missing, missing_files};
 pub(crate) use self::oci::Descriptor;
 pub use self::spin::{SPIN_TEMPLATE, SPIN_VARIABLE};
 use super::Reference;
-use super::error::Fault;
+use super::error::ImportError;
 use crate::{Digest, Flavor, ImageConfig, detect};
 
 /// A blob in a file of its own, whose digest was checked.
@@ -39,7 +39,7 @@ pub(crate) struct Blob {
 
 /// An image from a file that can run on this node.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct ImportedImage {
     /// Its ID.
     pub id: Digest,
     /// Digests by which registries know it.
@@ -56,7 +56,7 @@ pub(crate) struct Found {
     pub documents: Vec<Blob>,
 }
 
-impl Found {
+impl ImportedImage {
     /// All blobs that the library must keep.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
         std::iter::once(&self.module).chain(&self.files).chain(&self.documents)
@@ -65,7 +65,7 @@ impl Found {
 
 /// Reads the image in a file or directory. `wanted` selects one if there are several; files are
 /// unpacked to `staging`.
-pub(crate) fn read(path: &Path, wanted: &Reference, staging: &Path) -> Result<Found, Fault> {
+pub(crate) fn read(path: &Path, wanted: &Reference, staging: &Path) -> Result<ImportedImage, ImportError> {
     match source::kind(path)? {
         source::Kind::Module => bare(path),
         source::Kind::Layout => layout::read(path, wanted, staging),
@@ -77,15 +77,15 @@ pub(crate) fn read(path: &Path, wanted: &Reference, staging: &Path) -> Result<Fo
             } else if unpacked.join(saved::MANIFEST).exists() {
                 saved::read(&unpacked, wanted, staging)
             } else {
-                Err(Fault::broken("the archive holds no image: neither index.json nor manifest.json"))
+                Err(ImportError::broken("the archive holds no image: neither index.json nor manifest.json"))
             }
         }
     }
 }
 
-fn bare(path: &Path) -> Result<Found, Fault> {
+fn bare(path: &Path) -> Result<ImportedImage, ImportError> {
     let (module, flavor) = module(path)?;
-    Ok(Found {
+    Ok(ImportedImage {
         id: module.digest,
         digests: BTreeSet::new(),
         module,
@@ -104,19 +104,22 @@ struct Content {
 }
 
 /// An archive that was written from an image's files.
-fn archived(path: &Path) -> Result<Blob, Fault> {
-    let mut file = File::open(path).map_err(Fault::io("reading", path))?;
-    let (digest, size) = Digest::of_reader(&mut file).map_err(Fault::io("reading", path))?;
+fn archived(path: &Path) -> Result<Blob, ImportError> {
+    let mut file = File::open(path).map_err(ImportError::io("reading", path))?;
+    let (digest, size) = Digest::of_reader(&mut file).map_err(ImportError::io("reading", path))?;
     Ok(Blob { digest, size, path: path.to_owned() })
 }
 
 /// Reads a module and finds out how it is run.
-fn module(path: &Path) -> Result<(Blob, Flavor), Fault> {
+fn module(path: &Path) -> Result<(Blob, Flavor), ImportError> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(Fault::io("reading", path))?;
-    file.take(limits::MODULE + 1).read_to_end(&mut bytes).map_err(Fault::io("reading", path))?;
+    let file = File::open(path).map_err(ImportError::io("reading", path))?;
+    file.take(limits::MODULE + 1).read_to_end(&mut bytes).map_err(ImportError::io("reading", path))?;
     if bytes.len() as u64 > limits::MODULE {
-        return Err(Fault::unsupported(format!("the module is larger than {} MiB", limits::MODULE >> 20)));
+        return Err(ImportError::unsupported(format!(
+            "the module is larger than {} MiB",
+            limits::MODULE >> 20
+        )));
     }
     let flavor = detect(&bytes)?;
     Ok((Blob { digest: Digest::of(&bytes), size: bytes.len() as u64, path: path.to_owned() }, flavor))

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::super::Reference;
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::archive::inside;
 use super::layout::read_json;
 use super::oci::Config;
-use super::{Blob, Found, archived, layers, module};
+use super::{Blob, ImportedImage, archived, layers, module};
 use crate::Digest;
 
 /// The document at the root of such an archive.
@@ -37,16 +37,16 @@ pub(super) struct Opened {
 }
 
 /// Finds the wanted image in an unpacked archive.
-pub(super) fn open(root: &Path, wanted: &Reference) -> Result<Opened, Fault> {
+pub(super) fn open(root: &Path, wanted: &Reference) -> Result<Opened, ImportError> {
     let all: Vec<Saved> = read_json(&root.join(MANIFEST), MANIFEST)?;
     let saved = choose(&all, wanted)?;
     let path = file(root, &saved.config)?;
     let config: Config = read_json(&path, &saved.config)?;
-    let mut opened = File::open(&path).map_err(Fault::io("reading", &path))?;
-    let (digest, size) = Digest::of_reader(&mut opened).map_err(Fault::io("reading", &path))?;
+    let mut opened = File::open(&path).map_err(ImportError::io("reading", &path))?;
+    let (digest, size) = Digest::of_reader(&mut opened).map_err(ImportError::io("reading", &path))?;
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
     if Digest::from_hex(&stem).is_some_and(|named| named != digest) {
-        return Err(Fault::broken(format!(
+        return Err(ImportError::broken(format!(
             "digest mismatch: the configuration {stem} has the content of {digest}"
         )));
     }
@@ -55,12 +55,12 @@ pub(super) fn open(root: &Path, wanted: &Reference) -> Result<Opened, Fault> {
 }
 
 /// Reads the image in an unpacked archive.
-pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<Found, Fault> {
+pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<ImportedImage, ImportError> {
     let Opened { document, config, layers } = open(root, wanted)?;
     layers::refuse_other_platforms(&config)?;
     let content = layers::content(&layers, &config, staging)?;
     let (module, flavor) = module(&content.module)?;
-    Ok(Found {
+    Ok(ImportedImage {
         id: document.digest,
         digests: BTreeSet::new(),
         module,
@@ -71,7 +71,7 @@ pub(super) fn read(root: &Path, wanted: &Reference, staging: &Path) -> Result<Fo
     })
 }
 
-fn choose<'a>(all: &'a [Saved], wanted: &Reference) -> Result<&'a Saved, Fault> {
+fn choose<'a>(all: &'a [Saved], wanted: &Reference) -> Result<&'a Saved, ImportError> {
     let wanted = wanted.to_string();
     let named = all.iter().find(|saved| {
         let mut tags = saved.repo_tags.iter().flatten().filter_map(|tag| tag.parse::<Reference>().ok());
@@ -80,13 +80,19 @@ fn choose<'a>(all: &'a [Saved], wanted: &Reference) -> Result<&'a Saved, Fault> 
     match (named, all) {
         (Some(named), _) => Ok(named),
         (None, [only]) => Ok(only),
-        (None, []) => Err(Fault::broken("the archive names no image")),
-        (None, _) => Err(Fault::unsupported("the archive holds several images; the given name matches none")),
+        (None, []) => Err(ImportError::broken("the archive names no image")),
+        (None, _) => {
+            Err(ImportError::unsupported("the archive holds several images; the given name matches none"))
+        }
     }
 }
 
 /// A file of the archive by its name there.
-fn file(root: &Path, name: &str) -> Result<PathBuf, Fault> {
+fn file(root: &Path, name: &str) -> Result<PathBuf, ImportError> {
     let path = root.join(inside(name.as_bytes())?);
-    if path.is_file() { Ok(path) } else { Err(Fault::broken(format!("{name} is missing from the archive"))) }
+    if path.is_file() {
+        Ok(path)
+    } else {
+        Err(ImportError::broken(format!("{name} is missing from the archive")))
+    }
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::layout;
 
 /// The type of a path.
@@ -32,15 +32,15 @@ const MAGIC: std::ops::Range<usize> = 257..262;
 const HEAD: u64 = 512;
 
 /// Finds out the type of a path.
-pub(super) fn kind(path: &Path) -> Result<Kind, Fault> {
-    let found = fs::metadata(path).map_err(Fault::io("reading", path))?;
+pub(super) fn kind(path: &Path) -> Result<Kind, ImportError> {
+    let found = fs::metadata(path).map_err(ImportError::io("reading", path))?;
     if found.is_dir() {
         if path.join(layout::INDEX).is_file() {
             return Ok(Kind::Layout);
         }
-        return Err(Fault::broken("the directory is not an OCI image layout: it has no index.json"));
+        return Err(ImportError::broken("the directory is not an OCI image layout: it has no index.json"));
     }
-    let head = head(path).map_err(Fault::io("reading", path))?;
+    let head = head(path).map_err(ImportError::io("reading", path))?;
     Ok(sort(&head))
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use crate::ImageConfig;
 
 /// The prefix of the environment variables that set the variables of a Spin application, as in Spin.
@@ -42,16 +42,16 @@ struct Component {
 
 impl Application {
     /// How its component is run.
-    pub(super) fn image_config(&self) -> Result<ImageConfig, Fault> {
+    pub(super) fn image_config(&self) -> Result<ImageConfig, ImportError> {
         let [component] = self.components.as_slice() else {
             let count = self.components.len();
-            return Err(Fault::unsupported(format!(
+            return Err(ImportError::unsupported(format!(
                 "the image is a Spin application of {count} components; only one is supported"
             )));
         };
         if !component.files.is_empty() {
             let id = &component.id;
-            return Err(Fault::unsupported(format!(
+            return Err(ImportError::unsupported(format!(
                 "the Spin component {id:?} comes with files; files of images are not supported yet"
             )));
         }
@@ -94,7 +94,7 @@ mod tests {
                 (Ok(config), Ok(expected)) => {
                     assert_eq!(format!("{} {}", config.entrypoint.join(" "), config.env.join(" ")), expected);
                 }
-                (Err(Fault::Unsupported(why)), Err(part)) => assert!(why.contains(part), "{why}"),
+                (Err(ImportError::Unsupported(why)), Err(part)) => assert!(why.contains(part), "{why}"),
                 (other, _) => panic!("{components}: {other:?}"),
             }
         }

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::super::error::Fault;
+use super::super::error::ImportError;
 use super::bundle::{Files, permissions, relative};
 
 /// A directory to which an image's files are being written.
@@ -16,8 +16,8 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Creates the directory. Programs of any user may read it.
-    pub(super) fn create(root: &Path) -> Result<Self, Fault> {
-        fs::create_dir_all(root).map_err(Fault::io("creating", root))?;
+    pub(super) fn create(root: &Path) -> Result<Self, ImportError> {
+        fs::create_dir_all(root).map_err(ImportError::io("creating", root))?;
         let tree = Self { root: root.to_owned(), size: 0 };
         permit(root, 0o755)?;
         Ok(tree)
@@ -29,43 +29,43 @@ impl Tree {
     }
 }
 
-fn permit(path: &Path, mode: u32) -> Result<(), Fault> {
-    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(Fault::io("writing", path))
+fn permit(path: &Path, mode: u32) -> Result<(), ImportError> {
+    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(ImportError::io("writing", path))
 }
 
 impl Files for Tree {
-    fn directory(&mut self, path: &Path) -> Result<(), Fault> {
+    fn directory(&mut self, path: &Path) -> Result<(), ImportError> {
         let mut at = self.root.clone();
         for part in path {
             at.push(part);
             match fs::create_dir(&at) {
                 Ok(()) => permit(&at, 0o755)?,
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && at.is_dir() => {}
-                Err(error) => return Err(Fault::io("creating", &at)(error)),
+                Err(error) => return Err(ImportError::io("creating", &at)(error)),
             }
         }
         Ok(())
     }
 
-    fn file(&mut self, path: &Path, size: u64, mode: u32, mut content: impl Read) -> Result<(), Fault> {
+    fn file(&mut self, path: &Path, size: u64, mode: u32, mut content: impl Read) -> Result<(), ImportError> {
         self.directory(path.parent().unwrap_or(Path::new("")))?;
         let path = self.root.join(path);
-        let mut file = File::create(&path).map_err(Fault::io("writing", &path))?;
-        let copied = io::copy(&mut content, &mut file).map_err(Fault::io("writing", &path))?;
+        let mut file = File::create(&path).map_err(ImportError::io("writing", &path))?;
+        let copied = io::copy(&mut content, &mut file).map_err(ImportError::io("writing", &path))?;
         if copied != size {
-            return Err(Fault::broken("a layer is truncated"));
+            return Err(ImportError::broken("a layer is truncated"));
         }
         self.size = self.size.saturating_add(copied);
         permit(&path, permissions(mode))
     }
 
-    fn link(&mut self, path: &Path, to: &Path) -> Result<(), Fault> {
+    fn link(&mut self, path: &Path, to: &Path) -> Result<(), ImportError> {
         self.directory(path.parent().unwrap_or(Path::new("")))?;
         let at = self.root.join(path);
         match std::os::unix::fs::symlink(relative(path, to), &at) {
             // If there is a directory with files at the link's path, the directory is kept and the link left out.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && at.is_dir() => Ok(()),
-            made => made.map_err(Fault::io("creating", &at)),
+            made => made.map_err(ImportError::io("creating", &at)),
         }
     }
 }

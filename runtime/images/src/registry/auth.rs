@@ -66,7 +66,7 @@ fn schemes(text: &str) -> Vec<(String, BTreeMap<String, String>)> {
     }
 }
 
-/// The value of a parameter, quoted or not, and the rest of the text.
+/// The value of a parameter, quoted or not, and the rest of the string.
 fn parameter(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let (value, rest) = text.split_at(text.find([' ', '\t', ',']).unwrap_or(text.len()));
@@ -92,7 +92,7 @@ struct Token {
 }
 
 /// The `Authorization` header for a challenge. `secure`: whether the registry is reached through TLS.
-pub(super) async fn answer(
+pub(super) async fn authorization(
     http: &Http,
     challenge: &Challenge,
     credentials: Option<&PullCredentials>,

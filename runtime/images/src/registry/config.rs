@@ -73,7 +73,7 @@ struct Auth {
     identity_token: String,
 }
 
-/// Trusted authorities and the client's certificate.
+/// The trusted CAs and the client's certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Tls {

@@ -27,7 +27,7 @@ const SPARE: u64 = 16 << 20;
 
 /// A blob that must be fetched.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+pub(super) struct BlobRequest {
     pub(super) digest: Digest,
     pub(super) size: u64,
 }
@@ -42,7 +42,7 @@ struct Part {
 
 impl Part {
     /// Takes the part that an earlier pull fetched, if there is one.
-    fn take(parts: &Path, wanted: &Wanted, to: &Path) -> Self {
+    fn take(parts: &Path, wanted: &BlobRequest, to: &Path) -> Self {
         let (path, home) = (to.with_extension("part"), parts.join(wanted.digest.hex()));
         // Usually there is none.
         let _ = fs::rename(&home, &path);
@@ -70,7 +70,7 @@ impl Drop for Part {
 /// Fetches a blob to a file. `here` is set to the number of bytes that were fetched.
 pub(super) async fn fetch(
     session: &Session<'_>,
-    wanted: Wanted,
+    wanted: BlobRequest,
     parts: &Path,
     to: &Path,
     here: &(dyn Fn(u64) + Send + Sync),
@@ -79,7 +79,7 @@ pub(super) async fn fetch(
     check_room(&part, wanted.size)?;
     let (mut tries, mut before) = (0, part.len());
     while part.len() != wanted.size || wanted.size == 0 {
-        let broken = match go_on(session, wanted, &part, here).await {
+        let broken = match resume(session, wanted, &part, here).await {
             Ok(()) => break,
             Err(Failure::Unreachable(why)) => why,
             Err(other) => return Err(other),
@@ -102,7 +102,7 @@ pub(super) async fn fetch(
     let (found, size) = found.map_err(io::Error::other).flatten().map_err(disk)?;
     if found != wanted.digest || size != wanted.size {
         part.clear();
-        let Wanted { digest, size: stated } = wanted;
+        let BlobRequest { digest, size: stated } = wanted;
         return Err(Failure::Refused(format!(
             "digest or size mismatch: the blob {digest} of {stated} bytes came as {size} bytes with the content of {found}"
         )));
@@ -112,7 +112,7 @@ pub(super) async fn fetch(
     Ok(())
 }
 
-/// Refuses a blob for which the disk has not enough space.
+/// Fails if the disk does not have enough space for a blob.
 fn check_room(part: &Part, size: u64) -> Result<(), Failure> {
     let directory = part.path.parent().unwrap_or(Path::new("/"));
     let room =
@@ -129,9 +129,9 @@ fn check_room(part: &Part, size: u64) -> Result<(), Failure> {
 }
 
 /// Fetches the missing bytes over one connection.
-async fn go_on(
+async fn resume(
     session: &Session<'_>,
-    wanted: Wanted,
+    wanted: BlobRequest,
     part: &Part,
     here: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<(), Failure> {
@@ -168,7 +168,7 @@ async fn copy(
     mut body: hyper::body::Incoming,
     file: &mut tokio::io::BufWriter<tokio::fs::File>,
     mut done: u64,
-    wanted: Wanted,
+    wanted: BlobRequest,
     session: &Session<'_>,
     here: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Requests to registries: HTTP/1.1 with or without TLS, with the authorities and certificates
+//! Requests to registries: HTTP/1.1 with or without TLS, with the CAs and client certificates
 //! that `registries.yaml` has for a host. A client exists as long as one image is fetched.
 
 use std::collections::HashMap;
@@ -110,7 +110,7 @@ fn reason(error: &(dyn std::error::Error + 'static)) -> String {
     chain(error.source().unwrap_or(error))
 }
 
-/// Whether the other side answered, but without TLS.
+/// Whether the other side responded, but without TLS.
 fn no_tls(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -149,7 +149,7 @@ fn tls_config(tls: &Tls) -> Result<ClientConfig, String> {
     }
 }
 
-/// The authorities that the machine trusts, and one more from a file.
+/// The CAs that the machine trusts, and those in an additional file.
 fn roots(own: Option<&Path>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

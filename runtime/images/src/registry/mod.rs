@@ -21,10 +21,10 @@ use tokio::sync::Semaphore;
 
 use self::config::Endpoint;
 pub use self::config::Registries;
-use self::download::Wanted;
+use self::download::BlobRequest;
 use self::http::Http;
 use self::session::{Document, Session};
-use super::error::Fault;
+use super::error::ImportError;
 use super::import::Descriptor;
 use super::store::blocking;
 use super::{LibraryError, Reference, media_type};
@@ -34,17 +34,17 @@ use crate::single_flight::Stage;
 /// How many images are pulled at the same time.
 const MAX_PULLS: usize = 3;
 
-/// Reads the present `registries.yaml`; the error is for the user.
+/// Reads the current `registries.yaml`; the error is for the user.
 pub type ReadRegistries = Arc<dyn Fn() -> Result<Registries, String> + Send + Sync>;
 
 /// The time limits for a registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// For a connection.
+    /// The time limit for connecting.
     pub connect: Duration,
-    /// For the headers of a response, and for a complete document.
+    /// The time limit for the headers of a response, and for a complete document.
     pub answer: Duration,
-    /// For the next bytes of a blob.
+    /// The time limit for the next bytes of a blob.
     pub silence: Duration,
     /// The shortest pause before a retry.
     pub pause: Duration,
@@ -60,11 +60,11 @@ pub struct Registry {
 /// The store to which pulled images are added. It also decides which blobs of an image are fetched.
 pub(super) trait Destination: Send + Sync + 'static {
     /// The description of an image in the store.
-    type Kept: Send + 'static;
+    type Stored: Send + 'static;
 
     /// The image with the digest that a registry returned for `image`, if the store has it. The name `image` then
     /// refers to it from now on.
-    fn known(&self, image: &Reference, digest: &Digest) -> Result<Option<Self::Kept>, LibraryError>;
+    fn known(&self, image: &Reference, digest: &Digest) -> Result<Option<Self::Stored>, LibraryError>;
 
     /// Creates a directory for the OCI layout of an image that is being fetched.
     fn staging(&self) -> Result<tempfile::TempDir, LibraryError>;
@@ -73,10 +73,10 @@ pub(super) trait Destination: Send + Sync + 'static {
     fn parts(&self) -> PathBuf;
 
     /// The blobs that must be fetched next, because the layout does not have them yet.
-    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, Fault>;
+    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, ImportError>;
 
     /// Adds the fetched image to the store.
-    fn take(&self, image: &Reference, layout: &Path) -> Result<Self::Kept, LibraryError>;
+    fn take(&self, image: &Reference, layout: &Path) -> Result<Self::Stored, LibraryError>;
 }
 
 /// Why a registry did not deliver an image.
@@ -84,7 +84,7 @@ pub(super) trait Destination: Send + Sync + 'static {
 enum Failure {
     /// It cannot be reached, or the connection broke.
     Unreachable(String),
-    /// It answers without TLS.
+    /// It responds without TLS.
     NoTls,
     /// It refuses the credentials.
     Denied(String),
@@ -112,12 +112,12 @@ impl std::fmt::Display for Failure {
     }
 }
 
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
+impl From<ImportError> for Failure {
+    fn from(fault: ImportError) -> Self {
         match fault {
-            Fault::Broken(why) => Self::Refused(why),
-            Fault::Unsupported(why) => Self::Unsupported(why),
-            Fault::Io(doing, path, error) => Self::Disk(format!("{doing} {}: {error}", path.display())),
+            ImportError::Broken(why) => Self::Refused(why),
+            ImportError::Unsupported(why) => Self::Unsupported(why),
+            ImportError::Io(doing, path, error) => Self::Disk(format!("{doing} {}: {error}", path.display())),
         }
     }
 }
@@ -153,7 +153,7 @@ impl Registry {
         image: &Reference,
         credentials: &[PullCredentials],
         stage: &Stage,
-    ) -> Result<D::Kept, ImageError> {
+    ) -> Result<D::Stored, ImageError> {
         let name = image.to_string();
         let pull = |why: String| ImageError::Pull { name: name.clone(), why };
         let registries = (self.read)().map_err(pull)?;
@@ -194,7 +194,7 @@ impl<D: Destination> Pull<'_, D> {
         http: &Http,
         endpoint: Endpoint,
         credentials: &[PullCredentials],
-    ) -> Result<D::Kept, Failure> {
+    ) -> Result<D::Stored, Failure> {
         // A pod's pull secrets are for the image's own registry; a mirror gets the credentials from the node's file.
         let own = if endpoint.mirrors.is_none() { credentials } else { &[] };
         let mut shown: Vec<_> = own.iter().cloned().map(Some).collect();
@@ -212,7 +212,7 @@ impl<D: Destination> Pull<'_, D> {
                 result = self.by_session(&Session::new(http, plain, credentials)).await;
             }
             match result {
-                // Some registries answer "not found" to clients without permission.
+                // Some registries respond with "not found" to clients without permission.
                 Err(failure @ (Failure::Denied(_) | Failure::NotFound)) => last = failure,
                 other => return other,
             }
@@ -220,7 +220,7 @@ impl<D: Destination> Pull<'_, D> {
         Err(last)
     }
 
-    async fn by_session(&self, session: &Session<'_>) -> Result<D::Kept, Failure> {
+    async fn by_session(&self, session: &Session<'_>) -> Result<D::Stored, Failure> {
         let wanted = self.image.digest().or(self.image.tag()).unwrap_or_default();
         let top = session.manifest(wanted).await?;
         let (destination, image, digest) = (self.destination.clone(), self.image.clone(), top.digest);
@@ -267,7 +267,7 @@ impl<D: Destination> Pull<'_, D> {
             return write(layout, &session.manifest(&blob.digest).await?);
         }
         let to = layout.join(BLOBS).join(digest.hex());
-        let wanted = Wanted { digest, size: blob.size };
+        let wanted = BlobRequest { digest, size: blob.size };
         download::fetch(session, wanted, &self.destination.parts(), &to, here).await
     }
 }
@@ -278,16 +278,16 @@ const BLOBS: &str = "blobs/sha256";
 /// Creates a layout with the document that the registry returned for the image's name.
 fn begin(layout: &Path, top: &Document) -> Result<(), Failure> {
     let blobs = layout.join(BLOBS);
-    std::fs::create_dir_all(&blobs).map_err(Fault::io("creating", &blobs))?;
+    std::fs::create_dir_all(&blobs).map_err(ImportError::io("creating", &blobs))?;
     write(layout, top)?;
     let descriptor =
         json!({ "mediaType": top.media_type, "digest": top.digest.to_string(), "size": top.bytes.len() });
     let index = layout.join("index.json");
     let text = json!({ "schemaVersion": 2, "manifests": [descriptor] }).to_string();
-    Ok(std::fs::write(&index, text).map_err(Fault::io("writing", &index))?)
+    Ok(std::fs::write(&index, text).map_err(ImportError::io("writing", &index))?)
 }
 
 fn write(layout: &Path, document: &Document) -> Result<(), Failure> {
     let path = layout.join(BLOBS).join(document.digest.hex());
-    Ok(std::fs::write(&path, &document.bytes).map_err(Fault::io("writing", &path))?)
+    Ok(std::fs::write(&path, &document.bytes).map_err(ImportError::io("writing", &path))?)
 }

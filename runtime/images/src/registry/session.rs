@@ -107,7 +107,8 @@ impl<'a> Session<'a> {
                     };
                     let (credentials, repository) = (self.credentials.as_ref(), &self.endpoint.repository);
                     let secure = url.scheme() == "https";
-                    let answer = auth::answer(self.http, &challenge, credentials, repository, secure).await?;
+                    let answer =
+                        auth::authorization(self.http, &challenge, credentials, repository, secure).await?;
                     *self.authorization.lock() = Some(answer);
                 }
                 StatusCode::TOO_MANY_REQUESTS

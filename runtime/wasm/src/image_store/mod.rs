@@ -10,7 +10,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
 
-use sampan_images::{Held, Library, LibraryError, Puller, Registry, VolumeLibrary, VolumeStore, blocking};
+use sampan_images::{
+    Library, LibraryError, Puller, Registry, StoredImage, VolumeLibrary, VolumeStore, blocking,
+};
 
 use self::loaded::Loaded;
 use crate::artifact::{Artifact, ArtifactCache, ArtifactError, Compiler};
@@ -21,10 +23,10 @@ use sampan_images::{Digest, ImageConfig, ModuleBytes, ModuleSource, detect};
 /// Why the node's images cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The images on disk.
+    /// The images on disk cannot be opened.
     #[error("the node's images cannot be used")]
     Library(#[from] LibraryError),
-    /// The compiled code on disk.
+    /// The cache of compiled code cannot be opened.
     #[error("the compiled images cannot be used")]
     Cache(#[from] ArtifactError),
 }
@@ -41,8 +43,8 @@ pub struct ImageStore {
 
 impl ImageStore {
     /// Opens the images in a directory (the same as for [`Library::open`]) and the code
-    /// compiled from them, and removes what an earlier run of the node left incomplete. Blocks for a
-    /// moment.
+    /// compiled from them, and removes what an earlier run of the node left incomplete. Blocks
+    /// briefly.
     ///
     /// # Errors
     /// When a directory cannot be used.
@@ -100,7 +102,7 @@ impl ImageStore {
         self.make_ready(id, held).await
     }
 
-    /// The same with optimised code, however long the compiler takes.
+    /// Like [`Self::load`], but always returns optimised code, however long the compiler takes.
     ///
     /// # Errors
     /// See [`ArtifactError`].
@@ -110,7 +112,7 @@ impl ImageStore {
         Ok(self.loaded.keep(id, Artifact { kind, flavor: held.module.flavor, config: held.config }))
     }
 
-    async fn identified(&self, image_id: &str) -> Result<(Digest, Held), ArtifactError> {
+    async fn identified(&self, image_id: &str) -> Result<(Digest, StoredImage), ArtifactError> {
         let unknown = || ArtifactError::NotFound(image_id.to_owned());
         let id: Digest = image_id.parse().map_err(|_| unknown())?;
         let library = self.library.clone();
@@ -118,7 +120,7 @@ impl ImageStore {
         Ok((id, found.map_err(|error| ArtifactError::Damaged(error.full()))?.ok_or_else(unknown)?))
     }
 
-    async fn make_ready(&self, id: Digest, held: Held) -> Result<Arc<Artifact>, ArtifactError> {
+    async fn make_ready(&self, id: Digest, held: StoredImage) -> Result<Arc<Artifact>, ArtifactError> {
         let kind = match self.cache.load_quickest(&held.module).await {
             Err(error @ ArtifactError::Damaged(_)) if held.pulled => {
                 // The next pull then fetches it again.

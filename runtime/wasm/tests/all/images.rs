@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageService as _};
 use sampan_images::{Digest, Flavor};
-use sampan_images::{Held, Library, LibraryError};
+use sampan_images::{Library, LibraryError, StoredImage};
 use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
@@ -48,7 +48,7 @@ impl Place {
         path
     }
 
-    fn import(&self, name: &str, path: &Path) -> Result<Held, String> {
+    fn import(&self, name: &str, path: &Path) -> Result<StoredImage, String> {
         self.library.import(name, path).map_err(|error| error.full())
     }
 

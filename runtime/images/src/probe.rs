@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use sampan_cri::{ImageError, PullCredentials};
 
-use super::error::Fault;
+use super::error::ImportError;
 use super::import::{self, Descriptor};
 use super::registry::Destination;
 use super::store::blocking;
@@ -15,10 +15,10 @@ use crate::Digest;
 use crate::single_flight::Stage;
 
 /// A destination for pulls that stores nothing. If the pull ends without an error, the image is for WebAssembly.
-struct Look(Arc<Library>);
+struct Probe(Arc<Library>);
 
-impl Destination for Look {
-    type Kept = ();
+impl Destination for Probe {
+    type Stored = ();
 
     fn known(&self, _: &Reference, _: &Digest) -> Result<Option<()>, LibraryError> {
         Ok(None)
@@ -32,7 +32,7 @@ impl Destination for Look {
         self.0.parts()
     }
 
-    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, Fault> {
+    fn missing(layout: &Path, image: &Reference) -> Result<Vec<Descriptor>, ImportError> {
         let mut missing = import::missing(layout, image)?;
         missing.retain(|blob| media_type::is_document(&blob.media_type));
         Ok(missing)
@@ -61,7 +61,7 @@ pub async fn is_for_wasm(
     let image: Reference = reference
         .parse()
         .map_err(|source| LibraryError::Name { name: reference.to_owned(), source }.for_kubelet(reference))?;
-    let look = Arc::new(Look(library.clone()));
+    let look = Arc::new(Probe(library.clone()));
     match registry.pull(&look, &image, credentials, &Stage::default()).await {
         Ok(()) => Ok(true),
         Err(ImageError::Unsupported { .. }) => Ok(false),

@@ -1,9 +1,9 @@
-//! Applies the manifests in the data directory's folder `manifests`: at the server's start and when they
+//! Applies the manifests in the data directory's subdirectory `manifests`: at the server's start and when they
 //! change; objects are deleted when their file is deleted.
 //!
-//! Each server has its own folder. The applied objects are recorded in the cluster, so that a
+//! Each server has its own directory. The applied objects are recorded in the cluster, so that a
 //! file which was deleted while the server was off is noticed, and no object is deleted that another
-//! server's folder has too. With `FILE.skip` beside a file, that file and its objects are ignored.
+//! server's directory has too. With `FILE.skip` beside a file, that file and its objects are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,15 +13,15 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::notes::{Applied, Notes, superfluous, union};
+use super::inventory::{Applied, Inventory, superfluous, union};
 use super::{Applier, Manifest, Outcome, files, order};
 
-/// The folder in the data directory.
-pub const FOLDER: &str = "manifests";
-/// How often the folder is checked for changes.
-const LOOK: Duration = Duration::from_secs(2);
+/// The directory in the data directory.
+pub const DIRECTORY: &str = "manifests";
+/// How often the directory is checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a refused object is tried again.
-const AGAIN: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Identifies a version of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,13 +32,13 @@ struct Stamp {
     skipped: bool,
 }
 
-/// The files of the folder.
+/// The files of the directory.
 type Stamps = BTreeMap<PathBuf, Stamp>;
 
-/// Synchronises a server's folder with the cluster.
-pub struct Folder {
+/// Synchronises a server's directory with the cluster.
+pub struct DirectorySync {
     path: PathBuf,
-    notes: Notes,
+    inventory: Inventory,
     applier: Applier,
     /// The files as they were when they were last applied completely.
     done: Stamps,
@@ -46,55 +46,55 @@ pub struct Folder {
     logged: BTreeSet<String>,
 }
 
-impl Folder {
-    /// The folder of the server with this name.
+impl DirectorySync {
+    /// The directory of the server with this name.
     pub fn new(data_dir: &Path, server: &str, client: kube::Client) -> Self {
         Self {
-            path: data_dir.join(FOLDER),
-            notes: Notes::new(format!("{server}-{FOLDER}")),
+            path: data_dir.join(DIRECTORY),
+            inventory: Inventory::new(format!("{server}-{DIRECTORY}")),
             applier: Applier::new(client, "sampan-manifests"),
             done: Stamps::new(),
             logged: BTreeSet::new(),
         }
     }
 
-    /// Follows the folder until `shutdown`.
+    /// Watches the directory until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut seen: Option<Stamps> = None;
         let mut again: Option<Instant> = None;
         loop {
             let now = match scan(&self.path) {
                 Ok(now) => now,
-                // An unreadable folder is not an empty one: no object is deleted.
+                // An unreadable directory is not an empty one: no object is deleted.
                 Err(error) => {
-                    self.complain(format!("{} cannot be read: {error}", self.path.display()));
-                    if tokio::time::timeout(LOOK, shutdown.cancelled()).await.is_ok() {
+                    self.log_error(format!("{} cannot be read: {error}", self.path.display()));
+                    if tokio::time::timeout(POLL_INTERVAL, shutdown.cancelled()).await.is_ok() {
                         return;
                     }
                     continue;
                 }
             };
             if seen.as_ref() != Some(&now) || again.is_some_and(|at| Instant::now() >= at) {
-                let work = self.bring_in_line(&now);
+                let work = self.reconcile(&now);
                 let complete = tokio::select! {
                     complete = work => complete,
                     () = shutdown.cancelled() => return,
                 };
-                again = (!complete).then(|| Instant::now() + AGAIN);
+                again = (!complete).then(|| Instant::now() + RETRY_DELAY);
                 seen = Some(now);
             }
-            if tokio::time::timeout(LOOK, shutdown.cancelled()).await.is_ok() {
+            if tokio::time::timeout(POLL_INTERVAL, shutdown.cancelled()).await.is_ok() {
                 return;
             }
         }
     }
 
     /// Applies and deletes objects according to the files; returns whether everything succeeded.
-    async fn bring_in_line(&mut self, now: &Stamps) -> bool {
-        let (before, others) = match self.notes.read(&self.applier).await {
-            Ok(notes) => notes,
+    async fn reconcile(&mut self, now: &Stamps) -> bool {
+        let (before, others) = match self.inventory.read(&self.applier).await {
+            Ok(inventory) => inventory,
             Err(error) => {
-                return self.complain(format!("the record of applied objects cannot be read: {error}"));
+                return self.log_error(format!("the record of applied objects cannot be read: {error}"));
             }
         };
         let (mut wanted, changed, mut complete) = self.read(now, &before);
@@ -102,7 +102,7 @@ impl Folder {
             match self.applier.target(&manifest.object).await {
                 Ok(target) => drop(wanted.entry(file.clone()).or_default().insert(target)),
                 Err(error) => {
-                    complete = self.complain(manifest.mistake(error.to_string()).to_string());
+                    complete = self.log_error(manifest.error(error.to_string()).to_string());
                     // Until the file is corrected, the objects of its last valid version stay.
                     wanted
                         .entry(file.clone())
@@ -113,28 +113,28 @@ impl Folder {
         }
         // The record is written first, so that no object is forgotten if the server stops in the middle.
         let both = union(&before, &wanted);
-        if let Err(error) = self.notes.write(&self.applier, &before, &both).await {
-            return self.complain(format!("failed to record the objects to apply: {error}"));
+        if let Err(error) = self.inventory.write(&self.applier, &before, &both).await {
+            return self.log_error(format!("failed to record the objects to apply: {error}"));
         }
         for (_, manifest) in &changed {
             match self.applier.apply(&manifest.object).await {
                 Ok((_, Outcome::Unchanged, _)) => {}
                 Ok((target, outcome, warnings)) => {
-                    tracing::info!(%target, file = %manifest.place.file.display(), "{outcome}");
-                    warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", manifest.place));
+                    tracing::info!(%target, file = %manifest.location.file.display(), "{outcome}");
+                    warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", manifest.location));
                 }
-                Err(error) => complete = self.complain(manifest.mistake(error.to_string()).to_string()),
+                Err(error) => complete = self.log_error(manifest.error(error.to_string()).to_string()),
             }
         }
         for target in superfluous(&before, &wanted, &others) {
             match self.applier.delete(&target).await {
                 Ok(()) => tracing::info!(%target, "deleted an object that was removed from the manifests"),
                 // The object stays in the record, so that the deletion is tried again.
-                Err(error) => return self.complain(format!("{target} cannot be deleted: {error}")),
+                Err(error) => return self.log_error(format!("{target} cannot be deleted: {error}")),
             }
         }
-        if let Err(error) = self.notes.write(&self.applier, &both, &wanted).await {
-            return self.complain(format!("failed to record the applied objects: {error}"));
+        if let Err(error) = self.inventory.write(&self.applier, &both, &wanted).await {
+            return self.log_error(format!("failed to record the applied objects: {error}"));
         }
         if complete {
             self.done.clone_from(now);
@@ -154,12 +154,12 @@ impl Folder {
                 continue;
             }
             let loaded = files::load(std::slice::from_ref(path));
-            if loaded.mistakes.is_empty() {
+            if loaded.errors.is_empty() {
                 wanted.insert(file.clone(), BTreeSet::new());
                 changed.extend(loaded.manifests.into_iter().map(|manifest| (file.clone(), manifest)));
             } else {
                 wanted.extend(as_before.map(|targets| (file, targets)));
-                loaded.mistakes.iter().for_each(|mistake| complete = self.complain(mistake.to_string()));
+                loaded.errors.iter().for_each(|mistake| complete = self.log_error(mistake.to_string()));
             }
         }
         changed.sort_by_key(|(_, manifest)| order::rank(manifest.kind()));
@@ -167,7 +167,7 @@ impl Folder {
     }
 
     /// Logs an error once; always returns false.
-    fn complain(&mut self, what: String) -> bool {
+    fn log_error(&mut self, what: String) -> bool {
         if self.logged.insert(what.clone()) {
             tracing::error!("{what}");
         }
@@ -175,12 +175,12 @@ impl Folder {
     }
 }
 
-/// The files of the folder and its subfolders; empty if the folder does not exist.
-fn scan(folder: &Path) -> io::Result<Stamps> {
+/// The files of the directory and its subdirectories; empty if the directory does not exist.
+fn scan(directory: &Path) -> io::Result<Stamps> {
     let mut found = Stamps::new();
-    for entry in there(files::entries(folder))?.unwrap_or_default() {
-        // The file may be deleted after the folder was listed.
-        let Some(metadata) = there(std::fs::metadata(&entry))? else { continue };
+    for entry in if_exists(files::entries(directory))?.unwrap_or_default() {
+        // The file may be deleted after the directory was listed.
+        let Some(metadata) = if_exists(std::fs::metadata(&entry))? else { continue };
         if metadata.is_dir() {
             found.extend(scan(&entry)?);
         } else if files::is_manifest(&entry) {
@@ -193,7 +193,7 @@ fn scan(folder: &Path) -> io::Result<Stamps> {
 }
 
 /// The result, or `None` if the file does not exist; other errors are returned.
-fn there<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+fn if_exists<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some),

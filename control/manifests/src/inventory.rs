@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::apply::Refusal;
+use super::apply::ApplyError;
 use super::{Applier, Target, order};
 
 /// The namespace of the ConfigMaps with these records.
@@ -19,18 +19,18 @@ const KEY: &str = "files";
 pub type Applied = BTreeMap<String, BTreeSet<Target>>;
 
 /// The record of one component that applies files.
-pub struct Notes {
+pub struct Inventory {
     name: String,
 }
 
-impl Notes {
+impl Inventory {
     /// The record in the ConfigMap with this name.
     pub fn new(name: String) -> Self {
         Self { name }
     }
 
     /// Returns the objects in this record, by file, and the objects in all other records.
-    pub async fn read(&self, applier: &Applier) -> Result<(Applied, BTreeSet<Target>), Refusal> {
+    pub async fn read(&self, applier: &Applier) -> Result<(Applied, BTreeSet<Target>), ApplyError> {
         let (mut own, mut others) = (Applied::new(), BTreeSet::new());
         for map in applier.list(NAMESPACE, "configmaps", "labelSelector", LABEL).await? {
             let text = map.pointer(&format!("/data/{KEY}")).and_then(Value::as_str).unwrap_or_default();
@@ -45,7 +45,7 @@ impl Notes {
     }
 
     /// Writes the record, if it has changed.
-    pub async fn write(&self, applier: &Applier, held: &Applied, now: &Applied) -> Result<(), Refusal> {
+    pub async fn write(&self, applier: &Applier, held: &Applied, now: &Applied) -> Result<(), ApplyError> {
         if held == now {
             return Ok(());
         }

@@ -14,33 +14,33 @@ const WITHIN: Duration = Duration::from_secs(600);
 
 /// The addresses from which each node has connected recently.
 #[derive(Default)]
-pub(crate) struct Comings(HashMap<String, VecDeque<(SocketAddr, Instant)>>);
+pub(crate) struct ConnectionHistory(HashMap<String, VecDeque<(SocketAddr, Instant)>>);
 
-impl Comings {
+impl ConnectionHistory {
     /// Records a new connection of a node; `beside`: its previous connection was still open. Returns the two addresses
     /// if the node connects from two addresses in turn.
-    pub(crate) fn note(
+    pub(crate) fn record(
         &mut self,
         node: &str,
         from: SocketAddr,
         beside: bool,
         now: Instant,
     ) -> Option<(SocketAddr, SocketAddr)> {
-        let comings = self.0.entry(node.to_owned()).or_default();
+        let history = self.0.entry(node.to_owned()).or_default();
         // If its previous connection had ended, the node has merely moved.
         if !beside {
-            comings.clear();
+            history.clear();
         }
-        comings.retain(|(_, at)| now.duration_since(*at) < WITHIN);
-        comings.push_back((from, now));
-        if comings.len() > TURNS {
-            comings.pop_front();
+        history.retain(|(_, at)| now.duration_since(*at) < WITHIN);
+        history.push_back((from, now));
+        if history.len() > TURNS {
+            history.pop_front();
         }
-        let places: Vec<SocketAddr> = comings.iter().map(|(place, _)| *place).collect();
+        let places: Vec<SocketAddr> = history.iter().map(|(place, _)| *place).collect();
         match places[..] {
             [a, b, c, d] if a == c && b == d && a != b => {
                 // Start anew, so that the same connections are not reported twice.
-                comings.clear();
+                history.clear();
                 Some((a, b))
             }
             _ => None,
@@ -65,14 +65,14 @@ mod tests {
             (&[1, 2, 1, 2], false, false),
         ];
         for (ports, beside, two) in table {
-            let mut comings = Comings::default();
-            let found = ports.iter().filter_map(|port| comings.note("n", place(*port), beside, now)).next();
+            let mut history = ConnectionHistory::default();
+            let found = ports.iter().filter_map(|port| history.record("n", place(*port), beside, now)).next();
             assert_eq!(found, two.then(|| (place(1), place(2))), "{ports:?} {beside}");
         }
-        let mut comings = Comings::default();
+        let mut history = ConnectionHistory::default();
         let late = now + WITHIN;
         for (port, at) in [(1, now), (2, now), (1, late), (2, late)] {
-            assert_eq!(comings.note("n", place(port), true, at), None, "too long ago");
+            assert_eq!(history.record("n", place(port), true, at), None, "too long ago");
         }
     }
 }
