@@ -7,27 +7,27 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::functions::qualified;
-use super::parse::{Binding, Each, Expr, Operator, What};
+use super::parse::{Binding, Each, Expr, MacroKind, Operator};
 use super::value::plain_name;
 
-/// The cost of making a list.
+/// The cost of constructing a list.
 const NEW_LIST: u64 = 10;
-/// The cost of making a map.
+/// The cost of constructing a map.
 const NEW_MAP: u64 = 30;
 
-/// How large a value can be.
+/// The maximum size of a value.
 #[derive(Clone, Debug, Default)]
 pub enum Size {
-    /// It is unknown, or does not count.
+    /// The size is unknown, or does not count.
     #[default]
     None,
     /// A number or boolean that the expression states or computes.
     Scalar,
-    /// A text of so many bytes.
-    Text(u64),
-    /// A list of so many elements.
+    /// A string with this many bytes.
+    String(u64),
+    /// A list with this many elements.
     List(u64, Rc<Size>),
-    /// A map of so many values.
+    /// A map with this many values.
     Map(u64, Rc<Size>),
     /// An object with these fields.
     Fields(Rc<BTreeMap<String, Size>>),
@@ -38,7 +38,7 @@ impl Size {
         match self {
             Self::None | Self::Fields(_) => 0,
             Self::Scalar => 1,
-            Self::Text(length) | Self::List(length, _) | Self::Map(length, _) => *length,
+            Self::String(length) | Self::List(length, _) | Self::Map(length, _) => *length,
         }
     }
 
@@ -52,7 +52,7 @@ impl Size {
     }
 }
 
-/// The cost of reading a text.
+/// The cost of scanning a string.
 fn scan(bytes: u64) -> u64 {
     bytes.div_ceil(10)
 }
@@ -118,14 +118,14 @@ impl<'a> Estimate<'a> {
             ([key, value], _) => self.variables.extend([(&**key, Size::None), (&**value, over.element())]),
             _ => {}
         }
-        // What the loop that a macro stands for costs by itself: once, and for each element.
+        // The cost of the loop that a macro expands to, without its body: a fixed part, and a part for each element.
         let (once, step, size) = match each.what {
-            What::All => (1, 3, Size::Scalar),
-            What::Exists => (1, 4, Size::Scalar),
-            What::ExistsOne => (2, 2, Size::Scalar),
-            What::Filter => (NEW_LIST + 1, NEW_LIST + 3, Size::list(over.length())),
-            What::Map => (NEW_LIST + 1, NEW_LIST + 2, Size::list(over.length())),
-            What::Values => (NEW_MAP + 1, 3, Size::Map(over.length(), Rc::default())),
+            MacroKind::All => (1, 3, Size::Scalar),
+            MacroKind::Exists => (1, 4, Size::Scalar),
+            MacroKind::ExistsOne => (2, 2, Size::Scalar),
+            MacroKind::Filter => (NEW_LIST + 1, NEW_LIST + 3, Size::list(over.length())),
+            MacroKind::Map => (NEW_LIST + 1, NEW_LIST + 2, Size::list(over.length())),
+            MacroKind::Values => (NEW_MAP + 1, 3, Size::Map(over.length(), Rc::default())),
         };
         let parts = each.filter.iter().chain([&each.body]);
         let step = parts.map(|part| self.apart(part).0).fold(step, u64::saturating_add);
@@ -140,7 +140,7 @@ fn operation(expr: &Expr, operands: &[Size]) -> (u64, Size) {
         (Expr::Bool(_) | Expr::Int(_) | Expr::Uint(_) | Expr::Double(_) | Expr::Has { .. }, _) => {
             (0, Size::Scalar)
         }
-        (Expr::Text(text), _) => (0, Size::Text(text.chars().count() as u64)),
+        (Expr::String(text), _) => (0, Size::String(text.chars().count() as u64)),
         (Expr::List(all), _) => (NEW_LIST, Size::list(all.len() as u64)),
         (Expr::Map(all), _) => (NEW_MAP, Size::Map(all.len() as u64, Rc::default())),
         (Expr::Select { name, maybe: false, .. }, [Size::Fields(fields)]) => {
@@ -163,16 +163,18 @@ fn binary(operator: Operator, left: &Size, right: &Size) -> (u64, Size) {
     match (operator, left, right) {
         (Operator::In, _, Size::List(length, _)) => (*length, Size::Scalar),
         (Operator::In, ..) => (1, Size::Scalar),
-        (Operator::Add, Size::Text(_), _) | (Operator::Add, _, Size::Text(_)) => (scan(sum), Size::Text(sum)),
+        (Operator::Add, Size::String(_), _) | (Operator::Add, _, Size::String(_)) => {
+            (scan(sum), Size::String(sum))
+        }
         (Operator::Add, Size::List(..), _) => (1, Size::list(sum)),
-        (Operator::Equal | Operator::NotEqual, ..) | (_, Size::Text(_), _) | (_, _, Size::Text(_)) => {
+        (Operator::Equal | Operator::NotEqual, ..) | (_, Size::String(_), _) | (_, _, Size::String(_)) => {
             (scan(shorter), Size::Scalar)
         }
         _ => (1, Size::Scalar),
     }
 }
 
-/// A function; the value that it is called on is its first operand.
+/// The cost and result size of a function call; the receiver is the first operand.
 fn call(name: &str, operands: &[Size]) -> (u64, Size) {
     let [first, second] = [0, 1].map(|at| operands.get(at).map_or(0, Size::length));
     let element = operands.first().map_or(0, |list| list.element().length());
@@ -184,15 +186,15 @@ fn call(name: &str, operands: &[Size]) -> (u64, Size) {
         "startsWith" | "endsWith" => (scan(second), Size::Scalar),
         "contains" => (scan(first).saturating_mul(scan(second)), Size::Scalar),
         "matches" => (regex, Size::Scalar),
-        "find" => (regex, Size::Text(first)),
+        "find" => (regex, Size::String(first)),
         "findAll" => (regex, Size::list(first)),
-        "lowerAscii" | "upperAscii" | "substring" | "trim" => (scan(first), Size::Text(first)),
-        "replace" => (twice, Size::Text(first)),
+        "lowerAscii" | "upperAscii" | "substring" | "trim" => (scan(first), Size::String(first)),
+        "replace" => (twice, Size::String(first)),
         "split" if operands.len() == 2 => (twice, Size::list(first)),
         "split" | "ip.isCanonical" => (twice, Size::None),
         "join" => {
             let length = first.saturating_mul(element.saturating_add(second)).saturating_sub(second);
-            (scan(length), Size::Text(length))
+            (scan(length), Size::String(length))
         }
         "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" if is_list => {
             (first.saturating_mul(1 + scan(element)), Size::None)

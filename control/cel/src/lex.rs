@@ -9,20 +9,20 @@ pub(super) enum Token {
     Int(i64),
     Uint(u64),
     Double(f64),
-    Text(String),
+    String(String),
     Bytes(Vec<u8>),
     Name(String),
     Symbol(&'static str),
     End,
 }
 
-/// Longer symbols come before those that they begin with.
+/// Longer symbols come before their prefixes.
 const SYMBOLS: [&str; 26] = [
     "&&", "||", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",", "(", ")",
     "[", "]", "{", "}", "=", ";",
 ];
 
-/// Splits an expression into tokens, each with its place.
+/// Splits an expression into tokens, each with its offset.
 pub(super) fn lex(text: &str) -> Result<Vec<(usize, Token)>, (usize, String)> {
     let mut tokens = Vec::new();
     let mut rest = text.char_indices().peekable();
@@ -37,7 +37,7 @@ pub(super) fn lex(text: &str) -> Result<Vec<(usize, Token)>, (usize, String)> {
             continue;
         }
         let token = match c {
-            '"' | '\'' => string(&mut rest, here, false).map(Token::Text),
+            '"' | '\'' => string(&mut rest, here, false).map(Token::String),
             'r' | 'R' | 'b' | 'B' if is_prefix(here) => prefixed(&mut rest, here),
             c if c.is_ascii_alphabetic() || c == '_' => {
                 let mut name = String::new();
@@ -67,7 +67,7 @@ pub(super) fn lex(text: &str) -> Result<Vec<(usize, Token)>, (usize, String)> {
 
 type Rest<'t> = Peekable<CharIndices<'t>>;
 
-/// Whether letters before a quote say how to read the text.
+/// Whether the input begins with the prefix of a raw string or bytes literal.
 fn is_prefix(here: &str) -> bool {
     let letters: String = here.chars().take_while(char::is_ascii_alphabetic).collect();
     let quote = here.chars().nth(letters.len());
@@ -83,10 +83,10 @@ fn prefixed(rest: &mut Rest<'_>, here: &str) -> Result<Token, String> {
         skipped += 1;
     }
     let text = string(rest, here.get(skipped..).unwrap_or_default(), raw)?;
-    Ok(if bytes { Token::Bytes(text.into_bytes()) } else { Token::Text(text) })
+    Ok(if bytes { Token::Bytes(text.into_bytes()) } else { Token::String(text) })
 }
 
-/// A text in quotes, or in three of them.
+/// Reads a quoted or triple-quoted string.
 fn string(rest: &mut Rest<'_>, here: &str, raw: bool) -> Result<String, String> {
     let Some((_, quote)) = rest.next() else { return Err("expected a string literal".to_owned()) };
     let triple = here.starts_with(&quote.to_string().repeat(3));

@@ -1,10 +1,11 @@
-//! CEL, the Common Expression Language, as Kubernetes uses it for rules: definitions of custom resources state
-//! what their schemas cannot.
+//! CEL, the Common Expression Language, as Kubernetes uses it: custom resource definitions state in it the rules that
+//! their schemas cannot express.
 //!
-//! [`Program::compile`] reads an expression, [`Program::evaluate`] gives its value for some variables, within a
-//! [`Budget`] of steps: an expression cannot take long, whatever it says. Types are looked at when a program runs,
-//! and not before; unknown functions are found by [`Program::unknown_function`].
+//! [`Program::compile`] parses an expression, and [`Program::evaluate`] computes its value for given variables, within
+//! a [`Budget`] of steps that bounds the running time of any expression. Compilation does not check types; evaluation
+//! and [`Program::check`] do. [`Program::unknown_function`] finds unknown functions.
 
+mod authorization;
 mod cost;
 mod eval;
 mod functions;
@@ -13,52 +14,51 @@ mod macros;
 mod names;
 mod operators;
 mod parse;
-mod rights;
 mod types;
 mod value;
 
 use parse::Expr;
 
+pub use authorization::{AccessCache, AccessCheck, AccessDecision};
 pub use cost::Size;
-pub use eval::Fault;
+pub use eval::EvalError;
 pub use functions::duration;
-pub use rights::{Answer, Question, Rights};
 pub use types::Ty;
 pub use value::{Fields, Items, Val};
 
-/// What one evaluation may cost; a step costs one, and so do ten characters of text that are looked at.
-const MOST_AT_ONCE: u64 = 1_000_000;
+/// The cost limit of one evaluation; a step costs one, and so does scanning ten characters of a string.
+const EVALUATION_COST_LIMIT: u64 = 1_000_000;
 
-/// What is left for evaluations that belong together.
+/// The remaining cost budget of a group of evaluations.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget(u64);
 
 impl Default for Budget {
-    /// What all rules for one object may cost.
+    /// The budget for all rules of one object.
     fn default() -> Self {
-        Self(10 * MOST_AT_ONCE)
+        Self(10 * EVALUATION_COST_LIMIT)
     }
 }
 
-/// An expression, read.
+/// A parsed expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Program {
     root: Expr,
 }
 
 impl Program {
-    /// Reads an expression, or says where it is wrong: `1:7: unexpected end`.
+    /// Parses an expression. The error names the position: `1:7: unexpected end`.
     pub fn compile(text: &str) -> Result<Self, String> {
         parse::parse(text).map(|root| Self { root })
     }
 
-    /// Evaluates it with these variables.
+    /// Evaluates the expression with these variables.
     pub fn evaluate<'a>(
         &'a self,
         variables: Vec<(&'a str, Val<'a>)>,
         budget: &mut Budget,
-    ) -> Result<Val<'a>, Fault> {
-        let mut left = budget.0.min(MOST_AT_ONCE);
+    ) -> Result<Val<'a>, EvalError> {
+        let mut left = budget.0.min(EVALUATION_COST_LIMIT);
         let before = left;
         let result = eval::evaluate(&self.root, variables, &mut left);
         budget.0 -= before - left;
@@ -69,18 +69,18 @@ impl Program {
     pub fn check(&self, variables: Vec<(&str, Ty)>) -> (Ty, Vec<String>) {
         let mut check = types::Check::new(variables);
         let ty = check.ty(&self.root);
-        (ty, check.complaints)
+        (ty, check.errors)
     }
 
-    /// What it costs with the largest values of its variables.
+    /// Estimates the cost for the largest values of the variables.
     pub fn estimate(&self, variables: Vec<(&str, Size)>) -> u64 {
         cost::estimate(&self.root, variables)
     }
 
     /// The name of the type, such as `Object`, if the expression constructs an object.
-    pub fn makes(&self) -> Option<&str> {
+    pub fn constructed_type(&self) -> Option<&str> {
         match &self.root {
-            Expr::Made { of, .. } => Some(of),
+            Expr::Construct { of, .. } => Some(of),
             _ => None,
         }
     }
@@ -103,14 +103,14 @@ impl Program {
         found
     }
 
-    /// Whether it mentions a variable.
+    /// Whether the expression mentions a variable.
     pub fn mentions(&self, variable: &str) -> bool {
         let mut found = false;
         self.root.visit(&mut |expr| found |= matches!(expr, Expr::Variable(name) if **name == *variable));
         found
     }
 
-    /// A function that it calls and that is not known.
+    /// An unknown function that the expression calls.
     pub fn unknown_function(&self) -> Option<String> {
         let mut unknown = None;
         self.root.visit(&mut |expr| {

@@ -1,6 +1,6 @@
 //! Macros: calls that take names and expressions, not values.
 
-use super::parse::{Binding, Each, Expr, Parsed, What};
+use super::parse::{Binding, Each, Expr, MacroKind, Parsed};
 
 /// The expression that a macro call expands to; calls of other functions stay as they are.
 pub(super) fn macro_of(on: Expr, name: Box<str>, mut arguments: Vec<Expr>) -> Parsed {
@@ -18,16 +18,16 @@ pub(super) fn macro_of(on: Expr, name: Box<str>, mut arguments: Vec<Expr>) -> Pa
         return Ok(Expr::Let { name, value: Box::new(value), body, how });
     }
     let (what, names, filtered) = match (&*name, arguments.len()) {
-        ("all", count @ (2 | 3)) => (What::All, count - 1, false),
-        ("exists", count @ (2 | 3)) => (What::Exists, count - 1, false),
-        ("exists_one" | "existsOne", count @ (2 | 3)) => (What::ExistsOne, count - 1, false),
-        ("filter", 2) => (What::Filter, 1, false),
-        ("map" | "sortBy", 2) => (What::Map, 1, false),
-        ("map", 3) => (What::Map, 1, true),
-        ("transformList" | "transformMapEntry", 3) => (What::Map, 2, false),
-        ("transformList" | "transformMapEntry", 4) => (What::Map, 2, true),
-        ("transformMap", 3) => (What::Values, 2, false),
-        ("transformMap", 4) => (What::Values, 2, true),
+        ("all", count @ (2 | 3)) => (MacroKind::All, count - 1, false),
+        ("exists", count @ (2 | 3)) => (MacroKind::Exists, count - 1, false),
+        ("exists_one" | "existsOne", count @ (2 | 3)) => (MacroKind::ExistsOne, count - 1, false),
+        ("filter", 2) => (MacroKind::Filter, 1, false),
+        ("map" | "sortBy", 2) => (MacroKind::Map, 1, false),
+        ("map", 3) => (MacroKind::Map, 1, true),
+        ("transformList" | "transformMapEntry", 3) => (MacroKind::Map, 2, false),
+        ("transformList" | "transformMapEntry", 4) => (MacroKind::Map, 2, true),
+        ("transformMap", 3) => (MacroKind::Values, 2, false),
+        ("transformMap", 4) => (MacroKind::Values, 2, true),
         _ => return Ok(Expr::Call { on: Some(Box::new(on)), name, arguments }),
     };
     let rest = arguments.split_off(names);

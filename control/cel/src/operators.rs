@@ -1,19 +1,19 @@
-//! What `+`, `==`, `in` and their like do. Numbers of different types are compared by their value.
+//! Operators such as `+`, `==` and `in`. Numbers of different types are compared by their value.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::eval::{Fault, Outcome};
+use super::eval::{EvalError, Outcome};
 use super::parse::Operator;
 use super::value::{Fields, Items, Val};
 
 /// Ten characters cost as much as a step.
 const CHARACTERS: usize = 10;
 
-/// What it costs to look at a whole value.
+/// The cost of scanning a value.
 pub(super) fn size(value: &Val<'_>) -> usize {
     match value {
-        Val::Text(text) | Val::Url(text) => text.len() / CHARACTERS,
+        Val::String(text) | Val::Url(text) => text.len() / CHARACTERS,
         Val::Bytes(bytes) => bytes.len() / CHARACTERS,
         Val::List(items) => items.len(),
         Val::Map(fields) => fields.len(),
@@ -21,16 +21,16 @@ pub(super) fn size(value: &Val<'_>) -> usize {
     }
 }
 
-/// What it costs to go through a value, all that is in it counted. Values share their parts, so one can be far larger
-/// than what it cost to make: counting stops where no budget would suffice.
+/// The cost of traversing a value recursively. Values share their parts, so one can be far larger than the cost of
+/// constructing it: counting stops where no budget would suffice.
 pub(super) fn weight(value: &Val<'_>) -> usize {
     fn count(value: &Val<'_>, sum: &mut usize) -> bool {
         *sum += 1;
-        *sum as u64 <= super::MOST_AT_ONCE
+        *sum as u64 <= super::EVALUATION_COST_LIMIT
             && match value {
                 Val::List(items) => items.iter().all(|item| count(&item, sum)),
                 Val::Map(fields) => fields.iter().all(|(key, value)| count(&key, sum) && count(&value, sum)),
-                Val::Maybe(Some(value)) => count(value, sum),
+                Val::Optional(Some(value)) => count(value, sum),
                 value => {
                     *sum += size(value);
                     true
@@ -42,12 +42,12 @@ pub(super) fn weight(value: &Val<'_>) -> usize {
     sum
 }
 
-/// What an operator costs.
+/// The cost of an operator.
 pub(super) fn cost(operator: Operator, left: &Val<'_>, right: &Val<'_>) -> usize {
-    let composite = |value: &Val<'_>| matches!(value, Val::List(_) | Val::Map(_) | Val::Maybe(_));
+    let composite = |value: &Val<'_>| matches!(value, Val::List(_) | Val::Map(_) | Val::Optional(_));
     let compares = matches!(operator, Operator::Equal | Operator::NotEqual | Operator::In);
     if compares && composite(left) && composite(right) {
-        // The keys of maps that expressions made are looked for one by one.
+        // The keys of computed maps are searched linearly.
         return weight(left)
             .saturating_add(weight(right))
             .saturating_add(size(left).saturating_mul(size(right)));
@@ -55,8 +55,8 @@ pub(super) fn cost(operator: Operator, left: &Val<'_>, right: &Val<'_>) -> usize
     size(left).saturating_add(size(right))
 }
 
-/// What a function costs: some compare every element of a list with every other one, and some make results
-/// that are much larger than their arguments.
+/// The cost of a function call: some functions compare every element of a list with every other one, and some return
+/// results that are much larger than their arguments.
 pub(super) fn cost_of_call(name: &str, arguments: &[Val<'_>]) -> usize {
     let all: usize = arguments.iter().map(size).sum();
     let whole = || arguments.iter().map(weight).sum::<usize>();
@@ -64,7 +64,7 @@ pub(super) fn cost_of_call(name: &str, arguments: &[Val<'_>]) -> usize {
         ("distinct" | "sets.contains" | "sets.equivalent" | "sets.intersects" | "@mergeMaps", _) => {
             all.saturating_mul(whole())
         }
-        ("replace", [Val::Text(text), Val::Text(from), to, ..]) => {
+        ("replace", [Val::String(text), Val::String(from), to, ..]) => {
             text.matches(&**from).count().saturating_mul(size(to)).saturating_add(all)
         }
         ("join", [list, between]) => size(list).saturating_mul(size(between)).saturating_add(whole()),
@@ -74,10 +74,10 @@ pub(super) fn cost_of_call(name: &str, arguments: &[Val<'_>]) -> usize {
     }
 }
 
-/// The value of two operands.
+/// Applies a binary operator.
 pub(super) fn apply<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
     let compared = |fits: fn(Ordering) -> bool| {
-        compare(left, right).map(|order| Val::Bool(fits(order))).ok_or_else(Fault::no_overload)
+        compare(left, right).map(|order| Val::Bool(fits(order))).ok_or_else(EvalError::no_overload)
     };
     match operator {
         Operator::Equal => Ok(Val::Bool(left == right)),
@@ -89,7 +89,7 @@ pub(super) fn apply<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>) -> 
         Operator::In => match right {
             Val::List(items) => Ok(Val::Bool(items.iter().any(|item| item == *left))),
             Val::Map(fields) => Ok(Val::Bool(fields.get(left).is_some())),
-            _ => Err(Fault::no_overload()),
+            _ => Err(EvalError::no_overload()),
         },
         Operator::Add => add(left, right),
         Operator::Subtract => subtract(left, right),
@@ -102,7 +102,7 @@ pub(super) fn negate<'a>(value: &Val<'a>) -> Outcome<'a> {
     match value {
         Val::Int(number) => number.checked_neg().map(Val::Int).ok_or_else(overflow),
         Val::Double(number) => Ok(Val::Double(-number)),
-        _ => Err(Fault::no_overload()),
+        _ => Err(EvalError::no_overload()),
     }
 }
 
@@ -113,16 +113,16 @@ pub(super) fn element<'a>(of: &Val<'a>, at: &Val<'a>) -> Outcome<'a> {
             let index = match at {
                 Val::Int(index) => usize::try_from(*index).ok(),
                 Val::Uint(index) => usize::try_from(*index).ok(),
-                _ => return Err(Fault::no_overload()),
+                _ => return Err(EvalError::no_overload()),
             };
             let found = index.and_then(|index| items.get(index));
-            found.ok_or_else(|| Fault::new(format!("index out of bounds: {}", show(at))))
+            found.ok_or_else(|| EvalError::new(format!("index out of bounds: {}", show(at))))
         }
         (Val::Map(fields), _) => match fields.get(at) {
             Some(Val::Failed(fault)) => Err((*fault).clone()),
-            found => found.ok_or_else(|| Fault::new(format!("no such key: {}", show(at)))),
+            found => found.ok_or_else(|| EvalError::new(format!("no such key: {}", show(at)))),
         },
-        _ => Err(Fault::no_overload()),
+        _ => Err(EvalError::no_overload()),
     }
 }
 
@@ -130,8 +130,8 @@ fn show(value: &Val<'_>) -> String {
     super::functions::string(value).unwrap_or_else(|| value.type_name().to_owned())
 }
 
-fn overflow() -> Fault {
-    Fault::new("integer overflow")
+fn overflow() -> EvalError {
+    EvalError::new("integer overflow")
 }
 
 #[expect(clippy::cast_precision_loss, reason = "as in every language")]
@@ -148,16 +148,16 @@ fn add<'a>(left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
     match (left, right) {
         (Val::Int(a), Val::Int(b)) => a.checked_add(*b).map(Val::Int).ok_or_else(overflow),
         (Val::Uint(a), Val::Uint(b)) => a.checked_add(*b).map(Val::Uint).ok_or_else(overflow),
-        (Val::Text(a), Val::Text(b)) => Ok(Val::text(format!("{a}{b}"))),
+        (Val::String(a), Val::String(b)) => Ok(Val::text(format!("{a}{b}"))),
         (Val::Bytes(a), Val::Bytes(b)) => Ok(Val::Bytes(Cow::Owned([&**a, &**b].concat()))),
         (Val::List(a), Val::List(b)) => Ok(Val::list(a.iter().chain(b.iter()).collect())),
         (Val::Time(at), Val::Duration(by)) | (Val::Duration(by), Val::Time(at)) => {
-            at.checked_add(*by).map(Val::Time).map_err(|_| Fault::new("timestamp overflow"))
+            at.checked_add(*by).map(Val::Time).map_err(|_| EvalError::new("timestamp overflow"))
         }
         (Val::Duration(a), Val::Duration(b)) => a.checked_add(*b).map(Val::Duration).ok_or_else(overflow),
         _ => match (number(left), number(right)) {
             (Some(a), Some(b)) => Ok(Val::Double(a + b)),
-            _ => Err(Fault::no_overload()),
+            _ => Err(EvalError::no_overload()),
         },
     }
 }
@@ -168,20 +168,20 @@ fn subtract<'a>(left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
         (Val::Uint(a), Val::Uint(b)) => a.checked_sub(*b).map(Val::Uint).ok_or_else(overflow),
         (Val::Time(a), Val::Time(b)) => Ok(Val::Duration(a.duration_since(*b))),
         (Val::Time(at), Val::Duration(by)) => {
-            at.checked_sub(*by).map(Val::Time).map_err(|_| Fault::new("timestamp overflow"))
+            at.checked_sub(*by).map(Val::Time).map_err(|_| EvalError::new("timestamp overflow"))
         }
         (Val::Duration(a), Val::Duration(b)) => a.checked_sub(*b).map(Val::Duration).ok_or_else(overflow),
         _ => match (number(left), number(right)) {
             (Some(a), Some(b)) => Ok(Val::Double(a - b)),
-            _ => Err(Fault::no_overload()),
+            _ => Err(EvalError::no_overload()),
         },
     }
 }
 
 fn scale<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
     let by_zero = || match operator {
-        Operator::Divide => Fault::new("division by zero"),
-        _ => Fault::new("modulus by zero"),
+        Operator::Divide => EvalError::new("division by zero"),
+        _ => EvalError::new("modulus by zero"),
     };
     match (left, right) {
         (Val::Int(_), Val::Int(0)) | (Val::Uint(_), Val::Uint(0)) if operator != Operator::Multiply => {
@@ -206,7 +206,7 @@ fn scale<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>) -> Outcome<'a>
         _ => match (number(left), number(right), operator) {
             (Some(a), Some(b), Operator::Multiply) => Ok(Val::Double(a * b)),
             (Some(a), Some(b), Operator::Divide) => Ok(Val::Double(a / b)),
-            _ => Err(Fault::no_overload()),
+            _ => Err(EvalError::no_overload()),
         },
     }
 }
@@ -217,7 +217,7 @@ pub(super) fn compare(left: &Val<'_>, right: &Val<'_>) -> Option<Ordering> {
         (Val::Int(a), Val::Int(b)) => Some(a.cmp(b)),
         (Val::Uint(a), Val::Uint(b)) => Some(a.cmp(b)),
         (Val::Bool(a), Val::Bool(b)) => Some(a.cmp(b)),
-        (Val::Text(a), Val::Text(b)) => Some(a.cmp(b)),
+        (Val::String(a), Val::String(b)) => Some(a.cmp(b)),
         (Val::Bytes(a), Val::Bytes(b)) => Some(a.cmp(b)),
         (Val::Time(a), Val::Time(b)) => Some(a.cmp(b)),
         (Val::Duration(a), Val::Duration(b)) => Some(a.cmp(b)),
@@ -227,7 +227,7 @@ pub(super) fn compare(left: &Val<'_>, right: &Val<'_>) -> Option<Ordering> {
     }
 }
 
-/// A version before its release is less than it.
+/// A pre-release version is less than its release.
 fn compare_versions(a: &([u64; 3], String), b: &([u64; 3], String)) -> Ordering {
     a.0.cmp(&b.0).then_with(|| match (a.1.is_empty(), b.1.is_empty()) {
         (true, false) => Ordering::Greater,
@@ -246,7 +246,7 @@ impl PartialEq for Val<'_> {
             (Self::Address(a), Self::Address(b)) => a == b,
             (Self::Range(a, n), Self::Range(b, m)) => (a, n) == (b, m),
             (Self::Url(a), Self::Url(b)) => a == b,
-            (Self::Maybe(a), Self::Maybe(b)) => a == b,
+            (Self::Optional(a), Self::Optional(b)) => a == b,
             _ => compare(self, other) == Some(Ordering::Equal),
         }
     }

@@ -1,13 +1,13 @@
-//! Expressions as trees.
+//! The syntax tree of expressions, and its parser.
 
 use super::lex::{Token, lex};
 use super::macros::{literal, macro_of};
 use super::value::plain_name;
 
-/// Expressions within expressions, at most so deep.
+/// Maximum nesting depth of expressions.
 const MAX_DEPTH: usize = 100;
 const TOO_DEEP: &str = "the expression is nested too deeply";
-/// Operators, members and calls in an expression: each may have all before it on its left.
+/// Maximum number of operators, selections and calls in an expression: each can make the tree deeper on its left.
 const MAX_STEPS: usize = 500;
 
 /// An expression.
@@ -18,7 +18,7 @@ pub(super) enum Expr {
     Int(i64),
     Uint(u64),
     Double(f64),
-    Text(Box<str>),
+    String(Box<str>),
     Bytes(Box<[u8]>),
     Variable(Box<str>),
     /// `a.b`, or `a.?b`.
@@ -47,19 +47,19 @@ pub(super) enum Expr {
     List(Vec<Expr>),
     Map(Vec<(Expr, Expr)>),
     /// `Object.spec{replicas: 1}`: constructs an object of a named type. Fields with `?` are optional.
-    Made {
+    Construct {
         of: Box<str>,
         fields: Vec<(Box<str>, bool, Expr)>,
     },
-    /// All of these.
+    /// `a && b && ...`.
     And(Vec<Expr>),
-    /// One of these.
+    /// `a || b || ...`.
     Or(Vec<Expr>),
     Not(Box<Expr>),
     Negate(Box<Expr>),
     If(Box<[Expr; 3]>),
     Binary(Operator, Box<[Expr; 2]>),
-    /// `a.all(x, ...)` and its like.
+    /// A comprehension, such as `a.all(x, ...)`.
     Each(Box<Each>),
     /// `cel.bind(x, a, ...)`; `a.optMap(x, ...)` where the value may be missing.
     Let {
@@ -74,15 +74,15 @@ pub(super) enum Expr {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Each {
     pub(super) over: Expr,
-    pub(super) what: What,
-    /// The element; of two names, the index or key comes first.
+    pub(super) what: MacroKind,
+    /// The loop variables; if there are two, the index or key comes first.
     pub(super) names: Vec<Box<str>>,
     pub(super) filter: Option<Expr>,
     pub(super) body: Expr,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum MacroKind {
     All,
     Exists,
     ExistsOne,
@@ -131,13 +131,13 @@ const PRODUCTS: [(&str, Operator); 3] =
     [("*", Operator::Multiply), ("/", Operator::Divide), ("%", Operator::Remainder)];
 
 impl Expr {
-    /// Shows every expression within this one, and itself.
+    /// Visits this expression and all of its subexpressions.
     pub(super) fn visit(&self, see: &mut dyn FnMut(&Self)) {
         see(self);
         self.children().into_iter().for_each(|child| child.visit(see));
     }
 
-    /// How many expressions there are within each other.
+    /// The depth of the tree.
     fn depth(&self) -> usize {
         1 + self.children().into_iter().map(Self::depth).max().unwrap_or_default()
     }
@@ -148,7 +148,7 @@ impl Expr {
             Self::Index { of, at, .. } => vec![of, at],
             Self::Call { on, arguments, .. } => on.as_deref().into_iter().chain(arguments).collect(),
             Self::List(all) | Self::And(all) | Self::Or(all) => all.iter().collect(),
-            Self::Made { fields, .. } => fields.iter().map(|(_, _, value)| value).collect(),
+            Self::Construct { fields, .. } => fields.iter().map(|(_, _, value)| value).collect(),
             Self::Map(entries) => entries.iter().flat_map(|(key, value)| [key, value]).collect(),
             Self::Binary(_, pair) => pair.iter().collect(),
             Self::Not(inner) | Self::Negate(inner) => vec![inner],
@@ -162,14 +162,14 @@ impl Expr {
             | Self::Int(_)
             | Self::Uint(_)
             | Self::Double(_)
-            | Self::Text(_)
+            | Self::String(_)
             | Self::Bytes(_)
             | Self::Variable(_) => Vec::new(),
         }
     }
 }
 
-/// Reads an expression.
+/// Parses an expression.
 pub(super) fn parse(text: &str) -> Result<Expr, String> {
     let place = |at: usize, why: &str| {
         let before = text.get(..at).unwrap_or(text);
@@ -211,7 +211,7 @@ impl Parser {
         token
     }
 
-    /// Whether this symbol comes next; it is taken then.
+    /// Consumes this symbol if it comes next; returns whether it did.
     fn accept(&mut self, symbol: &str) -> bool {
         let found = matches!(self.peek(), Token::Symbol(next) if *next == symbol);
         self.next += usize::from(found);
@@ -350,7 +350,7 @@ impl Parser {
                 self.expect("]")?;
                 expr = Expr::Index { of: Box::new(expr), at, maybe };
             } else if let Some(of) = self.is_type(&expr) {
-                expr = Expr::Made { of, fields: self.fields()? };
+                expr = Expr::Construct { of, fields: self.fields()? };
             } else {
                 return Ok(expr);
             }
@@ -395,7 +395,7 @@ impl Parser {
             Token::Int(number) => Ok(Expr::Int(number)),
             Token::Uint(number) => Ok(Expr::Uint(number)),
             Token::Double(number) => Ok(Expr::Double(number)),
-            Token::Text(text) => Ok(Expr::Text(text.into())),
+            Token::String(text) => Ok(Expr::String(text.into())),
             Token::Bytes(bytes) => Ok(Expr::Bytes(bytes.into())),
             Token::Name(name) => match name.as_str() {
                 "true" => Ok(Expr::Bool(true)),
@@ -417,7 +417,7 @@ impl Parser {
         }
     }
 
-    /// Items with commas between them, up to a symbol.
+    /// Parses comma-separated items up to a closing symbol.
     fn separated<T>(
         &mut self,
         end: &str,

@@ -92,7 +92,7 @@ fn no_expression_takes_long() {
         "self.all(a, size(self.distinct()) > 0)",
         "self.map(a, self).map(a, a).all(a, self.exists(b, a == self))",
     ] {
-        assert_eq!(run(text, &object), Err(Fault::TooCostly.to_string()), "{text}");
+        assert_eq!(run(text, &object), Err(EvalError::CostLimitExceeded.to_string()), "{text}");
     }
     assert!(Program::compile(&"(".repeat(10_000)).is_err());
     assert!(Program::compile(&"!".repeat(10_000)).is_err());
@@ -141,7 +141,7 @@ fn objects_are_made_by_the_names_of_their_types() {
         let made = program.evaluate(variables, &mut Budget::default()).unwrap().to_json();
         assert_eq!(made, Some(expected), "{text}");
     }
-    assert_eq!(Program::compile("Object{a: 1}").unwrap().makes(), Some("Object"));
+    assert_eq!(Program::compile("Object{a: 1}").unwrap().constructed_type(), Some("Object"));
 }
 
 #[test]
@@ -150,17 +150,17 @@ fn rights_are_asked_about_one_after_the_other() {
         && !authorizer.requestResource.check('delete').allowed()
         && authorizer.serviceAccount('n', 'a').path('/x').check('get').reason() == 'so'";
     let program = Program::compile(text).unwrap();
-    let mut rights = Rights::new(Question { resource: "pods".into(), ..Question::default() });
+    let mut rights = AccessCache::new(AccessCheck { resource: "pods".into(), ..AccessCheck::default() });
     let mut asked = Vec::new();
     let value = loop {
         let variables = vec![("authorizer", Val::Access(&rights, std::rc::Rc::default()))];
         let question = match program.evaluate(variables, &mut Budget::default()) {
-            Err(Fault::Unanswered(question)) => *question,
+            Err(EvalError::PendingCheck(question)) => *question,
             other => break other.map(|value| value == Val::Bool(true)),
         };
         asked.push((question.verb.clone(), question.resource.clone(), question.path.clone()));
         let allowed = question.verb == "get";
-        rights.know(question, Answer { allowed, reason: "so".into() });
+        rights.insert(question, AccessDecision { allowed, reason: "so".into() });
     };
     assert_eq!(value, Ok(true));
     let question = |verb: &str, resource: &str, path: Option<&str>| {
@@ -178,7 +178,7 @@ fn rights_are_asked_about_one_after_the_other() {
 
 #[test]
 fn what_failed_is_a_fault_for_who_needs_it() {
-    let failed = Val::Failed(std::rc::Rc::new(Fault::new("no")));
+    let failed = Val::Failed(std::rc::Rc::new(EvalError::new("no")));
     let variables = Val::named([("a".to_owned(), failed), ("b".to_owned(), Val::Int(1))]);
     for (text, expected) in [
         ("variables.b == 1 || variables.a == 1", Ok(true)),
@@ -256,6 +256,10 @@ fn results_that_would_be_huge_are_refused_before_they_are_made() {
         &format!("'%s'.format({doubled})"),
         &doubled,
     ] {
-        assert_eq!(run(text, &json!("x".repeat(200_000))), Err(Fault::TooCostly.to_string()), "{text}");
+        assert_eq!(
+            run(text, &json!("x".repeat(200_000))),
+            Err(EvalError::CostLimitExceeded.to_string()),
+            "{text}"
+        );
     }
 }

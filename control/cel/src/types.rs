@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::parse::{Binding, Each, Expr, Operator, What};
+use super::parse::{Binding, Each, Expr, MacroKind, Operator};
 use sampan_api::schema::{Field, Kind, Message, Shape};
 
 /// The static type of a value.
@@ -92,12 +92,12 @@ impl Ty {
 /// The types of the variables, and the type errors found so far.
 pub(super) struct Check<'a> {
     known: Vec<(&'a str, Ty)>,
-    pub(super) complaints: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
 impl<'a> Check<'a> {
     pub(super) fn new(known: Vec<(&'a str, Ty)>) -> Self {
-        Self { known, complaints: Vec::new() }
+        Self { known, errors: Vec::new() }
     }
 
     /// The type of an expression.
@@ -108,7 +108,7 @@ impl<'a> Check<'a> {
             Expr::Int(_) => Ty::Plain("int"),
             Expr::Uint(_) => Ty::Plain("uint"),
             Expr::Double(_) => Ty::Plain("double"),
-            Expr::Text(_) => Ty::Plain("string"),
+            Expr::String(_) => Ty::Plain("string"),
             Expr::Bytes(_) => Ty::Plain("bytes"),
             Expr::Variable(name) => {
                 let found = self.known.iter().rev().find(|(known, _)| **known == **name);
@@ -190,7 +190,7 @@ impl<'a> Check<'a> {
                 // Its keys need not be strings.
                 Ty::Any
             }
-            Expr::Made { fields, .. } => {
+            Expr::Construct { fields, .. } => {
                 fields.iter().for_each(|(_, _, value)| drop(self.ty(value)));
                 Ty::Any
             }
@@ -211,21 +211,21 @@ impl<'a> Check<'a> {
             Ty::Map(of) => (**of).clone(),
             Ty::Any => Ty::Any,
             other => {
-                self.complaints.push(format!("type '{}' does not support field selection", other.name()));
+                self.errors.push(format!("type '{}' does not support field selection", other.name()));
                 Ty::Any
             }
         }
     }
 
     fn undefined(&mut self, field: &str) -> Ty {
-        self.complaints.push(format!("undefined field '{field}'"));
+        self.errors.push(format!("undefined field '{field}'"));
         Ty::Any
     }
 
     fn expect_bool(&mut self, expr: &'a Expr) {
         let ty = self.ty(expr);
         if !matches!(ty, Ty::Any | Ty::Plain("bool")) {
-            self.complaints.push(format!("expected type 'bool' but found '{}'", ty.name()));
+            self.errors.push(format!("expected type 'bool' but found '{}'", ty.name()));
         }
     }
 
@@ -252,7 +252,7 @@ impl<'a> Check<'a> {
         };
         if !fits {
             let (left, right) = (left.name(), right.name());
-            self.complaints
+            self.errors
                 .push(format!("found no matching overload for '{name}' applied to '({left}, {right})'"));
         }
         result
@@ -278,10 +278,10 @@ impl<'a> Check<'a> {
         let body = self.ty(&each.body);
         self.known.truncate(depth);
         match each.what {
-            What::All | What::Exists | What::ExistsOne => Ty::Plain("bool"),
-            What::Filter => Ty::List(Box::new(element)),
-            What::Map => Ty::List(Box::new(body)),
-            What::Values => Ty::Any,
+            MacroKind::All | MacroKind::Exists | MacroKind::ExistsOne => Ty::Plain("bool"),
+            MacroKind::Filter => Ty::List(Box::new(element)),
+            MacroKind::Map => Ty::List(Box::new(body)),
+            MacroKind::Values => Ty::Any,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Values of expressions. Those of objects are read where they are, not copied.
+//! Values of expressions. Values from objects are borrowed, not copied.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value};
 
-use super::eval::Fault;
-use super::rights::{Answer, Question, Rights};
+use super::authorization::{AccessCache, AccessCheck, AccessDecision};
+use super::eval::EvalError;
 use sampan_api::quantity::Quantity;
 use sampan_api::structural::{Schema, Type};
 use sampan_api::time;
@@ -22,63 +22,63 @@ pub enum Val<'a> {
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Int(i64),
-    /// A whole number that is not negative.
+    /// An unsigned integer.
     Uint(u64),
-    /// Any number.
+    /// A floating-point number.
     Double(f64),
-    /// Text.
-    Text(Cow<'a, str>),
+    /// A string.
+    String(Cow<'a, str>),
     /// Bytes.
     Bytes(Cow<'a, [u8]>),
     /// A list.
     List(Items<'a>),
-    /// Values with keys.
+    /// A map.
     Map(Fields<'a>),
-    /// A moment.
+    /// A timestamp.
     Time(Timestamp),
-    /// A length of time.
+    /// A duration.
     Duration(SignedDuration),
     /// The type of a value.
     Type(&'static str),
-    /// An amount: `100m`.
+    /// A resource quantity: `100m`.
     Quantity(Quantity),
     /// An IP address.
     Address(IpAddr),
-    /// A range of addresses: its first, and the length of its prefix.
+    /// A CIDR range: its address and its prefix length.
     Range(IpAddr, u8),
-    /// A version: `1.2.3-alpha`.
+    /// A semantic version: `1.2.3-alpha`.
     Version(Rc<([u64; 3], String)>),
-    /// An address on the web, as text that was found to be one.
+    /// A URL, as a validated string.
     Url(Cow<'a, str>),
-    /// A named form of texts.
+    /// A named string format.
     Format(&'static str),
-    /// A value that may be missing.
-    Maybe(Option<Rc<Val<'a>>>),
+    /// An optional value.
+    Optional(Option<Rc<Val<'a>>>),
     /// An authorizer, and the check that the calls on it have described so far.
-    Access(&'a Rights, Rc<Question>),
-    /// The answer to an authorization check.
-    Answer(Rc<Answer>),
-    /// A value whose computation failed. The fault is raised where the value is used.
-    Failed(Rc<Fault>),
+    Access(&'a AccessCache, Rc<AccessCheck>),
+    /// The decision on an authorization check.
+    Decision(Rc<AccessDecision>),
+    /// A value whose computation failed. The error is raised where the value is used.
+    Failed(Rc<EvalError>),
 }
 
 /// The elements of a list.
 #[derive(Clone, Debug)]
 pub enum Items<'a> {
-    /// Those of an object's field, and what its schema says of each.
+    /// The elements of an object's field, and their schema.
     Given(&'a [Value], Option<&'a Schema>),
-    /// Those that an expression made.
+    /// Elements that an expression computed.
     Made(Rc<Vec<Val<'a>>>),
 }
 
 /// The entries of a map.
 #[derive(Clone, Debug)]
 pub enum Fields<'a> {
-    /// Those of an object, and its schema.
+    /// The fields of an object, and its schema.
     Given(&'a Map<String, Value>, Option<&'a Schema>),
-    /// Those that an expression made.
+    /// Entries that an expression computed.
     Made(Rc<Vec<(Val<'a>, Val<'a>)>>),
 }
 
@@ -119,31 +119,31 @@ impl<'a> Val<'a> {
             }
             Self::Map(fields) => {
                 let entry = |(key, value): (Self, Self)| match key {
-                    Self::Text(key) => Some((key.into_owned(), value.to_json()?)),
+                    Self::String(key) => Some((key.into_owned(), value.to_json()?)),
                     _ => None,
                 };
                 Value::Object(fields.iter().map(entry).collect::<Option<_>>()?)
             }
             Self::Bytes(bytes) => STANDARD.encode(bytes).into(),
-            Self::Type(_) | Self::Format(_) | Self::Maybe(_) => return None,
-            Self::Access(..) | Self::Answer(_) | Self::Failed(_) => return None,
+            Self::Type(_) | Self::Format(_) | Self::Optional(_) => return None,
+            Self::Access(..) | Self::Decision(_) | Self::Failed(_) => return None,
             other => super::functions::string(other)?.into(),
         })
     }
 
-    /// A list that an expression made.
+    /// A computed list.
     pub(super) fn list(items: Vec<Self>) -> Self {
         Self::List(Items::Made(Rc::new(items)))
     }
 
-    /// Text that an expression made.
+    /// A computed string.
     pub(super) fn text(text: impl Into<String>) -> Self {
-        Self::Text(Cow::Owned(text.into()))
+        Self::String(Cow::Owned(text.into()))
     }
 
-    /// A value that may be missing.
+    /// An optional value.
     pub(super) fn maybe(value: Option<Self>) -> Self {
-        Self::Maybe(value.map(Rc::new))
+        Self::Optional(value.map(Rc::new))
     }
 
     /// What `type()` returns.
@@ -154,7 +154,7 @@ impl<'a> Val<'a> {
             Self::Int(_) => "int",
             Self::Uint(_) => "uint",
             Self::Double(_) => "double",
-            Self::Text(_) => "string",
+            Self::String(_) => "string",
             Self::Bytes(_) => "bytes",
             Self::List(_) => "list",
             Self::Map(_) => "map",
@@ -167,9 +167,9 @@ impl<'a> Val<'a> {
             Self::Version(_) => "kubernetes.Semver",
             Self::Url(_) => "kubernetes.URL",
             Self::Format(_) => "kubernetes.NamedFormat",
-            Self::Maybe(_) => "optional_type",
+            Self::Optional(_) => "optional_type",
             Self::Access(..) => "kubernetes.authorization.Authorizer",
-            Self::Answer(_) => "kubernetes.authorization.Decision",
+            Self::Decision(_) => "kubernetes.authorization.Decision",
             Self::Failed(_) => "error",
         }
     }
@@ -191,7 +191,7 @@ pub(super) fn plain_name(name: &str) -> String {
     reserved.map(str::to_owned).unwrap_or(plain)
 }
 
-/// Texts of some formats are values of their own.
+/// Converts a string; some formats have types of their own.
 fn text_of<'a>(text: &'a str, schema: Option<&'a Schema>) -> Val<'a> {
     let format = schema.and_then(|schema| schema.rules.as_ref()?.format.as_deref());
     let typed = match format {
@@ -200,11 +200,11 @@ fn text_of<'a>(text: &'a str, schema: Option<&'a Schema>) -> Val<'a> {
         Some("duration") => super::functions::duration(text).map(Val::Duration),
         _ => None,
     };
-    typed.unwrap_or(Val::Text(Cow::Borrowed(text)))
+    typed.unwrap_or(Val::String(Cow::Borrowed(text)))
 }
 
 impl<'a> Items<'a> {
-    /// How many there are.
+    /// The number of elements.
     pub fn len(&self) -> usize {
         match self {
             Self::Given(items, _) => items.len(),
@@ -212,12 +212,12 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// One of them.
+    /// The element at an index.
     pub(super) fn get(&self, index: usize) -> Option<Val<'a>> {
         match self {
             Self::Given(items, schema) => items.get(index).map(|item| Val::of(item, *schema)),
@@ -225,14 +225,14 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// All of them.
+    /// Iterates over the elements.
     pub(super) fn iter(&self) -> impl Iterator<Item = Val<'a>> + '_ {
         (0..self.len()).filter_map(move |index| self.get(index))
     }
 }
 
 impl<'a> Fields<'a> {
-    /// How many there are.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         match self {
             Self::Given(members, _) => members.len(),
@@ -240,7 +240,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -248,7 +248,7 @@ impl<'a> Fields<'a> {
     /// The value of a key.
     pub(super) fn get(&self, key: &Val<'a>) -> Option<Val<'a>> {
         match (self, key) {
-            (Self::Given(members, schema), Val::Text(name)) => {
+            (Self::Given(members, schema), Val::String(name)) => {
                 let field = schema.and_then(|schema| schema.field(name));
                 members.get(&**name).map(|value| Val::of(value, field))
             }
@@ -259,8 +259,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The value of a field by its name in an expression: characters that names there cannot have are written
-    /// as words between underscores.
+    /// The value of a field by its identifier in an expression, in which invalid characters are escaped as words
+    /// between underscores.
     pub(super) fn select(&self, name: &str) -> Option<Val<'a>> {
         let exact = self.get(&Val::text(name));
         if exact.is_some() || !name.contains("__") {
@@ -269,12 +269,12 @@ impl<'a> Fields<'a> {
         self.get(&Val::text(plain_name(name)))
     }
 
-    /// All of them.
+    /// Iterates over the entries.
     pub(super) fn iter(&self) -> Box<dyn Iterator<Item = (Val<'a>, Val<'a>)> + '_> {
         match self {
             Self::Given(members, schema) => Box::new(members.iter().map(move |(name, value)| {
                 let field = schema.and_then(|schema| schema.field(name));
-                (Val::Text(Cow::Borrowed(name.as_str())), Val::of(value, field))
+                (Val::String(Cow::Borrowed(name.as_str())), Val::of(value, field))
             })),
             Self::Made(entries) => Box::new(entries.iter().cloned()),
         }

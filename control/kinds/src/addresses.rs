@@ -20,8 +20,8 @@ pub(super) fn port_and_protocol(port: &Value, path: &FieldPath, out: &mut Errors
     required_one_of(text(port, "protocol"), PROTOCOLS, &path.child("protocol"), out);
 }
 
-/// An address of an endpoint. A loopback address is one here: without privileges, pods of a machine
-/// have theirs from 127.0.0.0/8.
+/// Validates the address of an endpoint. Loopback addresses are valid: without privileges, a node allocates pod
+/// addresses from 127.0.0.0/8.
 pub(super) fn endpoint_address(address: &str, path: &FieldPath, out: &mut Errors) {
     let before = out.len();
     ip(address, path, out);
@@ -61,7 +61,7 @@ fn is_link_local_multicast(address: IpAddr) -> bool {
     }
 }
 
-/// An address and a port as one writes them.
+/// Formats an address and a port.
 pub(super) fn with_port(address: &str, port: i64) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }

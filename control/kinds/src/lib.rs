@@ -72,10 +72,10 @@ use service_range::ServiceRanges;
 pub use custom_resource_definition::CLEANUP;
 pub use custom_resource_definition::beta::to_stable as definition_to_stable;
 
-/// What strategies want to know of the cluster.
+/// The cluster's settings that strategies need.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where services get their addresses.
+    /// The ranges from which cluster IPs are allocated.
     pub service_ranges: ServiceRanges,
 }
 
@@ -170,10 +170,10 @@ fn strategy(resource: &Resource, settings: &Settings) -> Option<Arc<dyn Strategy
     })
 }
 
-/// Fills in the defaults of an object, as the version has them in which it is given.
+/// Sets the defaults of an object, according to the version in which it is given.
 pub fn complete(resource: &Resource, object: &mut Value) {
     if resource.custom.is_some() {
-        // Its schema's defaults came when it was decoded.
+        // The defaults of its schema were applied when it was decoded.
         return;
     }
     if let Value::Object(members) = &mut *object {

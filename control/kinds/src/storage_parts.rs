@@ -31,7 +31,7 @@ pub fn class_of(object: &Value) -> &str {
     }
 }
 
-/// A text, or what kubectl shows of a field that is not set.
+/// A string, or what kubectl shows of a field that is not set.
 pub(super) fn or_unset(at: &Value, name: &str) -> Value {
     crate::strategy::columns::or(text(at, name), "<unset>")
 }

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use sampan_cel::{Answer, Budget, Fault, Program, Question, Rights, Val};
+use sampan_cel::{AccessCache, AccessCheck, AccessDecision, Budget, EvalError, Program, Val};
 use serde_json::Value;
 
 use super::Review;
@@ -16,7 +16,7 @@ use sampan_kinds::validation::view::{list, text};
 const MOST_QUESTIONS: usize = 64;
 
 /// The authorizer check whose answer an expression needs before it can be evaluated.
-pub(super) type Asks = Box<Question>;
+pub(super) type Asks = Box<AccessCheck>;
 
 /// The values of an expression's variables.
 #[derive(Clone, Copy)]
@@ -40,7 +40,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The variables with their names, as the evaluation takes them.
-    pub(super) fn variables(&self, rights: &'a Rights) -> Vec<(&'a str, Val<'a>)> {
+    pub(super) fn variables(&self, rights: &'a AccessCache) -> Vec<(&'a str, Val<'a>)> {
         let optional = |value: Option<&'a Value>| value.map_or(Val::Null, |value| Val::of(value, None));
         vec![
             ("request", Val::of(self.request, None)),
@@ -71,7 +71,7 @@ impl Conditions {
     pub(super) fn hold(
         &self,
         facts: Facts<'_>,
-        rights: &Rights,
+        rights: &AccessCache,
         budget: &mut Budget,
     ) -> Result<Result<bool, String>, Asks> {
         let mut failed = None;
@@ -81,7 +81,7 @@ impl Conditions {
                 // One false condition decides, even if others fail.
                 Ok(Val::Bool(false)) => return Ok(Ok(false)),
                 Ok(_) => failed = Some((name, "the expression must evaluate to bool".to_owned())),
-                Err(Fault::Unanswered(question)) => return Err(question),
+                Err(EvalError::PendingCheck(question)) => return Err(question),
                 Err(fault) => failed = Some((name, fault.to_string())),
             }
         }
@@ -97,16 +97,16 @@ impl Conditions {
 pub(super) async fn with_rights<T>(
     authorizer: &dyn Authorizer,
     review: &Review<'_>,
-    evaluate: impl Fn(&Rights) -> Result<T, Asks> + Send + Sync,
+    evaluate: impl Fn(&AccessCache) -> Result<T, Asks> + Send + Sync,
 ) -> Result<T, String> {
     let resource = review.resource;
-    let mut rights = Rights::new(Question {
+    let mut rights = AccessCache::new(AccessCheck {
         group: resource.group.clone(),
         resource: resource.plural.clone(),
         subresource: review.subresource.to_owned(),
         namespace: review.namespace.to_owned(),
         name: review.name.to_owned(),
-        ..Question::default()
+        ..AccessCheck::default()
     });
     for _ in 0..MOST_QUESTIONS {
         let question = match evaluate(&rights) {
@@ -114,12 +114,12 @@ pub(super) async fn with_rights<T>(
             Err(question) => *question,
         };
         let answer = answer(authorizer, review.user, &question).await;
-        rights.know(question, answer);
+        rights.insert(question, answer);
     }
     Err("the expressions make too many authorization checks".to_owned())
 }
 
-async fn answer(authorizer: &dyn Authorizer, user: &UserInfo, question: &Question) -> Answer {
+async fn answer(authorizer: &dyn Authorizer, user: &UserInfo, question: &AccessCheck) -> AccessDecision {
     let account;
     let user = match &question.account {
         Some((namespace, name)) => {
@@ -141,9 +141,9 @@ async fn answer(authorizer: &dyn Authorizer, user: &UserInfo, question: &Questio
         },
     };
     match authorizer.authorize(user, &attributes).await {
-        Decision::Allow(reason) => Answer { allowed: true, reason },
-        Decision::Deny(reason) => Answer { allowed: false, reason },
-        Decision::NoOpinion => Answer::default(),
+        Decision::Allow(reason) => AccessDecision { allowed: true, reason },
+        Decision::Deny(reason) => AccessDecision { allowed: false, reason },
+        Decision::NoOpinion => AccessDecision::default(),
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
             let conditions: Vec<Value> =
                 expressions.iter().map(|expression| json!({"name": "c", "expression": expression})).collect();
             let conditions = Conditions::read(&json!({"matchConditions": conditions})).unwrap();
-            let held = conditions.hold(facts, &Rights::default(), &mut Budget::default()).unwrap();
+            let held = conditions.hold(facts, &AccessCache::default(), &mut Budget::default()).unwrap();
             assert_eq!(held.map_err(|_| ()), expected, "{expressions:?}");
         }
         assert!(Conditions::read(&json!({"matchConditions": [{"expression": "1 +"}]})).is_err());

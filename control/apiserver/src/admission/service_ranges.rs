@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Operation, Plugin, Review};
 use crate::objects::ObjectReader;
-use sampan_kinds::service_range::{PLACE, ServiceRanges, holds, ranges};
+use sampan_kinds::service_range::{STORAGE_PREFIX, ServiceRanges, holds, ranges};
 use sampan_kinds::validation::view::{member, text, texts};
 
 const GROUP: &str = "networking.k8s.io";
@@ -29,7 +29,7 @@ impl UsedRanges {
     fn needs(&self, range: &Value) -> Option<String> {
         let others: Vec<_> = self
             .objects
-            .in_namespace(PLACE, "")
+            .in_namespace(STORAGE_PREFIX, "")
             .iter()
             .filter(|other| ObjectMeta::of(other).name() != ObjectMeta::of(range).name())
             .flat_map(ranges)
@@ -65,7 +65,7 @@ impl UsedRanges {
 impl Plugin for UsedRanges {
     async fn admit(&self, review: &Review<'_>, _object: &mut Value) -> Result<(), Status> {
         if review.is_core("services") && review.operation != Operation::Delete {
-            self.ranges.update(&self.objects.in_namespace(PLACE, ""));
+            self.ranges.update(&self.objects.in_namespace(STORAGE_PREFIX, ""));
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::Registry;
 use crate::admission::Write;
 use crate::errors::storage_status;
 use crate::stored::ROOT;
-use sampan_kinds::strategy::claims::{Claim, Draw};
+use sampan_kinds::strategy::claims::{Allocator, Claim};
 
 /// The result of a write.
 pub(super) enum Put {
@@ -67,7 +67,7 @@ impl Registry {
         name: &str,
         steps: Steps,
         results: &[OpResult],
-        draw: &mut Draw,
+        draw: &mut Allocator,
     ) -> Result<Put, Status> {
         let taken = steps.added.into_iter().zip(results);
         let taken: Vec<Claim> = taken
@@ -97,7 +97,7 @@ impl Registry {
         name: &str,
         old: Option<&Value>,
         new: &Value,
-        draw: &Draw,
+        draw: &Allocator,
     ) -> Result<(), Status> {
         let mut taken = Vec::new();
         for claim in self.claims_between(old, Some(new))?.added {
@@ -110,8 +110,8 @@ impl Registry {
     }
 }
 
-fn refuse(write: &Write<'_>, name: &str, taken: &[Claim], draw: &Draw) -> Result<(), Status> {
-    let asked = taken.iter().filter(|claim| !draw.drew(&claim.key));
+fn refuse(write: &Write<'_>, name: &str, taken: &[Claim], draw: &Allocator) -> Result<(), Status> {
+    let asked = taken.iter().filter(|claim| !draw.is_allocated(&claim.key));
     let errors: Vec<FieldError> = asked.map(|claim| claim.refusal.clone()).collect();
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(&write.cx.requested, name, &errors)) }
 }

@@ -10,7 +10,7 @@ use super::claims::Put;
 use super::{Registry, set_type};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
-use sampan_kinds::strategy::claims::Draw;
+use sampan_kinds::strategy::claims::Allocator;
 
 /// How often a generated name is tried anew when it is taken.
 const NAME_ATTEMPTS: usize = 8;
@@ -48,7 +48,7 @@ impl Registry {
         let base = ObjectMeta::of(&object).generate_name().to_owned();
         let generated = name.is_empty() && !base.is_empty();
         let mut attempt = 1;
-        let mut draw = Draw::default();
+        let mut draw = Allocator::default();
         let object = loop {
             let mut object = object.clone();
             if generated {
@@ -141,7 +141,7 @@ impl Registry {
         &self,
         write: &Write<'_>,
         object: &mut Value,
-        draw: &mut Draw,
+        draw: &mut Allocator,
     ) -> Result<Inserted, Status> {
         let name = ObjectMeta::of(object).name().to_owned();
         let taken = || Status::already_exists(&write.cx.requested, &name);
@@ -165,8 +165,8 @@ impl Registry {
         &self,
         object: &mut Value,
         old: Option<&Value>,
-        draw: &mut Draw,
+        draw: &mut Allocator,
     ) -> Result<(), Status> {
-        self.strategy.choose(object, old, draw).map_err(Status::internal)
+        self.strategy.allocate(object, old, draw).map_err(Status::internal)
     }
 }

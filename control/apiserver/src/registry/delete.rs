@@ -12,7 +12,7 @@ use super::{ATTEMPTS, Registry, Stored, back_off};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
 use crate::cacher::{Page, Selection};
-use sampan_kinds::strategy::claims::Draw;
+use sampan_kinds::strategy::claims::Allocator;
 
 /// How many objects of a collection are deleted at a time.
 const WORKERS: usize = 8;
@@ -113,7 +113,7 @@ impl Registry {
         let revision = if gone {
             self.remove(write.namespace, name, &current).await?
         } else {
-            match self.put(write, name, Some(&current), &object, &mut Draw::default()).await? {
+            match self.put(write, name, Some(&current), &object, &mut Allocator::default()).await? {
                 Put::Written(revision) => Some(revision),
                 Put::Changed | Put::Unlucky => None,
             }

@@ -31,7 +31,7 @@ use crate::stored::{ROOT, relative_key};
 use crate::webhook::WebhookClient;
 use claims::Put;
 use sampan_kinds::strategy::Strategy;
-use sampan_kinds::strategy::claims::Draw;
+use sampan_kinds::strategy::claims::Allocator;
 
 pub(crate) use delete::{DeleteOptions, Propagation, check_preconditions};
 pub(crate) use list::{Consistency, ListRequest};
@@ -147,7 +147,7 @@ impl Registry {
         name: &str,
         old: Option<&Stored>,
         value: &Value,
-        draw: &mut Draw,
+        draw: &mut Allocator,
     ) -> Result<Put, Status> {
         let key = self.key(write.namespace, name);
         let within = relative_key(write.namespace, name);

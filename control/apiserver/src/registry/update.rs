@@ -11,7 +11,7 @@ use super::{ATTEMPTS, Registry, Stored, back_off, set_type};
 use crate::admission::{Manager, Operation, Review, Write};
 use crate::stored::relative_key;
 use sampan_kinds::strategy::Part;
-use sampan_kinds::strategy::claims::Draw;
+use sampan_kinds::strategy::claims::Allocator;
 
 const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
@@ -40,7 +40,7 @@ impl Registry {
         name: &str,
         change: Change<'_>,
     ) -> Result<Updated, Status> {
-        let mut draw = Draw::default();
+        let mut draw = Allocator::default();
         for attempt in 0..ATTEMPTS {
             let Some(current) = self.read_as(&write.cx.requested, write.namespace, name).await? else {
                 match self.create_by_update(write, name, change).await {
@@ -71,7 +71,7 @@ impl Registry {
             if object == current.value || write.dry_run {
                 return Ok(object);
             }
-            let mut draw = Draw::default();
+            let mut draw = Allocator::default();
             if let Put::Written(revision) = self.put(write, name, Some(&current), &object, &mut draw).await? {
                 meta::set_resource_version(&mut object, revision);
                 return Ok(object);
@@ -113,7 +113,7 @@ impl Registry {
         name: &str,
         current: &Stored,
         mut object: Value,
-        draw: &mut Draw,
+        draw: &mut Allocator,
     ) -> Result<Option<Value>, Status> {
         self.check_preconditions(write, name, current, &object)?;
         meta::set_resource_version(&mut object, current.revision);
@@ -158,7 +158,7 @@ impl Registry {
         name: &str,
         current: &Stored,
         mut object: Value,
-        draw: &mut Draw,
+        draw: &mut Allocator,
     ) -> Result<Option<Value>, Status> {
         let revision = if self.is_finished(&object) {
             self.remove(write.namespace, name, current).await?

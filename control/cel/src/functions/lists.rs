@@ -1,6 +1,6 @@
-//! Lists, and lists taken as sets.
+//! Functions on lists, and on lists treated as sets.
 
-use crate::eval::Fault;
+use crate::eval::EvalError;
 use crate::operators::{apply, compare};
 use crate::parse::Operator;
 use crate::value::{Items, Val};
@@ -25,7 +25,7 @@ pub(super) const NAMES: &[&str] = &[
     "sum",
 ];
 
-pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     if let ("size", [Val::Map(fields)]) = (name, arguments) {
         return Ok(Some(index(fields.len())));
     }
@@ -74,7 +74,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
             let mut best: Option<&Val<'a>> = None;
             for item in &all {
                 let order =
-                    best.map(|best| compare(item, best).ok_or_else(Fault::no_overload)).transpose()?;
+                    best.map(|best| compare(item, best).ok_or_else(EvalError::no_overload)).transpose()?;
                 let better = if name == "max" {
                     order.is_none_or(|o| o.is_gt())
                 } else {
@@ -84,7 +84,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
                     best = Some(item);
                 }
             }
-            Some(best.cloned().ok_or_else(|| Fault::new(format!("{name} called on empty list")))?)
+            Some(best.cloned().ok_or_else(|| EvalError::new(format!("{name} called on empty list")))?)
         }
         ("indexOf", [wanted]) => Some(all.iter().position(|item| item == wanted).map_or(Val::Int(-1), index)),
         ("lastIndexOf", [wanted]) => {
@@ -93,14 +93,14 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
         ("slice", [Val::Int(from), Val::Int(to)]) => {
             let range = usize::try_from(*from).ok().zip(usize::try_from(*to).ok());
             let part = range.and_then(|(from, to)| all.get(from..to));
-            Some(Val::list(part.ok_or_else(|| Fault::new("index out of bounds"))?.to_vec()))
+            Some(Val::list(part.ok_or_else(|| EvalError::new("index out of bounds"))?.to_vec()))
         }
         (name, [Val::List(others)]) => sets(name, &all, others).map(Val::Bool),
         _ => None,
     })
 }
 
-/// Lists whose order and repetitions do not count.
+/// The set functions, which ignore order and duplicates.
 fn sets<'a>(name: &str, all: &[Val<'a>], others: &Items<'a>) -> Option<bool> {
     match name {
         "sets.contains" => Some(others.iter().all(|other| all.contains(&other))),

@@ -1,40 +1,40 @@
-//! What expressions can call: CEL's own functions, and those that Kubernetes adds.
+//! The function library: CEL's standard functions, and those that Kubernetes adds.
 //!
-//! A file a topic; each has the names of its functions, and a function that calls them. What a function is
-//! called on comes as its first argument.
+//! Each topic has a file, with the names of its functions and a function that dispatches calls. The receiver of a call
+//! is passed as the first argument.
 
+mod authorization;
 mod collections;
 mod lists;
 mod network;
 mod numbers;
-mod rights;
-mod texts;
+mod strings;
 mod times;
 mod versions;
 
-use super::eval::{Fault, Outcome};
+use super::eval::{EvalError, Outcome};
 use super::parse::Expr;
 use super::value::Val;
 
 pub(super) use numbers::string;
 pub use times::duration;
 
-/// A topic: its names, and what calls them; nothing where the arguments do not fit.
+/// A topic: its function names, and its dispatcher, which returns `None` if no overload matches.
 type Topic =
-    (&'static [&'static str], for<'a, 'b> fn(&'b str, &'b [Val<'a>]) -> Result<Option<Val<'a>>, Fault>);
+    (&'static [&'static str], for<'a, 'b> fn(&'b str, &'b [Val<'a>]) -> Result<Option<Val<'a>>, EvalError>);
 
 const TOPICS: [Topic; 8] = [
     (numbers::NAMES, numbers::call),
-    (texts::NAMES, texts::call),
+    (strings::NAMES, strings::call),
     (lists::NAMES, lists::call),
     (collections::NAMES, collections::call),
     (times::NAMES, times::call),
     (network::NAMES, network::call),
     (versions::NAMES, versions::call),
-    (rights::NAMES, rights::call),
+    (authorization::NAMES, authorization::call),
 ];
 
-/// Names before the dot of functions that belong together.
+/// The namespaces of qualified functions.
 const PREFIXES: [&str; 10] =
     ["base64", "cidr", "format", "ip", "jsonpatch", "lists", "math", "optional", "sets", "strings"];
 
@@ -43,7 +43,7 @@ pub(super) fn is_known(name: &str) -> bool {
     TOPICS.iter().any(|(names, _)| names.contains(&name))
 }
 
-/// The whole name of a function that is called as one of a group: `math.greatest`.
+/// The qualified name of a function that is called with a namespace: `math.greatest`.
 pub(super) fn qualified(on: Option<&Expr>, name: &str) -> Option<String> {
     match on {
         Some(Expr::Variable(prefix)) if PREFIXES.contains(&&**prefix) => Some(format!("{prefix}.{name}")),
@@ -62,6 +62,6 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Outcome<'a> {
             }
         }
     }
-    let unknown = || Fault::new(format!("undeclared reference to '{name}'"));
-    Err(if known { Fault::no_overload() } else { unknown() })
+    let unknown = || EvalError::new(format!("undeclared reference to '{name}'"));
+    Err(if known { EvalError::no_overload() } else { unknown() })
 }

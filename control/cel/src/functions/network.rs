@@ -1,9 +1,9 @@
-//! Addresses: of machines, of networks, on the web.
+//! Functions on IP addresses, CIDR ranges and URLs.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use crate::eval::Fault;
+use crate::eval::EvalError;
 use crate::value::{Fields, Val};
 use sampan_api::structural::formats;
 
@@ -33,28 +33,29 @@ pub(super) const NAMES: &[&str] = &[
     "url",
 ];
 
-pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     let address = |text: &str| {
-        text.parse::<IpAddr>()
-            .map_err(|_| Fault::new(format!("IP Address '{text}' parse error during conversion from string")))
+        text.parse::<IpAddr>().map_err(|_| {
+            EvalError::new(format!("IP Address '{text}' parse error during conversion from string"))
+        })
     };
     let network = |text: &str| {
         range(text)
-            .ok_or_else(|| Fault::new(format!("CIDR '{text}' parse error during conversion from string")))
+            .ok_or_else(|| EvalError::new(format!("CIDR '{text}' parse error during conversion from string")))
     };
     Ok(match (name, arguments) {
-        ("ip", [Val::Text(text)]) => Some(Val::Address(address(text)?)),
-        ("isIP", [Val::Text(text)]) => Some(Val::Bool(text.parse::<IpAddr>().is_ok())),
-        ("ip.isCanonical", [Val::Text(text)]) => Some(Val::Bool(address(text)?.to_string() == **text)),
-        ("cidr", [Val::Text(text)]) => {
+        ("ip", [Val::String(text)]) => Some(Val::Address(address(text)?)),
+        ("isIP", [Val::String(text)]) => Some(Val::Bool(text.parse::<IpAddr>().is_ok())),
+        ("ip.isCanonical", [Val::String(text)]) => Some(Val::Bool(address(text)?.to_string() == **text)),
+        ("cidr", [Val::String(text)]) => {
             network(text).map(|(address, bits)| Some(Val::Range(address, bits)))?
         }
-        ("isCIDR", [Val::Text(text)]) => Some(Val::Bool(range(text).is_some())),
-        ("url", [Val::Text(text)]) if is_url(text) => Some(Val::Url(Cow::Owned(text.to_string()))),
-        ("url", [Val::Text(text)]) => {
-            return Err(Fault::new(format!("URL parse error during conversion from string: {text}")));
+        ("isCIDR", [Val::String(text)]) => Some(Val::Bool(range(text).is_some())),
+        ("url", [Val::String(text)]) if is_url(text) => Some(Val::Url(Cow::Owned(text.to_string()))),
+        ("url", [Val::String(text)]) => {
+            return Err(EvalError::new(format!("URL parse error during conversion from string: {text}")));
         }
-        ("isURL", [Val::Text(text)]) => Some(Val::Bool(is_url(text))),
+        ("isURL", [Val::String(text)]) => Some(Val::Bool(is_url(text))),
         (name, [Val::Address(address)]) => about_address(name, *address),
         ("ip", [Val::Range(address, _)]) => Some(Val::Address(*address)),
         ("prefixLength", [Val::Range(_, bits)]) => Some(Val::Int((*bits).into())),
@@ -62,7 +63,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
         ("containsIP", [Val::Range(net, bits), other]) => {
             let other = match other {
                 Val::Address(other) => *other,
-                Val::Text(text) => address(text)?,
+                Val::String(text) => address(text)?,
                 _ => return Ok(None),
             };
             Some(Val::Bool(contains((*net, *bits), (other, u8::MAX))))
@@ -70,7 +71,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
         ("containsCIDR", [Val::Range(net, bits), other]) => {
             let other = match other {
                 Val::Range(net, bits) => (*net, *bits),
-                Val::Text(text) => network(text)?,
+                Val::String(text) => network(text)?,
                 _ => return Ok(None),
             };
             Some(Val::Bool(contains((*net, *bits), other)))
@@ -139,7 +140,7 @@ fn is_url(text: &str) -> bool {
     formats::is("uri", text)
 }
 
-/// A part of a web address: `scheme://host:port/path?query`.
+/// A component of a URL: `scheme://host:port/path?query`.
 fn about_url<'a>(name: &str, url: &str) -> Option<Val<'a>> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());

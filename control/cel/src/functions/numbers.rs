@@ -1,11 +1,11 @@
-//! Types and their conversions, numbers, amounts, and values that may be missing.
+//! Functions on types and their conversions, numbers, quantities and optional values.
 
 use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::eval::Fault;
+use crate::eval::EvalError;
 use crate::operators::{compare, number};
 use crate::value::Val;
 use sampan_api::quantity::Quantity;
@@ -51,58 +51,58 @@ pub(super) const NAMES: &[&str] = &[
     "value",
 ];
 
-pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     if let Some(math) = name.strip_prefix("math.") {
         return Ok(math_of(math, arguments));
     }
     Ok(match (name, arguments) {
         ("type", [value]) => Some(Val::Type(value.type_name())),
         ("dyn", [value]) => Some(value.clone()),
-        ("bool", [Val::Text(text)]) => Some(Val::Bool(match &**text {
+        ("bool", [Val::String(text)]) => Some(Val::Bool(match &**text {
             "true" | "True" | "TRUE" | "t" | "1" => true,
             "false" | "False" | "FALSE" | "f" | "0" => false,
-            _ => return Err(Fault::new("type conversion error from 'string' to 'bool'")),
+            _ => return Err(EvalError::new("type conversion error from 'string' to 'bool'")),
         })),
         ("bool", [Val::Bool(flag)]) => Some(Val::Bool(*flag)),
         ("int", [value]) => Some(Val::Int(int(value)?)),
-        ("uint", [value]) => {
-            Some(Val::Uint(u64::try_from(int(value)?).map_err(|_| Fault::new("unsigned integer overflow"))?))
-        }
-        ("double", [Val::Text(text)]) => {
+        ("uint", [value]) => Some(Val::Uint(
+            u64::try_from(int(value)?).map_err(|_| EvalError::new("unsigned integer overflow"))?,
+        )),
+        ("double", [Val::String(text)]) => {
             let parsed =
-                text.parse().map_err(|_| Fault::new("type conversion error from 'string' to 'double'"));
+                text.parse().map_err(|_| EvalError::new("type conversion error from 'string' to 'double'"));
             Some(Val::Double(parsed?))
         }
         ("double", [value]) => number(value).map(Val::Double),
         ("string", [value]) => string(value).map(Val::text),
-        ("bytes", [Val::Text(text)]) => Some(Val::Bytes(Cow::Owned(text.as_bytes().to_vec()))),
+        ("bytes", [Val::String(text)]) => Some(Val::Bytes(Cow::Owned(text.as_bytes().to_vec()))),
         ("bytes", [Val::Bytes(bytes)]) => Some(Val::Bytes(bytes.clone())),
         ("base64.encode", [Val::Bytes(bytes)]) => Some(Val::text(STANDARD.encode(bytes))),
-        ("base64.decode", [Val::Text(text)]) => {
-            let decoded = STANDARD.decode(text.as_bytes()).map_err(|error| Fault::new(error.to_string()));
+        ("base64.decode", [Val::String(text)]) => {
+            let decoded = STANDARD.decode(text.as_bytes()).map_err(|error| EvalError::new(error.to_string()));
             Some(Val::Bytes(Cow::Owned(decoded?)))
         }
         _ => optional(name, arguments)?.or(quantity(name, arguments)?),
     })
 }
 
-fn optional<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+fn optional<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(match (name, arguments) {
-        ("optional.none", []) => Some(Val::Maybe(None)),
+        ("optional.none", []) => Some(Val::Optional(None)),
         ("optional.of", [value]) => Some(Val::maybe(Some(value.clone()))),
         ("optional.ofNonZeroValue", [value]) => {
             Some(Val::maybe(Some(value.clone()).filter(|value| !is_zero(value))))
         }
-        ("hasValue", [Val::Maybe(value)]) => Some(Val::Bool(value.is_some())),
-        ("value", [Val::Maybe(value)]) => {
-            let value = value.as_ref().ok_or_else(|| Fault::new("optional.none() dereference"))?;
+        ("hasValue", [Val::Optional(value)]) => Some(Val::Bool(value.is_some())),
+        ("value", [Val::Optional(value)]) => {
+            let value = value.as_ref().ok_or_else(|| EvalError::new("optional.none() dereference"))?;
             Some((**value).clone())
         }
-        ("orValue", [Val::Maybe(value), other]) => {
+        ("orValue", [Val::Optional(value), other]) => {
             Some(value.as_ref().map_or_else(|| other.clone(), |value| (**value).clone()))
         }
-        ("or", [Val::Maybe(value), other]) => {
-            Some(if value.is_some() { Val::Maybe(value.clone()) } else { other.clone() })
+        ("or", [Val::Optional(value), other]) => {
+            Some(if value.is_some() { Val::Optional(value.clone()) } else { other.clone() })
         }
         _ => None,
     })
@@ -111,27 +111,27 @@ fn optional<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fa
 fn is_zero(value: &Val<'_>) -> bool {
     match value {
         Val::Null | Val::Bool(false) => true,
-        Val::Text(text) => text.is_empty(),
+        Val::String(text) => text.is_empty(),
         Val::List(items) => items.is_empty(),
         Val::Map(fields) => fields.is_empty(),
         value => number(value) == Some(0.0),
     }
 }
 
-fn quantity<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+fn quantity<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     let order = |a: &Val<'a>, b: &Val<'a>| match (a, b) {
         (Val::Quantity(_), Val::Quantity(_)) | (Val::Version(_), Val::Version(_)) => compare(a, b),
         _ => None,
     };
     Ok(match (name, arguments) {
-        ("quantity", [Val::Text(text)]) => {
-            let parsed = Quantity::parse(text).map_err(|error| Fault::new(error.to_string()));
+        ("quantity", [Val::String(text)]) => {
+            let parsed = Quantity::parse(text).map_err(|error| EvalError::new(error.to_string()));
             Some(Val::Quantity(parsed?))
         }
-        ("isQuantity", [Val::Text(text)]) => Some(Val::Bool(Quantity::parse(text).is_ok())),
+        ("isQuantity", [Val::String(text)]) => Some(Val::Bool(Quantity::parse(text).is_ok())),
         ("isInteger", [Val::Quantity(amount)]) => Some(Val::Bool(amount.is_whole())),
         ("asInteger", [Val::Quantity(amount)]) if amount.is_whole() => Some(Val::Int(amount.value())),
-        ("asInteger", [Val::Quantity(_)]) => return Err(Fault::new("cannot convert value to integer")),
+        ("asInteger", [Val::Quantity(_)]) => return Err(EvalError::new("cannot convert value to integer")),
         #[expect(clippy::cast_precision_loss, reason = "approximate, as it says")]
         ("asApproximateFloat", [Val::Quantity(amount)]) => Some(Val::Double(if amount.is_whole() {
             amount.value() as f64
@@ -187,26 +187,26 @@ fn math_of<'a>(name: &str, arguments: &[Val<'a>]) -> Option<Val<'a>> {
     }
 }
 
-fn int(value: &Val<'_>) -> Result<i64, Fault> {
-    let overflow = || Fault::new("integer overflow");
+fn int(value: &Val<'_>) -> Result<i64, EvalError> {
+    let overflow = || EvalError::new("integer overflow");
     match value {
         Val::Int(number) => Ok(*number),
         Val::Uint(number) => i64::try_from(*number).map_err(|_| overflow()),
         #[expect(clippy::cast_possible_truncation, reason = "the fraction goes, as CEL has it")]
         Val::Double(number) if number.abs() < 9.2e18 => Ok(*number as i64),
         Val::Double(_) => Err(overflow()),
-        Val::Text(text) => {
-            text.parse().map_err(|_| Fault::new("type conversion error from 'string' to 'int'"))
+        Val::String(text) => {
+            text.parse().map_err(|_| EvalError::new("type conversion error from 'string' to 'int'"))
         }
         Val::Time(at) => Ok(at.as_second()),
-        _ => Err(Fault::no_overload()),
+        _ => Err(EvalError::no_overload()),
     }
 }
 
-/// A value as text; nothing where it has none.
+/// Converts a value to a string; `None` if its type has no such conversion.
 pub(in crate::cel) fn string(value: &Val<'_>) -> Option<String> {
     Some(match value {
-        Val::Text(text) | Val::Url(text) => text.to_string(),
+        Val::String(text) | Val::Url(text) => text.to_string(),
         Val::Bool(flag) => flag.to_string(),
         Val::Int(number) => number.to_string(),
         Val::Uint(number) => number.to_string(),

@@ -1,9 +1,9 @@
-//! Moments and lengths of time.
+//! Functions on timestamps and durations.
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::eval::Fault;
+use crate::eval::EvalError;
 use crate::value::Val;
 use sampan_api::time;
 
@@ -26,31 +26,31 @@ pub(super) const NAMES: &[&str] = &[
 const UNITS: [(&str, f64); 7] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
 
-pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(match (name, arguments) {
-        ("timestamp", [Val::Text(text)]) => {
+        ("timestamp", [Val::String(text)]) => {
             let parsed = time::parse(text);
             Some(Val::Time(
-                parsed.ok_or_else(|| Fault::new("type conversion error from 'string' to 'timestamp'"))?,
+                parsed.ok_or_else(|| EvalError::new("type conversion error from 'string' to 'timestamp'"))?,
             ))
         }
         ("timestamp", [Val::Int(seconds)]) => {
-            let at = Timestamp::from_second(*seconds).map_err(|_| Fault::new("timestamp overflow"));
+            let at = Timestamp::from_second(*seconds).map_err(|_| EvalError::new("timestamp overflow"));
             Some(Val::Time(at?))
         }
         ("timestamp", [Val::Time(at)]) => Some(Val::Time(*at)),
-        ("duration", [Val::Text(text)]) => {
+        ("duration", [Val::String(text)]) => {
             let parsed = duration(text);
             Some(Val::Duration(
-                parsed.ok_or_else(|| Fault::new("type conversion error from 'string' to 'duration'"))?,
+                parsed.ok_or_else(|| EvalError::new("type conversion error from 'string' to 'duration'"))?,
             ))
         }
         ("duration", [Val::Duration(length)]) => Some(Val::Duration(*length)),
         (name, [Val::Time(at)]) => part(name, *at, TimeZone::UTC).map(Val::Int),
-        (name, [Val::Time(at), Val::Text(zone)]) => {
+        (name, [Val::Time(at), Val::String(zone)]) => {
             let zone = sampan_api::cron::time_zone(zone)
                 .or_else(|| jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(&**zone).ok())
-                .ok_or_else(|| Fault::new(format!("unknown time zone {zone}")))?;
+                .ok_or_else(|| EvalError::new(format!("unknown time zone {zone}")))?;
             part(name, *at, zone).map(Val::Int)
         }
         (name, [Val::Duration(length)]) => {
@@ -84,7 +84,7 @@ fn part(name: &str, at: Timestamp, zone: TimeZone) -> Option<i64> {
     })
 }
 
-/// A length of time as Go writes it: `1h30m`, `-1.5s`.
+/// Parses a duration in Go's syntax: `1h30m`, `-1.5s`.
 pub fn duration(text: &str) -> Option<SignedDuration> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -101,7 +101,7 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (digits, unit) = rest.split_at_checked(end)?;
         let (name, factor) = UNITS.into_iter().find(|(name, _)| {
-            // `m` begins `ms` as well.
+            // `m` is a prefix of `ms`.
             unit.strip_prefix(name).is_some_and(|after| !after.starts_with(|c: char| c.is_alphabetic()))
         })?;
         nanos += digits.parse::<f64>().ok()? * factor;

@@ -31,14 +31,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{ControllerError, load_balancer, settled};
 
-use plan::{Observed, Plan, Written, plan};
+use plan::{Observed, Plan, StatusUpdate, plan};
 
 /// How often to check whether the definitions are installed.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait after a change, so that changes that come together are handled together.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How long to wait after a failure.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The name of the GatewayClass that this controller creates.
 const CLASS: &str = "sampan";
 
@@ -125,7 +125,7 @@ pub(crate) fn run(
         let work = async {
             let classes: Api<GatewayClass> = Api::all(client.clone());
             while classes.list(&ListParams::default().limit(1)).await.is_err() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             let kinds = Kinds {
                 classes: follow(&client, &changed, &shutdown),
@@ -150,11 +150,11 @@ pub(crate) fn run(
                 let plan = decide(&kinds, &cluster);
                 if let Err(error) = act(&client, plan).await {
                     tracing::warn!(error = %sampan_util::error::chain(&error), "failed to reconcile gateways; retrying");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
                 changed.notified().await;
-                tokio::time::sleep(SETTLE).await;
+                tokio::time::sleep(DEBOUNCE).await;
             }
         };
         shutdown.run_until_cancelled(work).await;
@@ -249,7 +249,7 @@ async fn act(client: &kube::Client, plan: Plan) -> Result<(), ControllerError> {
     Ok(())
 }
 
-async fn write<K>(api: Api<K>, written: &Written) -> Result<(), ControllerError>
+async fn write<K>(api: Api<K>, written: &StatusUpdate) -> Result<(), ControllerError>
 where
     K: kube::Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {

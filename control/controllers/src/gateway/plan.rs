@@ -53,7 +53,7 @@ impl Observed<'_> {
 
 /// A status to write.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Written {
+pub(super) struct StatusUpdate {
     /// The object's namespace; empty for GatewayClasses.
     pub namespace: String,
     /// The object's name.
@@ -68,11 +68,11 @@ pub(super) struct Plan {
     /// The table from which the nodes serve.
     pub table: Table,
     /// The new statuses of GatewayClasses, where they differ from the present ones.
-    pub classes: Vec<Written>,
+    pub classes: Vec<StatusUpdate>,
     /// The same for Gateways.
-    pub gateways: Vec<Written>,
+    pub gateways: Vec<StatusUpdate>,
     /// The same for HTTPRoutes.
-    pub routes: Vec<Written>,
+    pub routes: Vec<StatusUpdate>,
 }
 
 struct Gateway<'a> {
@@ -257,7 +257,7 @@ fn conditions_of(object: &Value, conditions: &[Condition], now: &str) -> Value {
 }
 
 /// Adds a status to those to write, unless the object has it already.
-fn keep(written: &mut Vec<Written>, object: &Value, status: Value) {
+fn keep(written: &mut Vec<StatusUpdate>, object: &Value, status: Value) {
     let held = object.get("status").and_then(Value::as_object);
     let is_same = status
         .as_object()
@@ -265,7 +265,7 @@ fn keep(written: &mut Vec<Written>, object: &Value, status: Value) {
         .flatten()
         .all(|(name, value)| held.and_then(|held| held.get(name)) == Some(value));
     if !is_same {
-        written.push(Written {
+        written.push(StatusUpdate {
             namespace: text(object, "/metadata/namespace").to_owned(),
             name: text(object, "/metadata/name").to_owned(),
             status,

@@ -16,8 +16,8 @@ use crate::validation::conditions as status_conditions;
 use crate::validation::view::{list, member, opt_text, part, text, texts};
 
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
-const MOST_NOTES: usize = 20;
-const LONGEST_NOTE: usize = 5 * 1024;
+const MAX_NOTES: usize = 20;
+const MAX_NOTE: usize = 5 * 1024;
 
 /// The variables that a policy's expressions can use.
 struct Scope<'a> {
@@ -62,8 +62,8 @@ pub(super) fn validating(object: &Value) -> Errors {
         check_validation(validation, &scope, &path.child("validations").index(i), &mut out);
     }
     let path = path.child("auditAnnotations");
-    if notes.len() > MOST_NOTES {
-        let why = format!("must not have more than {MOST_NOTES} auditAnnotations");
+    if notes.len() > MAX_NOTES {
+        let why = format!("must not have more than {MAX_NOTES} auditAnnotations");
         out.push(FieldError::invalid(&path, notes.to_vec(), why));
     }
     let mut keys = BTreeSet::new();
@@ -76,8 +76,8 @@ pub(super) fn validating(object: &Value) -> Errors {
         let (given, path) = (text(note, "valueExpression"), path.child("valueExpression"));
         if given.trim().is_empty() {
             out.push(FieldError::required(&path, "valueExpression is not specified"));
-        } else if given.len() > LONGEST_NOTE {
-            out.push(FieldError::required(&path, format!("must not exceed {LONGEST_NOTE} bytes in length")));
+        } else if given.len() > MAX_NOTE {
+            out.push(FieldError::required(&path, format!("must not exceed {MAX_NOTE} bytes in length")));
         } else {
             scope.check(given, &path, &mut out);
         }
@@ -157,8 +157,9 @@ fn check_mutation(mutation: &Value, scope: &Scope<'_>, path: &FieldPath, out: &m
             }
             Some(given) => {
                 let (given, at) = (text(given, "expression"), at.child("expression"));
-                let made =
-                    scope.check(given, &at, out).and_then(|program| program.makes().map(str::to_owned));
+                let made = scope
+                    .check(given, &at, out)
+                    .and_then(|program| program.constructed_type().map(str::to_owned));
                 if let Some(made) = made.filter(|made| kind == "JSONPatch" || made != "Object") {
                     let wanted = if kind == "JSONPatch" { "list(JSONPatch)" } else { "Object" };
                     let why = format!("must evaluate to {wanted} but got {made}");

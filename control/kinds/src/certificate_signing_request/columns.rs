@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a request for a certificate.
+//! The columns that `kubectl get` shows for a request for a certificate.
 
 use jiff::{SignedDuration, Timestamp};
 use sampan_api::time::duration;

@@ -1,5 +1,5 @@
-//! Requests for certificates: a user asks, an administrator approves (`/approval`), a signer signs (`/status`).
-//! The admission plugin `certificate_request` records the user; the signer is a controller.
+//! Certificate signing requests: a user creates one, an administrator approves it (`/approval`), and a signer signs it
+//! (`/status`). The admission plugin `certificate_request` records the user; the signer is a controller.
 
 mod columns;
 mod validation;

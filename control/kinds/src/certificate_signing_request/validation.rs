@@ -1,4 +1,4 @@
-//! What is wrong with a request for a certificate.
+//! Validation of a request for a certificate.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a ConfigMap: how much it holds, never what.
+//! The columns that `kubectl get` shows for a ConfigMap: how much it holds, never what.
 
 use jiff::Timestamp;
 use serde_json::Value;

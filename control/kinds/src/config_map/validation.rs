@@ -9,18 +9,18 @@ use serde_json::Value;
 use crate::validation::checks::{Errors, each};
 use crate::validation::view::{is_set, map, member, same};
 
-/// The most bytes that the values of a ConfigMap or a Secret have together.
+/// Maximum total size of the values of a ConfigMap or a Secret, in bytes.
 pub(crate) const SIZE_MAX: usize = 1024 * 1024;
 
 /// The error for a change of an immutable object.
 pub(crate) const IMMUTABLE: &str = "field is immutable when `immutable` is set";
 
-/// The bytes behind a value in base64; decoding has checked that it is.
+/// Decodes a base64 value, which was validated when the object was decoded.
 pub fn bytes(value: &Value) -> Vec<u8> {
     value.as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default()
 }
 
-/// What is wrong with a ConfigMap.
+/// Validates a ConfigMap.
 pub fn validate(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let (texts, binaries) = (map(object, "data"), map(object, "binaryData"));
@@ -44,14 +44,14 @@ pub fn validate(object: &Value) -> Vec<FieldError> {
     out
 }
 
-/// What is wrong with a changed ConfigMap.
+/// Validates an updated ConfigMap.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = immutability(new, old, &["data", "binaryData"]);
     out.extend(validate(new));
     out
 }
 
-/// An object that was made immutable stays so, with all that it holds.
+/// Checks that an immutable object stays immutable and keeps its data.
 pub(crate) fn immutability(new: &Value, old: &Value, fields: &[&str]) -> Errors {
     let mut out = Errors::new();
     if !is_set(old, "immutable") {

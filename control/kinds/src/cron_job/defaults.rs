@@ -4,7 +4,7 @@ use sampan_api::defaults::fill::{self, Object, child, made};
 
 use crate::replicas::defaults::template;
 
-/// Fills in what is missing. Of the jobs' own template only pods are completed: the rest is when a job is made.
+/// Sets the defaults. In the job template only the pod template is defaulted: the rest is when a job is created.
 pub fn apply(object: &mut Object) {
     let Some(spec) = made(object, "spec") else { return };
     fill::zero(spec, "concurrencyPolicy", "Allow");

@@ -1,4 +1,4 @@
-//! What is wrong with a cron job.
+//! Validation of a cron job.
 
 use sampan_api::cron::{Schedule, time_zone};
 use sampan_api::field::{FieldError, FieldPath};
@@ -9,10 +9,10 @@ use crate::replicas::validation::none_negative;
 use crate::validation::checks::{Errors, required_one_of};
 use crate::validation::view::{is_set, member, opt_text, part, text};
 
-/// Its jobs have eleven letters more, and names of at most 63.
+/// Maximum length of the name: job names are eleven characters longer, and have at most 63.
 const NAME_MAX: usize = 52;
 
-/// What is wrong with the spec, at any time; `old` is what an update replaces.
+/// Validates the spec, on creation and on update; `old` is what an update replaces.
 pub(super) fn cron_job(object: &Value, old: Option<&Value>) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));

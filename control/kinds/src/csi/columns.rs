@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of objects of storage drivers.
+//! The columns that `kubectl get` shows for objects of storage drivers.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! Objects of drivers for storage (CSI): they are kept for programs that read them. No driver runs on the
-//! nodes of this cluster, so nothing here acts upon them, and creating one is answered with a warning.
+//! Objects of storage drivers (CSI), which are stored for the programs that read them. No driver runs on the nodes of
+//! this cluster, so nothing acts on them, and the response to creating one has a warning.
 
 mod columns;
 mod validation;

@@ -1,4 +1,4 @@
-//! What is wrong with objects of storage drivers.
+//! Validation of objects of storage drivers.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::validation::view::{list, map, member, part, text, texts};
 const FS_GROUP_POLICIES: &[&str] = &["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: &[&str] = &["Ephemeral", "Persistent"];
 
-/// Fields that stay as they were made.
+/// Checks that these fields are unchanged.
 fn settled(fields: &[&str], object: &Value, old: Option<&Value>, path: &FieldPath, out: &mut Errors) {
     let Some(old) = old else { return };
     for field in fields {

@@ -23,12 +23,12 @@ pub struct CustomResources {
 }
 
 impl CustomResources {
-    /// The strategy of objects that are stored so.
+    /// Creates the strategy for objects with this storage version.
     pub fn new(stored: Arc<Resource>) -> Self {
         Self { stored: RwLock::new(stored) }
     }
 
-    /// Objects are stored so from now on.
+    /// Replaces the storage version.
     pub fn replace(&self, stored: Arc<Resource>) {
         *self.stored.write() = stored;
     }
@@ -51,7 +51,7 @@ impl Strategy for CustomResources {
 
     fn prepare_for_update(&self, cx: &Context, object: &mut Value, old: &Value) {
         if cx.part == Part::Status {
-            // Nothing but the status is taken.
+            // Only the status is taken from the client.
             let managed = member(member(object, "metadata"), "managedFields").clone();
             let status = remove(object, "status");
             *object = old.clone();

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of custom resources: the name, and the columns of their definition.
+//! The columns that `kubectl get` shows for custom resources: the name, and the columns of their definition.
 
 use jiff::Timestamp;
 use sampan_api::custom::{Column, Custom};
@@ -36,7 +36,7 @@ fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
         ("string", Value::String(_)) | ("boolean", Value::Bool(_)) | ("number", Value::Number(_)) => {
             found.clone()
         }
-        // Text shows anything.
+        // A string column can show any value.
         ("string", other) => other.to_string().into(),
         ("integer", Value::Number(number)) => match number.as_i64() {
             Some(whole) => whole.into(),

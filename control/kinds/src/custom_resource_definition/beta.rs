@@ -1,4 +1,4 @@
-//! Definitions of `apiextensions.k8s.io/v1beta1`, as old charts have them, in the words of `v1`.
+//! Converts definitions of `apiextensions.k8s.io/v1beta1`, which old charts use, to `v1`.
 
 use sampan_api::field::FieldPath;
 use serde_json::{Map, Value, json};
@@ -8,15 +8,15 @@ use crate::validation::view::{list, remove, set};
 
 const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// What the beta version said once for all versions.
+/// The fields that the beta version sets once for all versions.
 const SHARED: [(&str, &str); 3] = [
     ("validation", "schema"),
     ("subresources", "subresources"),
     ("additionalPrinterColumns", "additionalPrinterColumns"),
 ];
 
-/// Rewrites a definition of the beta version; one that is in the words of `v1` already stays as it is. The
-/// answer is what the client should know.
+/// Converts a definition of the beta version; one that has the form of `v1` already stays as it is. Returns warnings
+/// for the client.
 pub(crate) fn to_stable(object: &mut Value) -> Vec<String> {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Vec::new() };
     let version = remove(spec, "version");

@@ -3,7 +3,7 @@
 use sampan_api::defaults::fill::{self, Object};
 use serde_json::{Value, json};
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub fn apply(object: &mut Object) {
     let Some(Value::Object(spec)) = object.get_mut("spec") else { return };
     if let Some(Value::Object(names)) = spec.get_mut("names") {

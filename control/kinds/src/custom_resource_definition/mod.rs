@@ -15,7 +15,7 @@ use crate::strategy::{Column, Context, Part, Strategy};
 use crate::structural;
 use crate::validation::view::{is_set, list, member, set, text, texts, walk};
 
-/// Holds a definition until its objects are deleted.
+/// The finalizer that keeps a definition until its objects are deleted.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// The strategy of definitions.
@@ -24,7 +24,7 @@ pub(super) struct Definitions;
 impl Strategy for Definitions {
     fn prepare_for_create(&self, _cx: &Context, object: &mut Value) {
         set(object, &["status"], json!({"acceptedNames": {"kind": "", "plural": ""}}));
-        note_stored_version(object);
+        record_stored_version(object);
     }
 
     fn validate(&self, _cx: &Context, object: &Value) -> Vec<FieldError> {
@@ -38,7 +38,7 @@ impl Strategy for Definitions {
     fn prepare_for_update(&self, cx: &Context, object: &mut Value, old: &Value) {
         restore_parts(cx.part, object, old);
         if cx.part == Part::Main {
-            note_stored_version(object);
+            record_stored_version(object);
         }
     }
 
@@ -64,7 +64,7 @@ impl Strategy for Definitions {
         true
     }
 
-    /// Its objects go first.
+    /// The definition's objects are deleted first.
     fn prepare_for_deletion(&self, object: &mut Value) {
         let held = ObjectMeta::of(object).finalizers();
         if !held.contains(&CLEANUP) {
@@ -97,8 +97,8 @@ impl Strategy for Definitions {
     }
 }
 
-/// Adds the version in which objects are stored from now on to those in which some may be.
-fn note_stored_version(object: &mut Value) {
+/// Adds the current storage version to `status.storedVersions`.
+fn record_stored_version(object: &mut Value) {
     let versions = list(member(object, "spec"), "versions");
     let Some(stored) = versions.iter().find(|version| is_set(version, "storage")) else { return };
     let stored = text(stored, "name").to_owned();

@@ -1,4 +1,4 @@
-//! What definitions may say.
+//! Validation of custom resource definitions.
 
 use sampan_api::custom::JsonPath;
 use sampan_api::field::{FieldError, FieldPath};
@@ -16,10 +16,10 @@ const STRATEGIES: &[&str] = &["None", "Webhook"];
 const COLUMN_TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];
 const APPROVED: &str = "api-approved.kubernetes.io";
 const APPROVAL: &str = "protected groups must have approval annotation \"api-approved.kubernetes.io\", see https://github.com/kubernetes/enhancements/pull/1111";
-/// A version has at most so many fields by which its objects can be selected.
-const MOST_SELECTABLE: usize = 8;
+/// Maximum number of selectable fields in a version.
+const MAX_SELECTABLE: usize = 8;
 
-/// What is wrong with a definition.
+/// Validates a definition.
 pub(super) fn validate(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -55,7 +55,7 @@ pub(super) fn validate(object: &Value) -> Errors {
     out
 }
 
-/// What is wrong with a changed definition.
+/// Validates an updated definition.
 pub(super) fn validate_update(object: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let path = FieldPath::new("spec");
@@ -70,7 +70,7 @@ pub(super) fn validate_update(object: &Value, old: &Value) -> Errors {
         immutable(member(new, "scope"), member(was, "scope"), &path.child("scope"), &mut out);
         immutable(member(names, "kind"), member(before, "kind"), &path.child("names.kind"), &mut out);
     }
-    // What was accepted once is not judged again.
+    // A value that was accepted once is not validated again.
     if new != was && out.is_empty() {
         out = validate(object);
     }
@@ -238,8 +238,8 @@ fn validate_column(column: &Value, path: &FieldPath, out: &mut Errors) {
 /// Objects are selected by scalars that their schema names.
 fn selectable(version: &Value, path: &FieldPath, out: &mut Errors) {
     let fields = list(version, "selectableFields");
-    if fields.len() > MOST_SELECTABLE {
-        out.push(FieldError::too_many(path, fields.len(), MOST_SELECTABLE));
+    if fields.len() > MAX_SELECTABLE {
+        out.push(FieldError::too_many(path, fields.len(), MAX_SELECTABLE));
     }
     for (index, field) in fields.iter().enumerate() {
         let (value, at) = (text(field, "jsonPath"), path.index(index).child("jsonPath"));

@@ -1,4 +1,4 @@
-//! What is wrong with a daemon set.
+//! Validation of a daemon set.
 
 use sampan_api::field::{FieldError, FieldPath};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::replicas::validation::{
 use crate::validation::checks::Errors;
 use crate::validation::view::{member, part, text};
 
-/// What is wrong with the spec, at any time.
+/// Validates the spec, on creation and on update.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -49,7 +49,7 @@ fn rolling_update(rolling: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value) -> Errors {
     let mut out = Errors::new();
     let counts = [

@@ -1,4 +1,4 @@
-//! What `kubectl get deployments` shows.
+//! The columns that `kubectl get deployments` shows.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -29,7 +29,7 @@ pub(super) const COLUMNS: &[Column] = &[
     ),
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let status = |name: &str| count(object, "status", name);
     let ready = format!("{}/{}", status("readyReplicas"), count(object, "spec", "replicas"));

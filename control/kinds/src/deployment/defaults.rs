@@ -6,14 +6,14 @@ use serde_json::Value;
 use crate::old::Version;
 use crate::replicas::defaults::{labels_from_template, template};
 
-/// The greatest number, which in `extensions/v1beta1` stands for "without end".
-const WITHOUT_END: i32 = i32::MAX;
+/// The largest number, which means "unlimited" in `extensions/v1beta1`.
+const UNLIMITED: i32 = i32::MAX;
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub fn apply(version: Version, object: &mut Object) {
     let (step, history, deadline): (Value, i32, i32) = match version {
         Version::AppsBeta1 => ("25%".into(), 2, 600),
-        Version::Extensions => (1.into(), WITHOUT_END, WITHOUT_END),
+        Version::Extensions => (1.into(), UNLIMITED, UNLIMITED),
         _ => ("25%".into(), 10, 600),
     };
     if version.may_change_selector() {
@@ -52,7 +52,7 @@ mod tests {
             (Version::Stable, json!("25%"), 10, 600),
             (Version::AppsBeta2, json!("25%"), 10, 600),
             (Version::AppsBeta1, json!("25%"), 2, 600),
-            (Version::Extensions, json!(1), WITHOUT_END, WITHOUT_END),
+            (Version::Extensions, json!(1), UNLIMITED, UNLIMITED),
         ] {
             let spec = completed(version, json!({}))["spec"].clone();
             assert_eq!(spec["replicas"], 1);

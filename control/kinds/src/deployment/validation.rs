@@ -1,4 +1,4 @@
-//! What is wrong with a deployment.
+//! Validation of a deployment.
 
 use sampan_api::field::{FieldError, FieldPath};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use crate::validation::view::{int, member, part, text};
 
 const STRATEGIES: &[&str] = &["Recreate", "RollingUpdate"];
 
-/// What is wrong with the spec, at any time.
+/// Validates the spec, on creation and on update.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -33,7 +33,7 @@ pub(super) fn spec(object: &Value) -> Errors {
     out
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let status = member(object, "status");

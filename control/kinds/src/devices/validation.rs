@@ -10,7 +10,7 @@ use crate::validation::admission::expression;
 use crate::validation::checks::{Errors, dns_label, immutable, one_of, required, subdomain};
 use crate::validation::view::{int, is_set, list, member, opt_text, part, text, texts};
 
-const MOST_REQUESTS: usize = 32;
+const MAX_REQUESTS: usize = 32;
 
 /// Validates a `ResourceClaim` and returns the errors.
 pub(super) fn claim(object: &Value, old: Option<&Value>) -> Errors {
@@ -39,8 +39,8 @@ pub(super) fn template(object: &Value, old: Option<&Value>) -> Errors {
 
 fn devices(devices: &Value, path: &FieldPath, out: &mut Errors) {
     let requests = list(devices, "requests");
-    if requests.len() > MOST_REQUESTS {
-        out.push(FieldError::too_many(&path.child("requests"), requests.len(), MOST_REQUESTS));
+    if requests.len() > MAX_REQUESTS {
+        out.push(FieldError::too_many(&path.child("requests"), requests.len(), MAX_REQUESTS));
     }
     let mut names = BTreeSet::new();
     for (i, request) in requests.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What `kubectl get endpointslices` shows.
+//! The columns that `kubectl get endpointslices` shows.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -23,7 +23,7 @@ pub(super) const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let port = |port: &Value| match int(port, "port") {
         Some(number) => number.to_string(),

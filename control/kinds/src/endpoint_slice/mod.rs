@@ -32,7 +32,7 @@ impl Strategy for EndpointSlices {
         true
     }
 
-    /// All but metadata counts, and labels, by which a slice belongs to its service.
+    /// Every change outside the metadata counts, and so do labels, which assign a slice to its service.
     fn generation_changed(&self, object: &Value, old: &Value) -> bool {
         ["endpoints", "ports", "addressType"].iter().any(|name| object.get(name) != old.get(name))
             || object.pointer("/metadata/labels") != old.pointer("/metadata/labels")

@@ -1,4 +1,4 @@
-//! What is wrong with an endpoint slice.
+//! Validation of an endpoint slice.
 
 use std::collections::BTreeSet;
 
@@ -14,19 +14,19 @@ use crate::validation::view::{int, list, map, member, opt_text, text, texts};
 
 const TYPES: &[&str] = &["FQDN", "IPv4", "IPv6"];
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
-const MOST_ENDPOINTS: usize = 1000;
-const MOST_PORTS: usize = 20_000;
-const MOST_ADDRESSES: usize = 100;
-const MOST_HINTS: usize = 8;
+const MAX_ENDPOINTS: usize = 1000;
+const MAX_PORTS: usize = 20_000;
+const MAX_ADDRESSES: usize = 100;
+const MAX_HINTS: usize = 8;
 
-/// What is wrong with a slice at any time.
+/// Validates a slice at any time.
 pub(super) fn check(object: &Value) -> Errors {
     let mut out = Errors::new();
     let kind = text(object, "addressType");
     required_one_of(kind, TYPES, &FieldPath::new("addressType"), &mut out);
     let (endpoints, path) = (list(object, "endpoints"), FieldPath::new("endpoints"));
-    if endpoints.len() > MOST_ENDPOINTS {
-        out.push(FieldError::too_many(&path, endpoints.len(), MOST_ENDPOINTS));
+    if endpoints.len() > MAX_ENDPOINTS {
+        out.push(FieldError::too_many(&path, endpoints.len(), MAX_ENDPOINTS));
     } else {
         for (i, one) in endpoints.iter().enumerate() {
             endpoint(one, kind, &path.index(i), &mut out);
@@ -36,7 +36,7 @@ pub(super) fn check(object: &Value) -> Errors {
     out
 }
 
-/// What may not change.
+/// Checks that immutable fields are unchanged.
 pub(super) fn change(object: &Value, old: &Value, out: &mut Errors) {
     let kind = |object| member(object, "addressType");
     immutable(kind(object), kind(old), &FieldPath::new("addressType"), out);
@@ -46,8 +46,8 @@ fn endpoint(endpoint: &Value, kind: &str, path: &FieldPath, out: &mut Errors) {
     let (addresses, at) = (list(endpoint, "addresses"), path.child("addresses"));
     if addresses.is_empty() {
         out.push(FieldError::required(&at, "must contain at least 1 address"));
-    } else if addresses.len() > MOST_ADDRESSES {
-        out.push(FieldError::too_many(&at, addresses.len(), MOST_ADDRESSES));
+    } else if addresses.len() > MAX_ADDRESSES {
+        out.push(FieldError::too_many(&at, addresses.len(), MAX_ADDRESSES));
     }
     for (i, address) in texts(endpoint, "addresses").enumerate() {
         one_address(address, kind, &at.index(i), out);
@@ -81,8 +81,8 @@ fn one_address(address: &str, kind: &str, path: &FieldPath, out: &mut Errors) {
 fn hints(endpoint: &Value, path: &FieldPath, out: &mut Errors) {
     for name in ["forZones", "forNodes"] {
         let (hints, at) = (list(member(endpoint, "hints"), name), path.child(name));
-        if hints.len() > MOST_HINTS {
-            out.push(FieldError::too_many(&at, hints.len(), MOST_HINTS));
+        if hints.len() > MAX_HINTS {
+            out.push(FieldError::too_many(&at, hints.len(), MAX_HINTS));
             continue;
         }
         let mut seen = BTreeSet::new();
@@ -98,8 +98,8 @@ fn hints(endpoint: &Value, path: &FieldPath, out: &mut Errors) {
 }
 
 fn ports(ports: &[Value], path: &FieldPath, out: &mut Errors) {
-    if ports.len() > MOST_PORTS {
-        out.push(FieldError::too_many(path, ports.len(), MOST_PORTS));
+    if ports.len() > MAX_PORTS {
+        out.push(FieldError::too_many(path, ports.len(), MAX_PORTS));
         return;
     }
     let mut seen = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! What `kubectl get endpoints` shows.
+//! The columns that `kubectl get endpoints` shows.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub(super) const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let mut all = Vec::new();
     for subset in list(object, "subsets") {

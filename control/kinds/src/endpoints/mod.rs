@@ -29,7 +29,7 @@ impl Strategy for EndpointsLists {
     }
 
     fn warnings(&self, _cx: &Context, object: &Value) -> Vec<String> {
-        // Controllers know, and would only fill logs.
+        // Controllers get no warning: it would only fill their logs.
         let labels = ObjectMeta::of(object);
         if labels.label(MANAGED).is_some() { Vec::new() } else { vec![DEPRECATED.to_owned()] }
     }

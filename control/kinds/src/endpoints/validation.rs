@@ -1,4 +1,4 @@
-//! What is wrong with endpoints.
+//! Validation of endpoints.
 
 use sampan_api::field::{FieldError, FieldPath};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::validation::view::{list, opt_text, text};
 
 const LISTS: [&str; 2] = ["addresses", "notReadyAddresses"];
 
-/// What is wrong with endpoints.
+/// Validates endpoints.
 pub(super) fn check(object: &Value) -> Errors {
     let mut out = Errors::new();
     for (i, subset) in list(object, "subsets").iter().enumerate() {

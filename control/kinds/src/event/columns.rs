@@ -1,4 +1,4 @@
-//! Events: about what, how often, when last.
+//! The columns of events: the involved object, the count, and the last occurrence.
 
 use jiff::Timestamp;
 use sampan_api::time;
@@ -65,7 +65,7 @@ pub fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// Who reported, and where from.
+/// The reporting component and its host.
 fn source(event: &Value) -> String {
     let either = |old: &str, new: &str| {
         let said = text(member(event, "source"), old);

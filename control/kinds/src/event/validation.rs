@@ -1,4 +1,4 @@
-//! Events, which two APIs write: the old one may do almost anything, the new one may not.
+//! Validation of events. Two APIs write them: the core API is lenient, and `events.k8s.io` is strict.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
@@ -37,7 +37,7 @@ const FIXED: &[(&str, &str)] = &[
     ("reportingInstance", "reportingInstance"),
 ];
 
-/// What is wrong with a new event.
+/// Validates a new event.
 pub fn validate(event: &Value, api: Api) -> Vec<FieldError> {
     let mut out = Errors::new();
     of_old(event, &mut out);
@@ -66,7 +66,7 @@ pub fn validate(event: &Value, api: Api) -> Vec<FieldError> {
     out
 }
 
-/// What is wrong with a changed event.
+/// Validates an updated event.
 pub fn validate_update(new: &Value, old: &Value, api: Api) -> Vec<FieldError> {
     let mut out = Errors::new();
     of_old(new, &mut out);

@@ -12,7 +12,7 @@ use crate::validation::view::{int, is_set, list, member, part, same, text, texts
 
 const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
-const MOST_QUEUES: i64 = 10_000_000;
+const MAX_QUEUES: i64 = 10_000_000;
 const LAST: i64 = 10_000;
 /// The maximum of [`bits`] for a priority level, as in Kubernetes.
 const BITS: f64 = 60.0;
@@ -239,8 +239,8 @@ fn check_queuing(queuing: &Value, path: &FieldPath, out: &mut Errors) {
             out.push(FieldError::invalid(&path.child(field), value, "must be positive"));
         }
     }
-    if queues > MOST_QUEUES {
-        let why = format!("must not be greater than {MOST_QUEUES}");
+    if queues > MAX_QUEUES {
+        let why = format!("must not be greater than {MAX_QUEUES}");
         out.push(FieldError::invalid(&path.child("queues"), queues, why));
     }
     if hand > queues {

@@ -1,4 +1,4 @@
-//! What `kubectl get horizontalpodautoscalers` shows.
+//! The columns that `kubectl get horizontalpodautoscalers` shows.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(super) const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (member(object, "spec"), member(object, "status"));
     let target = member(spec, "scaleTargetRef");

@@ -107,7 +107,7 @@ impl Side {
     }
 }
 
-/// An object of `v2` as `v1` has it.
+/// Converts an object from `v2` to `v1`.
 pub fn to_v1(object: &mut Value) {
     let (spec, status) = (member(object, "spec").clone(), member(object, "status").clone());
     let metrics = list(&spec, "metrics");
@@ -147,7 +147,7 @@ pub fn to_v1(object: &mut Value) {
     }
 }
 
-/// An object of `v1` as `v2` has it.
+/// Converts an object from `v1` to `v2`.
 pub fn to_v2(object: &mut Value) {
     let note = |name| {
         let text = ObjectMeta::of(object).annotation(name)?;

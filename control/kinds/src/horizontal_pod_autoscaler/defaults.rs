@@ -3,7 +3,7 @@
 use sampan_api::defaults::fill::{self, Object, child, made};
 use serde_json::{Value, json};
 
-/// Fills in what is missing. Metrics of `v1` come with the conversion.
+/// Sets the defaults. Metrics of `v1` come with the conversion.
 pub fn apply(version: &str, object: &mut Object) {
     let Some(spec) = child(object, "spec") else { return };
     fill::absent(spec, "minReplicas", 1);
@@ -31,7 +31,7 @@ fn rules(rules: &mut Object, policies: Value) {
     fill::absent(rules, "policies", policies);
 }
 
-/// So many percent of the CPU that pods request.
+/// A metric that targets this percentage of the pods' CPU requests.
 pub(super) fn cpu(percent: i64) -> Value {
     let target = json!({"type": "Utilization", "averageUtilization": percent});
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})

@@ -1,4 +1,4 @@
-//! What is wrong with an autoscaler.
+//! Validation of an autoscaler.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
@@ -10,9 +10,9 @@ use crate::validation::checks::{Errors, dns_label, each, one_of};
 use crate::validation::view::{int, list, member, part, text};
 
 /// The longest period of a policy, in seconds.
-const LONGEST_PERIOD: i64 = 1800;
+const MAX_PERIOD: i64 = 1800;
 /// The longest time over which recommendations are compared, in seconds.
-const LONGEST_WINDOW: i64 = 3600;
+const MAX_WINDOW: i64 = 3600;
 
 /// The types of metrics, and the members that describe them, in the order in which they are looked at.
 const SOURCES: [(&str, &str); 5] = [
@@ -25,7 +25,7 @@ const SOURCES: [(&str, &str); 5] = [
 const TYPES: &[&str] = &["ContainerResource", "External", "Object", "Pods", "Resource"];
 const UNDESCRIBED: &str = "must populate information for the given metric source";
 
-/// What is wrong with the spec, at any time.
+/// Validates the spec, on creation and on update.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -51,7 +51,7 @@ pub(super) fn spec(object: &Value) -> Errors {
     out
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value) -> Errors {
     let mut out = Errors::new();
     let counts = &["currentReplicas", "desiredReplicas"];
@@ -66,7 +66,7 @@ fn reference(reference: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// A required word that stands in a path of the API.
+/// Validates a required string that is used as a segment of an API path.
 fn segment(value: &str, missing: &str, path: &FieldPath, out: &mut Errors) {
     if value.is_empty() {
         out.push(FieldError::required(path, missing));
@@ -186,8 +186,8 @@ fn scaling_rules(rules: &Value, path: &FieldPath, out: &mut Errors) {
         let at = path.child("stabilizationWindowSeconds");
         if window < 0 {
             out.push(FieldError::invalid(&at, window, "must be greater than or equal to zero"));
-        } else if window > LONGEST_WINDOW {
-            let complaint = format!("must be less than or equal to {LONGEST_WINDOW}");
+        } else if window > MAX_WINDOW {
+            let complaint = format!("must be less than or equal to {MAX_WINDOW}");
             out.push(FieldError::invalid(&at, window, complaint));
         }
     }
@@ -218,8 +218,8 @@ fn scaling_policy(policy: &Value, path: &FieldPath, out: &mut Errors) {
             out.push(FieldError::invalid(&path.child(name), number, "must be greater than zero"));
         }
     }
-    if let Some(period) = int(policy, "periodSeconds").filter(|period| *period > LONGEST_PERIOD) {
-        let complaint = format!("must be less than or equal to {LONGEST_PERIOD}");
+    if let Some(period) = int(policy, "periodSeconds").filter(|period| *period > MAX_PERIOD) {
+        let complaint = format!("must be less than or equal to {MAX_PERIOD}");
         out.push(FieldError::invalid(&path.child("periodSeconds"), period, complaint));
     }
 }

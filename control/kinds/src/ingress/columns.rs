@@ -1,4 +1,4 @@
-//! What `kubectl get ingresses` shows.
+//! The columns that `kubectl get ingresses` shows.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::strategy::Column;
 use crate::strategy::columns::{AGE, NAME, age, column, name, or};
 use crate::validation::view::{list, member, text, walk};
 
-/// So many hosts are shown.
+/// Maximum number of hosts that are shown.
 const SHOWN: usize = 3;
 
 /// The columns.
@@ -22,7 +22,7 @@ pub(super) const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = member(object, "spec");
     let ports = if list(spec, "tls").is_empty() { "80" } else { "80, 443" };
@@ -47,7 +47,7 @@ fn hosts(rules: &[Value]) -> String {
     }
 }
 
-/// Where it is reached.
+/// The addresses at which the ingress is reached.
 fn addresses(object: &Value) -> String {
     let points = list(walk(object, &["status", "loadBalancer"]), "ingress").iter();
     let all: BTreeSet<&str> = points

@@ -11,7 +11,7 @@ pub fn is_old(requested: &Resource) -> bool {
     requested.plural == "ingresses" && Version::of(requested) != Version::Stable
 }
 
-/// From the old shape to the one that is stored.
+/// Converts from the old shape to the stored one.
 pub fn to_stored(object: &mut Value) {
     convert(object, ("backend", "defaultBackend"), |old| {
         let mut new = json!({});
@@ -27,7 +27,7 @@ pub fn to_stored(object: &mut Value) {
     });
 }
 
-/// And back.
+/// Converts from the stored shape to the old one.
 pub fn from_stored(object: &mut Value) {
     convert(object, ("defaultBackend", "backend"), |new| {
         let Some(service) = part(new, "service") else { return json!({}) };

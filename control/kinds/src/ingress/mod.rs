@@ -66,7 +66,7 @@ impl Strategy for Ingresses {
         names.filter(|name| !name.is_empty()).map(|name| format!("secrets/{name}")).collect()
     }
 
-    /// Not offered by Kubernetes; by it the server itself sees which class an ingress is of.
+    /// Kubernetes does not offer this field label; the server itself uses it to find the class of an ingress.
     fn field_labels(&self) -> &'static [&'static str] {
         &[CLASS_FIELD]
     }

@@ -1,4 +1,4 @@
-//! What is wrong with an ingress.
+//! Validation of an ingress.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::ingress::CLASS_ANNOTATION;
@@ -8,12 +8,12 @@ use serde_json::Value;
 use crate::validation::checks::{Errors, each, ip, parse_ip, subdomain};
 use crate::validation::view::{int, list, member, opt_text, part, text, texts, walk};
 
-/// What a path that is compared as it stands may not have in it,
+/// Substrings that a literally matched path must not contain.
 const NOT_WITHIN: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
-/// nor at its end.
+/// Suffixes that such a path must not have.
 const NOT_AT_END: [&str; 2] = ["/..", "/."];
 
-/// A new ingress names one class, whichever way.
+/// Checks that a new ingress names only one class, by field or by annotation.
 pub(super) fn one_class(object: &Value) -> Errors {
     let annotation = opt_text(walk(object, &["metadata", "annotations"]), CLASS_ANNOTATION);
     let field = opt_text(member(object, "spec"), "ingressClassName");
@@ -27,7 +27,7 @@ pub(super) fn one_class(object: &Value) -> Errors {
     }
 }
 
-/// What is wrong with the spec.
+/// Validates the spec.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -159,7 +159,7 @@ fn object_reference(reference: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value) -> Errors {
     let mut out = Errors::new();
     let path = FieldPath::new("status.loadBalancer.ingress");

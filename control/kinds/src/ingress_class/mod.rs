@@ -19,7 +19,7 @@ const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// Parameters are the cluster's where nothing is said.
+/// Sets the defaults: parameters are cluster-scoped.
 pub(super) fn complete(class: &mut Object) {
     let spec = class.get_mut("spec").and_then(Value::as_object_mut);
     if let Some(parameters) = spec.and_then(|spec| spec.get_mut("parameters")).and_then(Value::as_object_mut)

@@ -1,4 +1,4 @@
-//! What is wrong with an ingress class.
+//! Validation of an ingress class.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
@@ -10,7 +10,7 @@ use crate::validation::view::{member, opt_text, part, text};
 /// The longest name of a controller.
 const LONGEST: usize = 250;
 
-/// What is wrong with the spec.
+/// Validates the spec.
 pub(super) fn spec(class: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(class, "spec"), FieldPath::new("spec"));
@@ -21,7 +21,7 @@ pub(super) fn spec(class: &Value) -> Errors {
     out
 }
 
-/// What is wrong with a changed class: its controller cannot change.
+/// Validates an updated class: its controller cannot change.
 pub(super) fn change(class: &Value, old: &Value) -> Errors {
     let mut out = spec(class);
     let controller = |class| member(member(class, "spec"), "controller");

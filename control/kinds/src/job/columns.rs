@@ -1,4 +1,4 @@
-//! What `kubectl get jobs` shows.
+//! The columns that `kubectl get jobs` shows.
 
 use jiff::Timestamp;
 use sampan_api::time::{duration, parse};
@@ -21,7 +21,7 @@ pub(super) const COLUMNS: &[Column] = &[
     wide("Selector", "Label query over pods that belong to the job."),
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let [names, images] = containers(object);
     vec![

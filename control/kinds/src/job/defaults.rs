@@ -4,7 +4,7 @@ use sampan_api::defaults::fill::{self, Object, each, made};
 
 use crate::replicas::defaults::{labels_of_template, template};
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub fn apply(object: &mut Object) {
     labels_of_template(object);
     let Some(spec) = made(object, "spec") else { return };

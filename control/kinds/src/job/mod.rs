@@ -64,7 +64,7 @@ impl Strategy for Jobs {
         if cx.part == Part::Status { Vec::new() } else { warnings_of_change(object, old) }
     }
 
-    /// Kept from the time before the garbage collector; kubectl names the policy that it wants.
+    /// The default predates the garbage collector; kubectl names the policy that it wants.
     fn dependents(&self, _cx: &Context) -> Dependents {
         Dependents::Orphaned
     }

@@ -1,4 +1,4 @@
-//! What is wrong with a job's policies: which failures count, and what is success.
+//! Validation of a job's policies: which failures count, and what is success.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::indexes::Indexes;

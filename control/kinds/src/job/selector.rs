@@ -1,5 +1,5 @@
-//! Labels by which a job knows its pods: made by the server from the job's name and UID, unless the client
-//! says that it picks them itself.
+//! The labels by which a job selects its pods. The server generates them from the job's name and UID, unless the client
+//! sets `manualSelector`.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::meta::ObjectMeta;
@@ -15,8 +15,8 @@ const OLD_UID: &str = "controller-uid";
 const NAME: &str = "batch.kubernetes.io/job-name";
 const OLD_NAME: &str = "job-name";
 
-/// Adds labels and selector where the client leaves them to the server. What it has said itself stays, and
-/// is refused by [`check`].
+/// Generates the labels and the selector if the client leaves them to the server. Values that the client has set stay,
+/// and [`check`] rejects them.
 pub(super) fn generate(object: &mut Value) {
     if is_set(member(object, "spec"), "manualSelector") {
         return;
@@ -37,7 +37,7 @@ fn add(labels: &mut Map<String, Value>, key: &str, value: &str) {
     labels.entry(key.to_owned()).or_insert_with(|| value.into());
 }
 
-/// What is wrong with the selector and with the template's labels.
+/// Validates the selector and with the template's labels.
 pub(super) fn check(object: &Value, out: &mut Errors) {
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
     if !is_set(spec, "manualSelector") {

@@ -1,4 +1,4 @@
-//! What is wrong with a job.
+//! Validation of a job.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
@@ -10,12 +10,11 @@ use crate::replicas::validation::none_negative;
 use crate::validation::checks::{Errors, each, immutable, one_of};
 use crate::validation::view::{int, is_set, list, member, opt_text, part, remove, same, text, walk};
 
-/// An indexed job runs at most so many pods at the same time; beyond so many completions it must say how many
-/// indexes may fail.
+/// Maximum parallelism of an indexed job; with more completions than this, it must limit the failed indexes.
 const MANY: i64 = 100_000;
 const MANAGER_MAX: usize = 63;
 
-/// What is wrong with a whole job.
+/// Validates a whole job.
 pub(super) fn job(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (name, job) = (text(member(object, "metadata"), "name"), member(object, "spec"));
@@ -33,7 +32,7 @@ pub(super) fn job(object: &Value) -> Errors {
     out
 }
 
-/// What is wrong with the spec of a job, or of a template for jobs; the selector aside.
+/// Validates the spec of a job, or of a template for jobs; the selector aside.
 pub fn spec(spec: &Value, path: &FieldPath, out: &mut Errors) {
     let counts = [
         "parallelism",
@@ -183,7 +182,7 @@ pub(super) fn changes(object: &Value, old: &Value, out: &mut Errors) {
         immutable(member(new, name), member(before, name), &path.child(name), out);
     }
     let mut template = member(new, "template").clone();
-    if may_be_placed_anew(old) {
+    if may_change_scheduling(old) {
         copy_placement(&mut template, member(before, "template"));
     }
     immutable(&template, member(before, "template"), &path.child("template"), out);
@@ -204,12 +203,12 @@ fn completions(new: &Value, old: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// Whether a job has not begun: then a queue may still say where its pods go.
-fn may_be_placed_anew(old: &Value) -> bool {
+/// Whether a job has not started, so that a queue may still change its scheduling directives.
+fn may_change_scheduling(old: &Value) -> bool {
     is_set(member(old, "spec"), "suspend") && part(member(old, "status"), "startTime").is_none()
 }
 
-/// Takes over what says where pods go, so that a comparison leaves it out.
+/// Copies the scheduling directives, so that a comparison ignores them.
 fn copy_placement(template: &mut Value, old: &Value) {
     for (part, names) in [
         ("metadata", ["labels", "annotations", "", ""]),
@@ -223,7 +222,7 @@ fn copy_placement(template: &mut Value, old: &Value) {
     }
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let (status, path) = (member(object, "status"), FieldPath::new("status"));

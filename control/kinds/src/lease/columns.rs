@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a lease.
+//! The columns that `kubectl get` shows for a lease.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Leases. Writing one blindly would defeat its purpose, so the resource version must be named.
+//! Leases. An unconditional update would defeat their purpose, so updates must name the resource version.
 
 mod columns;
 mod validation;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::validation::checks::{Errors, each};
 use crate::validation::view::{int, member, opt_text, text};
 
-/// What is wrong with a lease, new or changed.
+/// Validates a lease, new or changed.
 pub fn validate(lease: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let spec = member(lease, "spec");

@@ -1,4 +1,4 @@
-//! Defaults of limit ranges: for containers, what is not said follows from what is.
+//! Defaults of limit ranges: for containers, missing values are derived from the given ones.
 
 use serde_json::{Map, Value};
 
@@ -14,7 +14,7 @@ pub fn apply(object: &mut Map<String, Value>) {
     }
 }
 
-/// Takes the amounts of one list into another that does not have them.
+/// Copies the quantities of one list into another that lacks them.
 fn inherit(limit: &mut Map<String, Value>, from: &str, to: &str) {
     let Some(Value::Object(amounts)) = limit.get(from).cloned() else { return };
     let into = limit.entry(to.to_owned()).or_insert(Value::Null);

@@ -1,4 +1,4 @@
-//! What is wrong with a limit range.
+//! Validation of a limit range.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +68,7 @@ fn check_amounts(limit: &Value, kind: &str, path: &FieldPath, out: &mut Errors) 
     }
 }
 
-/// Of one resource: least, default request, default limit and most come in this order.
+/// Checks that a resource's minimum, default request, default limit and maximum are in this order.
 fn check_order(limit: &Value, name: &str, path: &FieldPath, out: &mut Errors) {
     let amount = |list: &str| quantity_of(member(limit, list), name);
     let mut check = |low: &str, high: &str, at: &str, shown: &str, words: (&str, &str)| {

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a namespace.
+//! The columns that `kubectl get` shows for a namespace.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -13,7 +13,7 @@ fn finalizer(name: &str, path: &FieldPath, out: &mut Errors) {
     out.extend(meta::validate_finalizer_name(name, path));
 }
 
-/// What is wrong with a new namespace.
+/// Validates a new namespace.
 pub fn validate(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let path = FieldPath::new("spec").child("finalizers");
@@ -23,7 +23,7 @@ pub fn validate(object: &Value) -> Vec<FieldError> {
     out
 }
 
-/// What is wrong with a reported status: the phase says whether the namespace is being deleted.
+/// Validates a status update: the phase says whether the namespace is being deleted.
 pub(crate) fn validate_status(object: &Value) -> Vec<FieldError> {
     let phase = text(member(object, "status"), "phase");
     let deleting = part(member(object, "metadata"), "deletionTimestamp").is_some();
@@ -38,7 +38,7 @@ pub(crate) fn validate_status(object: &Value) -> Vec<FieldError> {
     vec![FieldError::invalid(&FieldPath::new("status").child("Phase"), phase, text)]
 }
 
-/// What is wrong with changed finalizers.
+/// Validates changed finalizers.
 pub(crate) fn validate_finalize(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let path = FieldPath::new("spec").child("finalizers");

@@ -1,4 +1,4 @@
-//! What is wrong with a network policy.
+//! Validation of a network policy.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use crate::validation::view::{int, list, member, opt_text, part, text, texts};
 const TYPES: &[&str] = &["Egress", "Ingress"];
 const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
 
-/// What is wrong with the spec.
+/// Validates the spec.
 pub(super) fn spec(policy: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(policy, "spec"), FieldPath::new("spec"));

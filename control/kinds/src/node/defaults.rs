@@ -2,7 +2,7 @@
 
 use sampan_api::defaults::fill::{self, Object, child};
 
-/// A node can give away all that it has, unless it says otherwise.
+/// Sets the defaults: `allocatable` equals `capacity`.
 pub fn apply(object: &mut Object) {
     if let Some(status) = child(object, "status")
         && let Some(capacity) = status.get("capacity").filter(|c| !c.is_null()).cloned()

@@ -18,7 +18,7 @@ const TAINTS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/taints";
 /// A check of a name.
 type Check = fn(&str) -> Vec<String>;
 
-/// What is wrong with a new node.
+/// Validates a new node.
 pub fn validate(node: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     taints_and_resources(node, &mut out);
@@ -26,7 +26,7 @@ pub fn validate(node: &Value) -> Vec<FieldError> {
     out
 }
 
-/// What is wrong with a changed node, be it its spec or its status that changed.
+/// Validates an updated node, be it its spec or its status that changed.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     taints_and_resources(new, &mut out);
@@ -129,7 +129,7 @@ fn assigned_once(spec: &Value, before: &Value, path: &FieldPath, out: &mut Error
     }
 }
 
-/// A field of old, which nothing reads and everything checks.
+/// Validates a legacy field, which nothing reads.
 fn config_source(source: &Value, path: &FieldPath, out: &mut Errors) {
     let Some(reference) = part(source, "configMap") else {
         let text = "exactly one reference subfield must be non-nil";

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a persistent volume.
+//! The columns that `kubectl get` shows for a persistent volume.
 
 use jiff::Timestamp;
 use serde_json::Value;

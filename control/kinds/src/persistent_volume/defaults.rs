@@ -2,7 +2,7 @@
 
 use sampan_api::defaults::fill::{self, Object, child};
 
-/// A volume of files that stays when its claim goes, unless it says otherwise.
+/// Sets the defaults: a file system volume that is retained when its claim is deleted.
 pub fn apply(object: &mut Object) {
     let Some(spec) = child(object, "spec") else { return };
     fill::zero(spec, "persistentVolumeReclaimPolicy", "Retain");

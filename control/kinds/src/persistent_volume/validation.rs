@@ -1,4 +1,4 @@
-//! What is wrong with persistent volumes.
+//! Validation of persistent volumes.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use crate::validation::volumes::{claim, persistent};
 /// `Recycle` is known to the API, but nothing here empties volumes; Kubernetes gave it up as well.
 const RECLAIM_POLICIES: &[&str] = &["Delete", "Retain"];
 
-/// What is wrong with a volume.
+/// Validates a volume.
 pub(super) fn spec(volume: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let (spec, path) = (member(volume, "spec"), FieldPath::new("spec"));
@@ -84,7 +84,7 @@ fn node_affinity(affinity: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with a changed volume: where its data is may not change.
+/// Validates an updated volume: where its data is may not change.
 pub(super) fn change(volume: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = spec(volume);
     let (new, before) = (member(volume, "spec"), member(old, "spec"));

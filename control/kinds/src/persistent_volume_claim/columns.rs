@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a claim.
+//! The columns that `kubectl get` shows for a claim.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -29,7 +29,7 @@ pub(super) fn cells(claim: &Value, now: Timestamp) -> Vec<Value> {
         (String::new(), String::new())
     } else {
         let capacity = text(member(status, "capacity"), "storage");
-        // Kubernetes shows an amount that is not there yet as none.
+        // Kubernetes shows a missing capacity as zero.
         (if capacity.is_empty() { "0" } else { capacity }.to_owned(), access_modes(status))
     };
     vec![

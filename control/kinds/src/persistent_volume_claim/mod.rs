@@ -57,7 +57,7 @@ pub(crate) const NO_DATA_SOURCE: &str =
     "populating a volume from a data source is not supported; the claim gets an empty volume";
 pub(crate) const NO_DRIVER: &str = "no driver of this cluster acts upon it";
 
-/// What is accepted and does nothing here.
+/// Warnings about fields that are accepted and have no effect.
 fn warnings(object: &Value) -> Vec<String> {
     let spec = member(object, "spec");
     let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! What is wrong with persistent volume claims.
+//! Validation of persistent volume claims.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::quantity::Quantity;
@@ -12,14 +12,14 @@ use crate::validation::volumes::claim::claim_spec;
 
 const IMMUTABLE: &str = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
 
-/// What is wrong with a claim.
+/// Validates a claim.
 pub(super) fn spec(claim: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     claim_spec(member(claim, "spec"), &FieldPath::new("spec"), &mut out);
     out
 }
 
-/// What is wrong with a changed claim: it may be given its volume and a class once, and a bound one may
+/// Validates an updated claim: it may be given its volume and a class once, and a bound one may
 /// grow.
 pub(super) fn change(claim: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = spec(claim);
@@ -48,7 +48,7 @@ pub(super) fn change(claim: &Value, old: &Value) -> Vec<FieldError> {
     out
 }
 
-/// A claim may ask for less than before only where that is still more than it has.
+/// Checks that a request is lowered only while it stays above the claim's capacity.
 fn size(claim: &Value, old: &Value, path: &FieldPath, out: &mut Errors) {
     let asked = |claim| quantity_of(walk(claim, &["spec", "resources", "requests"]), "storage");
     let (Some(now), Some(before)) = (asked(claim), asked(old)) else { return };
@@ -58,7 +58,7 @@ fn size(claim: &Value, old: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with the status of a claim.
+/// Validates the status of a claim.
 pub(super) fn status(claim: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let path = FieldPath::new("status").child("capacity");

@@ -1,11 +1,11 @@
-//! What every node may know of a pod: whose it is, where it is, its labels, and the names of its ports. Nodes hold
-//! their own pods to network policies by it.
+//! The view of a pod that every node may read: its identity, location, labels and port names. Nodes use it to enforce
+//! network policies on their own pods.
 
 use serde_json::{Map, Value, json};
 
 use crate::validation::view::{list, member, part};
 
-/// A pod as other nodes see it. What runs in it, and with what, stays behind.
+/// A pod as other nodes see it, without what runs in it and how that is configured.
 pub fn view(pod: &Value) -> Value {
     let containers: Vec<Value> = list(member(pod, "spec"), "containers")
         .iter()

@@ -1,4 +1,4 @@
-//! Pods: the one word that `kubectl get pods` says about them, and the rest.
+//! The columns of pods, including the one-word status that `kubectl get pods` shows.
 
 use std::cmp::max;
 
@@ -112,7 +112,7 @@ impl Summary {
         summary
     }
 
-    /// Counts in what the init containers did; answers whether they are not done.
+    /// Accounts for the init containers; returns whether the pod is still initialising.
     fn initialisation(&mut self, spec: &Value, status: &Value) -> bool {
         let all = list(spec, "initContainers").len();
         for (i, container) in list(status, "initContainerStatuses").iter().enumerate() {

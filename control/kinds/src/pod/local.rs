@@ -23,7 +23,7 @@ pub struct LocalPod {
 /// Completes and checks a pod from a file. It may not refer to anything that only the API has.
 ///
 /// # Errors
-/// What is wrong with it, each with its field.
+/// The validation errors, each with its field.
 pub fn examine(mut written: Value) -> Result<LocalPod, Vec<String>> {
     let resource = scheme::by_gvr("", "v1", "pods")
         .ok_or_else(|| vec!["the pods resource is not registered".to_owned()])?;
@@ -43,7 +43,7 @@ pub fn examine(mut written: Value) -> Result<LocalPod, Vec<String>> {
     mistakes.extend(
         sampan_api::names::is_dns1123_subdomain(name).iter().map(|what| format!("metadata.name: {what}")),
     );
-    // An account that is named by its old field only is named all the same.
+    // The deprecated field `serviceAccount` refers to a service account too.
     let accounts = part(member(&complete, "spec"), "serviceAccount").map(|_| "serviceaccounts");
     let named = refs::of_pod(&complete).into_iter().map(|(plural, ..)| plural).chain(accounts);
     if let Some(plural) = named.into_iter().find(|plural| *plural != "namespaces") {

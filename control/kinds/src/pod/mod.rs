@@ -159,8 +159,7 @@ fn keep_all_but_ephemeral(object: &mut Value, old: &Value) {
     }
 }
 
-/// How long a pod may take to stop: as long as asked for, else as long as it says itself; no time
-/// at all where nothing runs.
+/// The grace period of a pod: the requested one, else the pod's own; zero if nothing runs.
 fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     let spec = member(pod, "spec");
     let ended = matches!(text(member(pod, "status"), "phase"), "Failed" | "Succeeded");

@@ -35,7 +35,7 @@ pub(super) fn class(spec: &Value) -> &'static str {
     }
 }
 
-/// Adds what counts; answers how many amounts there were.
+/// Adds the quantities that count; returns how many there were.
 fn add<'a>(sums: &mut BTreeMap<&'a str, Quantity>, resources: &'a Value, name: &str) -> usize {
     let mut found = 0;
     for (name, value) in map(resources, name).iter().filter(|(name, _)| COUNTED.contains(&name.as_str())) {

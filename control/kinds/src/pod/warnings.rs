@@ -1,7 +1,7 @@
 //! The fields of a pod that are accepted and have no effect here: the one list.
 //!
-//! Such a field is valid API, so it is accepted; the answer names it in a `Warning` header. A change that
-//! makes a field act takes its row out.
+//! Such a field is valid API, so it is accepted; the response names it in a `Warning` header. A change that implements
+//! a field removes its row.
 
 use sampan_api::field::FieldPath;
 use serde_json::Value;
@@ -44,7 +44,7 @@ impl When {
     }
 }
 
-/// A field below some place, when it counts as used, and the warning.
+/// The relative path of a field, when it counts as used, and the warning.
 struct Row(&'static [&'static str], When, &'static str);
 
 /// Fields of a pod's spec.
@@ -153,7 +153,7 @@ pub(crate) fn of_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
         volume_source(volume, &path.child("volumes").index(i), &mut out);
     }
     for (i, option) in list(member(spec, "dnsConfig"), "options").iter().enumerate() {
-        // The others are for resolvers that ask over the network.
+        // The other options are for resolvers that query over the network.
         if text(option, "name") != "ndots" {
             out.push(format!("{}: {NO_EFFECT}", path.child("dnsConfig").child("options").index(i)));
         }

@@ -1,4 +1,4 @@
-//! What `kubectl get poddisruptionbudgets` shows.
+//! The columns that `kubectl get poddisruptionbudgets` shows.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -19,7 +19,7 @@ pub(super) const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let limit = |name: &str| match part(member(object, "spec"), name) {
         Some(Value::String(share)) => share.as_str().into(),

@@ -1,4 +1,4 @@
-//! What is wrong with a disruption budget.
+//! Validation of a disruption budget.
 
 use sampan_api::field::{FieldError, FieldPath};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::validation::view::{member, opt_text, part};
 
 const COUNTS: &[&str] = &["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
 
-/// What is wrong with the spec, at any time.
+/// Validates the spec, on creation and on update.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -34,7 +34,7 @@ pub(super) fn spec(object: &Value) -> Errors {
     out
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (status, path) = (member(object, "status"), FieldPath::new("status"));

@@ -55,7 +55,7 @@ const COLUMNS: &[Column] = &[
     ),
 ];
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub(super) fn complete(object: &mut Object) {
     fill::absent(object, "preemptionPolicy", "PreemptLowerPriority");
 }

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of bindings: the role, and in wide output to whom it is bound.
+//! The columns that `kubectl get` shows for bindings: the role, and in wide output to whom it is bound.
 
 use jiff::Timestamp;
 use serde_json::Value;

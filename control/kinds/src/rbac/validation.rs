@@ -1,4 +1,4 @@
-//! What is wrong with a role or a binding.
+//! Validation of a role or a binding.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;

@@ -5,7 +5,7 @@ use sampan_api::defaults::fill::{self, Object, made};
 use crate::old::Version;
 use crate::replicas::defaults::{labels_from_template, template};
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub fn apply(version: Version, object: &mut Object) {
     if version == Version::Extensions {
         labels_from_template(object, "matchLabels");

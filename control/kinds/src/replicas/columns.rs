@@ -1,4 +1,4 @@
-//! Columns about the containers of a template, and selectors as text.
+//! Columns about the containers of a template, and selectors as strings.
 
 use sampan_api::selector::labels::LabelSelector;
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(crate) fn containers_of(spec: &Value) -> [Value; 2] {
     [joined("name"), joined("image")]
 }
 
-/// A `LabelSelector` as text.
+/// A `LabelSelector` as a string.
 pub fn selector(selector: &Value) -> Value {
     match LabelSelector::from_json(Some(selector)) {
         Ok(selector) => or(&selector.to_string(), "<none>"),
@@ -33,7 +33,7 @@ pub fn selector(selector: &Value) -> Value {
     }
 }
 
-/// A map of labels as text.
+/// A map of labels as a string.
 pub fn labels(object: &Value, name: &str) -> Value {
     let pairs = map(object, name).iter();
     let pairs: Vec<String> =

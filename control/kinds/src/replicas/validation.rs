@@ -12,8 +12,8 @@ use crate::validation::view::{int, list, map, member, part, text};
 
 const MORE_THAN_ALL: &str = "cannot be greater than status.replicas";
 
-/// The `selector` of a kind, and the template that it must match. `words` are what the kind is called in
-/// complaints about the one and about the other.
+/// Validates the `selector` of a kind, and the template that it must match. `words` are the kind's names in the errors
+/// about the selector and about the template.
 pub(crate) fn selected_template(spec: &Value, path: &FieldPath, words: [&str; 2], out: &mut Errors) {
     let [name, kind] = words;
     let at = path.child("selector");

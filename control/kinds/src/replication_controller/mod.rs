@@ -65,7 +65,7 @@ impl Strategy for ReplicationControllers {
         if cx.part == Part::Status { Vec::new() } else { warnings_of_change(object, old) }
     }
 
-    /// As it was before there was a garbage collector.
+    /// The default predates the garbage collector.
     fn dependents(&self, _cx: &Context) -> Dependents {
         Dependents::Orphaned
     }

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a quota: used and allowed, requests apart from limits.
+//! The columns that `kubectl get` shows for a quota: used and allowed, requests apart from limits.
 
 use jiff::Timestamp;
 use serde_json::Value;

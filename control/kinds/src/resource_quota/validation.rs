@@ -1,4 +1,4 @@
-//! What is wrong with a quota.
+//! Validation of a quota.
 
 use std::collections::BTreeSet;
 

@@ -10,7 +10,7 @@ use crate::validation::view::{map, member, text, walk};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
-/// What is wrong with a Secret.
+/// Validates a Secret.
 pub fn validate(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let path = FieldPath::new("data");
@@ -62,15 +62,15 @@ fn json_object(data: &Map<String, Value>, key: &str, path: &FieldPath, out: &mut
         Some(value) => {
             // What is read is not kept: it may hold passwords.
             if let Err(error) = serde_json::from_slice::<Option<Map<String, Value>>>(&bytes(value)) {
-                let text = json_complaint(&error);
+                let text = json_error_message(&error);
                 out.push(FieldError::invalid(&path, "<secret contents redacted>", text));
             }
         }
     }
 }
 
-/// Why it is no JSON object; Go's words where they are the same for every such text.
-fn json_complaint(error: &serde_json::Error) -> String {
+/// The error for data that is not a JSON object; it is Go's message where that does not depend on the input.
+fn json_error_message(error: &serde_json::Error) -> String {
     use serde_json::error::Category;
     match error.classify() {
         Category::Eof => "unexpected end of JSON input".to_owned(),
@@ -81,7 +81,7 @@ fn json_complaint(error: &serde_json::Error) -> String {
     }
 }
 
-/// What is wrong with a changed Secret.
+/// Validates an updated Secret.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     immutable(member(new, "type"), member(old, "type"), &FieldPath::new("type"), &mut out);

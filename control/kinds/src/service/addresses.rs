@@ -9,7 +9,7 @@ use crate::validation::view::{list, member, text, texts};
 
 const ONCE: &str = "may not change once set";
 
-/// What is wrong with the addresses.
+/// Validates the addresses.
 pub(super) fn check(spec: &Value, path: &FieldPath, out: &mut Errors) {
     if !has_cluster_ip(spec) {
         return;

@@ -1,5 +1,5 @@
-//! Addresses and ports of services: drawn where a client leaves them open, claimed so that no other
-//! service gets them, refused where they are outside of their range.
+//! Allocation of cluster IPs and node ports. They are allocated if a client leaves them unset, reserved so that no
+//! other service gets them, and rejected if they are outside of their range.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::spec::{NONE, has_cluster_ip, needs_health_port, needs_node_ports, node_port};
 use crate::service_range::{family, holds};
-use crate::strategy::claims::{Claim, Draw};
+use crate::strategy::claims::{Allocator, Claim};
 use crate::validation::checks::Errors;
 use crate::validation::view::{int, list, member, set, text, texts};
 
@@ -18,9 +18,9 @@ use crate::validation::view::{int, list, member, set, text, texts};
 const FIRST_PORT: u32 = 30_000;
 const PORTS: u32 = 2_768;
 
-/// The fewest and the most addresses at the beginning of the range that are drawn last: people choose
-/// from these.
-const FOR_PEOPLE: std::ops::RangeInclusive<u32> = 16..=256;
+/// The bounds on the size of the static band: the addresses at the beginning of the range, which are allocated last so
+/// that users can choose from them.
+const STATIC_BAND: std::ops::RangeInclusive<u32> = 16..=256;
 
 const FULL: &str = "range is full";
 
@@ -44,9 +44,9 @@ impl Range {
         }
     }
 
-    fn draw(self, draw: &mut Draw) -> Option<IpAddr> {
+    fn allocate(self, draw: &mut Allocator) -> Option<IpAddr> {
         let size = self.size();
-        let low = (size / 16).clamp(*FOR_PEOPLE.start(), *FOR_PEOPLE.end()).min(size);
+        let low = (size / 16).clamp(*STATIC_BAND.start(), *STATIC_BAND.end()).min(size);
         let high = draw.pick(size - low, |number| address_key(self.address(low + number)));
         let found = match high {
             Some(number) => low + number,
@@ -64,31 +64,31 @@ fn port_key(port: i64) -> String {
     format!("ranges/nodeports/{port}")
 }
 
-fn draw_port(draw: &mut Draw) -> Result<i64, String> {
+fn allocate_port(draw: &mut Allocator) -> Result<i64, String> {
     let key = |number: u32| port_key(i64::from(FIRST_PORT + number));
     let found = draw.pick(PORTS, key).ok_or_else(|| format!("failed to allocate a nodePort: {FULL}"))?;
     Ok(i64::from(FIRST_PORT + found))
 }
 
-/// Draws what the client left open.
-pub(super) fn choose(spec: &mut Value, ranges: &[IpNet], draw: &mut Draw) -> Result<(), String> {
+/// Allocates the cluster IPs and node ports that the client left unset.
+pub(super) fn allocate(spec: &mut Value, ranges: &[IpNet], draw: &mut Allocator) -> Result<(), String> {
     for port in list(spec, "ports").iter().map(node_port).filter(|port| *port != 0) {
         draw.reserve(port_key(port));
     }
     if has_cluster_ip(spec) && text(spec, "clusterIP") != NONE {
-        choose_addresses(spec, ranges, draw)?;
+        allocate_addresses(spec, ranges, draw)?;
     }
     if needs_node_ports(spec) {
-        choose_ports(spec, draw)?;
+        allocate_ports(spec, draw)?;
     }
     if needs_health_port(spec) && int(spec, "healthCheckNodePort").unwrap_or_default() == 0 {
-        set(spec, &["healthCheckNodePort"], draw_port(draw)?.into());
+        set(spec, &["healthCheckNodePort"], allocate_port(draw)?.into());
     }
     Ok(())
 }
 
 /// One address for each of the service's families that has none yet.
-fn choose_addresses(spec: &mut Value, ranges: &[IpNet], draw: &mut Draw) -> Result<(), String> {
+fn allocate_addresses(spec: &mut Value, ranges: &[IpNet], draw: &mut Allocator) -> Result<(), String> {
     let mut addresses = list(spec, "clusterIPs").to_vec();
     let given = addresses.len();
     for wanted in texts(spec, "ipFamilies").take(2).skip(given) {
@@ -97,7 +97,7 @@ fn choose_addresses(spec: &mut Value, ranges: &[IpNet], draw: &mut Draw) -> Resu
             // Validation refuses a family that the cluster does not have.
             return Ok(());
         }
-        let address = ranges.find_map(|range| Range { addresses: *range }.draw(draw));
+        let address = ranges.find_map(|range| Range { addresses: *range }.allocate(draw));
         let address = address.ok_or_else(|| format!("failed to allocate a serviceIP: {FULL}"))?;
         addresses.push(address.to_string().into());
     }
@@ -108,8 +108,8 @@ fn choose_addresses(spec: &mut Value, ranges: &[IpNet], draw: &mut Draw) -> Resu
     Ok(())
 }
 
-/// One port of the nodes for each port; the same number in several protocols shares one.
-fn choose_ports(spec: &mut Value, draw: &mut Draw) -> Result<(), String> {
+/// Allocates a node port for each port; the same number in several protocols shares one.
+fn allocate_ports(spec: &mut Value, draw: &mut Allocator) -> Result<(), String> {
     let mut known: Vec<(Option<i64>, String, i64)> = list(spec, "ports")
         .iter()
         .filter(|port| node_port(port) != 0)
@@ -126,7 +126,7 @@ fn choose_ports(spec: &mut Value, draw: &mut Draw) -> Result<(), String> {
         });
         let chosen = match shared {
             Some((_, _, node)) => *node,
-            None => draw_port(draw)?,
+            None => allocate_port(draw)?,
         };
         set(port, &["nodePort"], chosen.into());
         known.push((number, protocol, chosen));
@@ -134,7 +134,7 @@ fn choose_ports(spec: &mut Value, draw: &mut Draw) -> Result<(), String> {
     Ok(())
 }
 
-/// What the service alone has.
+/// The reservations of the service's cluster IPs and node ports.
 pub(super) fn claims(object: &Value) -> Vec<Claim> {
     let (spec, meta) = (member(object, "spec"), ObjectMeta::of(object));
     let path = FieldPath::new("spec");
@@ -180,7 +180,7 @@ pub(super) fn claims(object: &Value) -> Vec<Claim> {
     out
 }
 
-/// Addresses and ports that are not ours to give. What the service had before stays valid.
+/// The errors for addresses and ports outside of their ranges. Those that the service had before stay valid.
 pub(super) fn outside(object: &Value, old: Option<&Value>, ranges: &[IpNet]) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -228,9 +228,9 @@ mod tests {
 
     #[test]
     fn addresses_are_drawn_until_none_is_left() {
-        let mut draw = Draw::default();
+        let mut draw = Allocator::default();
         let range = Range { addresses: "10.0.0.0/27".parse().unwrap() };
-        let mut drawn: Vec<IpAddr> = std::iter::from_fn(|| range.draw(&mut draw)).collect();
+        let mut drawn: Vec<IpAddr> = std::iter::from_fn(|| range.allocate(&mut draw)).collect();
         // People's own come last.
         assert!(drawn[..14].iter().all(|address| *address > IpAddr::from([10, 0, 0, 16])), "{drawn:?}");
         drawn.sort_unstable();
@@ -242,7 +242,7 @@ mod tests {
     fn one_number_in_two_protocols_shares_a_port_of_the_nodes() {
         let mut spec = json!({"type": "NodePort", "clusterIP": "None", "ports": [
             {"port": 53, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}, {"port": 80, "protocol": "TCP"}]});
-        choose(&mut spec, &ranges("10.0.0.0/16"), &mut Draw::default()).unwrap();
+        allocate(&mut spec, &ranges("10.0.0.0/16"), &mut Allocator::default()).unwrap();
         let port = |i: usize| node_port(&spec["ports"][i]);
         assert_eq!(port(0), port(1));
         assert_ne!(port(0), port(2));

@@ -1,4 +1,4 @@
-//! What `kubectl get services` shows.
+//! The columns that `kubectl get services` shows.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -32,7 +32,7 @@ pub(super) const COLUMNS: &[Column] = &[
     ),
 ];
 
-/// The cells of one.
+/// The cells of one object.
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = member(object, "spec");
     vec![

@@ -8,7 +8,7 @@ use super::spec::{externally_accessible, has_cluster_ip};
 /// How long a client stays with its endpoint, in seconds: three hours.
 const AFFINITY: i32 = 10_800;
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub fn apply(object: &mut Object) {
     let Some(spec) = made(object, "spec") else { return };
     fill::zero(spec, "sessionAffinity", "None");

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::parts::restore_parts;
 use crate::service_range::ServiceRanges;
-use crate::strategy::claims::{Claim, Draw};
+use crate::strategy::claims::{Allocator, Claim};
 use crate::strategy::{Column, Context, Part, Strategy};
 use crate::validation::view::{member, set, text};
 
@@ -69,7 +69,7 @@ impl Strategy for Services {
             prepare::update(spec, member(old, "spec"));
             families::complete(spec, member(old, "spec"), &self.ranges.families());
         }
-        // A service that is not balanced any more has no balancer's status.
+        // A service that is no longer of type `LoadBalancer` has no load balancer status.
         if text(member(object, "spec"), "type") != "LoadBalancer" {
             set(object, &["status", "loadBalancer"], json!({}));
         }
@@ -92,9 +92,9 @@ impl Strategy for Services {
         allocation::claims(object)
     }
 
-    fn choose(&self, object: &mut Value, _old: Option<&Value>, draw: &mut Draw) -> Result<(), String> {
+    fn allocate(&self, object: &mut Value, _old: Option<&Value>, draw: &mut Allocator) -> Result<(), String> {
         match object.get_mut("spec") {
-            Some(spec) => allocation::choose(spec, &self.ranges.all(), draw),
+            Some(spec) => allocation::allocate(spec, &self.ranges.all(), draw),
             None => Ok(()),
         }
     }

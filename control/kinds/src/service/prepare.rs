@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::spec::{externally_accessible, has_cluster_ip, needs_health_port, needs_node_ports, node_port};
 use crate::validation::view::{int, list, member, remove, restore, set, text};
 
-/// Before a service is made.
+/// Prepares the spec for a creation.
 pub(super) fn create(spec: &mut Value) {
     if list(spec, "clusterIPs").is_empty() && !text(spec, "clusterIP").is_empty() {
         let address = json!([text(spec, "clusterIP")]);
@@ -14,7 +14,7 @@ pub(super) fn create(spec: &mut Value) {
     }
 }
 
-/// Before a service is changed.
+/// Prepares the spec for an update.
 pub(super) fn update(spec: &mut Value, old: &Value) {
     drop_what_no_longer_applies(spec, old);
     keep_addresses(spec, old);

@@ -1,10 +1,10 @@
-//! Questions about a service's spec that defaults, checks and allocation ask alike.
+//! Predicates on a service's spec that defaulting, validation and allocation share.
 
 use serde_json::Value;
 
 use crate::validation::view::{flag, int, list, text, texts};
 
-/// The address of a service that has none: its name stands for its endpoints.
+/// The cluster IP of a headless service, whose name resolves to its endpoints.
 pub(super) const NONE: &str = "None";
 
 /// Whether the type is one with an address in the cluster, or `None` instead of one.

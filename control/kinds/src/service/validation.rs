@@ -1,4 +1,4 @@
-//! What is wrong with a service, its addresses aside.
+//! Validation of a service, its addresses aside.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +21,9 @@ const ONLY_BALANCED: &str = "may only be used when `type` is 'LoadBalancer'";
 /// The kubelet's port, which load balancers must not open to the world.
 const KUBELET: i64 = 10250;
 /// The longest that a client stays with its endpoint, in seconds: a day.
-const LONGEST_AFFINITY: i64 = 86_400;
+const MAX_AFFINITY: i64 = 86_400;
 
-/// What is wrong with the spec, at any time.
+/// Validates the spec, on creation and on update.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -132,9 +132,9 @@ fn affinity(spec: &Value, path: &FieldPath, out: &mut Errors) {
         }
         ("ClientIP", Some(config)) => {
             let seconds = int(member(config, "clientIP"), "timeoutSeconds").unwrap_or_default();
-            if !(1..=LONGEST_AFFINITY).contains(&seconds) {
+            if !(1..=MAX_AFFINITY).contains(&seconds) {
                 let at = at.child("clientIP").child("timeoutSeconds");
-                let text = format!("must be greater than 0 and less than {LONGEST_AFFINITY}");
+                let text = format!("must be greater than 0 and less than {MAX_AFFINITY}");
                 out.push(FieldError::invalid(&at, seconds, text));
             }
         }
@@ -192,7 +192,7 @@ fn traffic(spec: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What may not change.
+/// Checks that immutable fields are unchanged.
 pub(super) fn change(object: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, old, path) = (member(object, "spec"), member(old, "spec"), FieldPath::new("spec"));
@@ -213,7 +213,7 @@ pub(super) fn change(object: &Value, old: &Value) -> Errors {
     out
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value) -> Errors {
     let mut out = Errors::new();
     let balancer = member(member(object, "status"), "loadBalancer");

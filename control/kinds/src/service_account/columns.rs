@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a service account.
+//! The columns that `kubectl get` shows for a service account.
 
 use jiff::Timestamp;
 use serde_json::Value;

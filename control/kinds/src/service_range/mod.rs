@@ -24,7 +24,7 @@ use crate::validation::view::{list, member, part, text, texts};
 pub const DEFAULT: &str = "kubernetes";
 
 /// The storage prefix of `ServiceCIDR` objects.
-pub const PLACE: &str = "networking.k8s.io/servicecidrs";
+pub const STORAGE_PREFIX: &str = "networking.k8s.io/servicecidrs";
 
 /// The ranges from which services get their addresses: the cluster's own range, and those of further `ServiceCIDR`
 /// objects. Clones share the same ranges.
@@ -154,7 +154,7 @@ pub(super) const ADDRESSES: Plain = Plain {
     ..PLAIN
 };
 
-/// The object to which an address belongs, as text: `services/default/web`.
+/// The object to which an address belongs, as a string: `services/default/web`.
 fn parent(object: &Value) -> String {
     let of = member(member(object, "spec"), "parentRef");
     let group = text(of, "group");

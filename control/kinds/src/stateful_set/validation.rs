@@ -1,4 +1,4 @@
-//! What is wrong with a stateful set.
+//! Validation of a stateful set.
 
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
@@ -22,7 +22,7 @@ const CHANGEABLE: &[&str] = &[
     "updateStrategy",
 ];
 
-/// What is wrong with the spec, at any time.
+/// Validates the spec, on creation and on update.
 pub(super) fn spec(object: &Value) -> Errors {
     let mut out = Errors::new();
     let (spec, path) = (member(object, "spec"), FieldPath::new("spec"));
@@ -122,7 +122,7 @@ pub(super) fn changes(object: &Value, old: &Value, out: &mut Errors) {
     }
 }
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(super) fn status(object: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let status = member(object, "status");

@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of a storage class.
+//! The columns that `kubectl get` shows for a storage class.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -13,7 +13,7 @@ pub(super) use validation::{parameters, provisioner};
 use crate::strategy::{Column, Context, Strategy};
 use crate::validation::view::{list, text};
 
-/// The provisioners that need no installation: folders of nodes, and volumes that people make.
+/// The provisioners that need no installation: directories on nodes, and manually created volumes.
 const PROVISIONERS: [&str; 2] = ["rancher.io/local-path", "kubernetes.io/no-provisioner"];
 
 /// Annotations that make a class the one of claims that name none.

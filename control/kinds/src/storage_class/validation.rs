@@ -1,4 +1,4 @@
-//! What is wrong with storage classes.
+//! Validation of storage classes.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use serde_json::Value;
 use crate::validation::checks::{Errors, each, immutable, one_of, qualified_name};
 use crate::validation::view::{list, map, member, same, text, texts};
 
-/// The most parameters,
-const MOST_PARAMETERS: usize = 512;
-/// and the most bytes of them all.
-const MOST_BYTES: usize = 256 << 10;
+/// Maximum number of parameters.
+const MAX_PARAMETERS: usize = 512;
+/// Maximum total size of the parameters, in bytes.
+const MAX_BYTES: usize = 256 << 10;
 
-/// What is wrong with a class.
+/// Validates a class.
 pub(super) fn validate(class: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     provisioner(text(class, "provisioner"), &FieldPath::new("provisioner"), &mut out);
@@ -27,7 +27,7 @@ pub(super) fn validate(class: &Value) -> Vec<FieldError> {
     out
 }
 
-/// What is wrong with a changed class: what its volumes were made by does not change.
+/// Validates an updated class: what its volumes were made by does not change.
 pub(super) fn validate_update(class: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = validate(class);
     for field in ["parameters", "provisioner", "reclaimPolicy"] {
@@ -55,8 +55,8 @@ pub fn provisioner(name: &str, path: &FieldPath, out: &mut Errors) {
 /// Parameters for a provisioner or driver.
 pub fn parameters(class: &Value, path: &FieldPath, out: &mut Errors) {
     let parameters = map(class, "parameters");
-    if parameters.len() > MOST_PARAMETERS {
-        out.push(FieldError::too_long(path, MOST_PARAMETERS));
+    if parameters.len() > MAX_PARAMETERS {
+        out.push(FieldError::too_long(path, MAX_PARAMETERS));
         return;
     }
     if parameters.contains_key("") {
@@ -64,8 +64,8 @@ pub fn parameters(class: &Value, path: &FieldPath, out: &mut Errors) {
     }
     let bytes: usize =
         parameters.iter().map(|(name, value)| name.len() + value.as_str().unwrap_or_default().len()).sum();
-    if bytes > MOST_BYTES {
-        out.push(FieldError::too_long(path, MOST_BYTES));
+    if bytes > MAX_BYTES {
+        out.push(FieldError::too_long(path, MAX_BYTES));
     }
 }
 

@@ -1,7 +1,7 @@
-//! What only one object in the cluster may have at a time: addresses and ports of services.
+//! Reservations of values that only one object in the cluster may have at a time: cluster IPs and node ports.
 //!
-//! A strategy names what an object claims and draws what the client left open; the registry writes and
-//! deletes claims together with their object.
+//! A strategy lists an object's reservations and allocates the values that the client left unset; the registry writes
+//! and deletes the reservations together with their object.
 
 use std::collections::BTreeSet;
 
@@ -9,26 +9,27 @@ use rand::Rng;
 use sampan_api::field::FieldError;
 use serde_json::Value;
 
-/// Something that one object alone may have.
+/// The reservation of a value for one object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Claim {
-    /// Its place below `/registry/`: `ranges/nodeports/30080`.
+    /// The storage key below `/registry/`: `ranges/nodeports/30080`.
     pub key: String,
-    /// The value at that key: the object that has it.
+    /// The value at that key: the object that holds the reservation.
     pub holder: Value,
-    /// The error for a client that asks for it when another object has it.
+    /// The error for a client that requests the value while another object holds it.
     pub refusal: FieldError,
 }
 
-/// What was drawn for an object, and what cannot be.
+/// Allocates values for one object, and tracks those that are known to be taken.
 #[derive(Debug, Default)]
-pub struct Draw {
-    drawn: BTreeSet<String>,
+pub struct Allocator {
+    allocated: BTreeSet<String>,
     taken: BTreeSet<String>,
 }
 
-impl Draw {
-    /// One of `count` things that is free as far as is known, by its number; `key` names its place.
+impl Allocator {
+    /// Allocates one of `count` values that is not known to be taken, and returns its index; `key` maps an index to its
+    /// storage key.
     pub fn pick(&mut self, count: u32, key: impl Fn(u32) -> String) -> Option<u32> {
         if count == 0 {
             return None;
@@ -38,24 +39,24 @@ impl Draw {
         let found = candidates.find(|number| !self.taken.contains(&key(*number)))?;
         let key = key(found);
         self.taken.insert(key.clone());
-        self.drawn.insert(key);
+        self.allocated.insert(key);
         Some(found)
     }
 
-    /// Notes that a client asked for something, so that it is not drawn for the same object.
+    /// Records a value that the client requested, so that it is not allocated for the same object.
     pub fn reserve(&mut self, key: String) {
         self.taken.insert(key);
     }
 
-    /// Whether this was drawn, and not asked for by the client.
-    pub fn drew(&self, key: &str) -> bool {
-        self.drawn.contains(key)
+    /// Whether this value was allocated, and not requested by the client.
+    pub fn is_allocated(&self, key: &str) -> bool {
+        self.allocated.contains(key)
     }
 
-    /// Learns what is taken, and forgets what was drawn: it has to be drawn again.
+    /// Marks these values as taken, and discards the allocations so far, which have to be repeated.
     pub fn restart(&mut self, taken: impl Iterator<Item = String>) {
         self.taken.extend(taken);
-        self.drawn.clear();
+        self.allocated.clear();
     }
 }
 
@@ -66,7 +67,7 @@ mod tests {
     #[test]
     fn everything_is_drawn_once_and_nothing_that_is_reserved() {
         let key = |number: u32| format!("r/{number}");
-        let mut draw = Draw::default();
+        let mut draw = Allocator::default();
         draw.reserve(key(3));
         let mut drawn: Vec<u32> = std::iter::from_fn(|| draw.pick(5, key)).collect();
         drawn.sort_unstable();

@@ -19,7 +19,7 @@ use sampan_api::field::FieldError;
 use sampan_api::scheme::Resource;
 use serde_json::Value;
 
-use claims::{Claim, Draw};
+use claims::{Allocator, Claim};
 
 /// Which part of an object an update addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -96,9 +96,8 @@ pub struct Column {
 /// only (or the client agreed to drop the rest), defaults applied, and the metadata valid by the
 /// general rules. The metadata's name is checked by [`Strategy::validate_name`].
 pub trait Strategy: Send + Sync + 'static {
-    /// What is wrong with a name of this kind; the default is a DNS subdomain
-    /// (`metadata.name: Invalid value: "A": a lowercase RFC 1123 subdomain must ...`).
-    /// A `generateName` prefix is checked as `{prefix}` with a trailing dash taken off.
+    /// Validates a name of this kind; the default is a DNS subdomain (`metadata.name: Invalid value: "A": a lowercase
+    /// RFC 1123 subdomain must ...`). A `generateName` prefix is checked as `{prefix}` with a trailing dash taken off.
     fn validate_name(&self, name: &str) -> Vec<String> {
         sampan_api::names::is_dns1123_subdomain(name)
     }
@@ -106,10 +105,10 @@ pub trait Strategy: Send + Sync + 'static {
     /// Takes away what clients may not set on creation (status), and sets what the server sets.
     fn prepare_for_create(&self, cx: &Context, object: &mut Value);
 
-    /// What is wrong with a new object, metadata aside.
+    /// Validates a new object, metadata aside.
     fn validate(&self, cx: &Context, object: &Value) -> Vec<FieldError>;
 
-    /// What a client should know about a new object that is accepted anyway; texts of `Warning` headers.
+    /// Warnings about a new object that is accepted anyway: the values of `Warning` headers.
     fn warnings(&self, _cx: &Context, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -118,7 +117,7 @@ pub trait Strategy: Send + Sync + 'static {
     /// all but status on a status update), and sets what the server sets.
     fn prepare_for_update(&self, cx: &Context, object: &mut Value, old: &Value);
 
-    /// What is wrong with a changed object, metadata aside; also checks what may not change.
+    /// Validates an update, metadata aside, including the immutable fields.
     fn validate_update(&self, cx: &Context, object: &Value, old: &Value) -> Vec<FieldError>;
 
     /// Warnings about a changed object.
@@ -126,14 +125,19 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// What the object has that no other object may have at the same time.
+    /// The reservations of values that no other object may have at the same time.
     fn claims(&self, _object: &Value) -> Vec<Claim> {
         Vec::new()
     }
 
-    /// Draws whatever of that the client left open; `old` is the object before a change. Fails where
-    /// nothing is left, with the words for the client.
-    fn choose(&self, _object: &mut Value, _old: Option<&Value>, _draw: &mut Draw) -> Result<(), String> {
+    /// Allocates those of these values that the client left unset; `old` is the object before an update. Fails with a
+    /// message for the client if a range is exhausted.
+    fn allocate(
+        &self,
+        _object: &mut Value,
+        _old: Option<&Value>,
+        _draw: &mut Allocator,
+    ) -> Result<(), String> {
         Ok(())
     }
 
@@ -199,7 +203,7 @@ pub trait Strategy: Send + Sync + 'static {
         value_at(object, label)
     }
 
-    /// What an object makes its node read, as `plural/name` in the object's namespace.
+    /// The objects that this one makes its node read, as `plural/name` in the object's namespace.
     fn references(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -211,7 +215,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value>;
 }
 
-/// The scalar at a dotted path as text; empty where there is none.
+/// The scalar at a dotted path as a string; empty where there is none.
 pub fn value_at(object: &Value, path: &str) -> String {
     let found = path.split('.').try_fold(object, |at, name| at.get(name));
     match found {

@@ -26,7 +26,7 @@ const STRUCTURE: [&str; 7] = [
 /// The types that conditions may say where `x-kubernetes-int-or-string` is set.
 const INT_OR_STRING: [&str; 2] = ["integer", "string"];
 
-/// What is wrong with the schema of a whole object.
+/// Validates the schema of a whole object.
 pub(crate) fn check(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     match schema.get("type").and_then(Value::as_str) {
@@ -44,7 +44,7 @@ pub(crate) fn check(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.push(FieldError::forbidden(&path.child("properties").key("metadata"), why));
     }
-    structure(schema, path, Place::Root, &mut errors);
+    structure(schema, path, Position::Root, &mut errors);
     errors
 }
 
@@ -54,20 +54,20 @@ fn restricts_metadata(metadata: &Map<String, Value>) -> bool {
         || metadata.keys().any(|word| !matches!(word.as_str(), "type" | "description" | "properties"))
 }
 
-/// Where a schema stands; only a root needs no type of its own checked.
+/// The position of a schema; only the root may lack a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Position {
     Root,
     Field,
     Items,
 }
 
-fn structure(schema: &Value, path: &FieldPath, place: Place, out: &mut Vec<FieldError>) {
+fn structure(schema: &Value, path: &FieldPath, place: Position, out: &mut Vec<FieldError>) {
     let flag = |name: &str| schema.get(name).and_then(Value::as_bool).unwrap_or_default();
     let ty = schema.get("type").and_then(Value::as_str).unwrap_or_default();
     let open = flag("x-kubernetes-preserve-unknown-fields") || flag("x-kubernetes-int-or-string");
-    if ty.is_empty() && !open && place != Place::Root {
-        let of = if place == Place::Items { "array items" } else { "object fields" };
+    if ty.is_empty() && !open && place != Position::Root {
+        let of = if place == Position::Items { "array items" } else { "object fields" };
         out.push(FieldError::required(&path.child("type"), format!("must not be empty for specified {of}")));
     } else if !ty.is_empty() && Type::parse(ty).is_none() {
         let known = Type::ALL.map(Type::as_str);
@@ -91,16 +91,16 @@ fn structure(schema: &Value, path: &FieldPath, place: Place, out: &mut Vec<Field
         condition(not, schema, &path.child("not"), out);
     }
     for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-        if place == Place::Root && sampan_api::structural::is_common(name) {
+        if place == Position::Root && sampan_api::structural::is_common(name) {
             continue;
         }
-        structure(property, &path.child("properties").key(name), Place::Field, out);
+        structure(property, &path.child("properties").key(name), Position::Field, out);
     }
     if let Some(each) = schema.get("additionalProperties").filter(|each| each.is_object()) {
-        structure(each, &path.child("additionalProperties"), Place::Field, out);
+        structure(each, &path.child("additionalProperties"), Position::Field, out);
     }
     if let Some(items) = schema.get("items").filter(|items| items.is_object()) {
-        structure(items, &path.child("items"), Place::Items, out);
+        structure(items, &path.child("items"), Position::Items, out);
     }
 }
 
@@ -197,7 +197,7 @@ fn expressions(schema: &Value, path: &FieldPath, out: &mut Vec<FieldError>) {
     }
 }
 
-/// Expressions that are taken and cannot be enforced, because they call what is not known: for warnings.
+/// Warnings about expressions that are accepted but cannot be enforced, because they call unknown functions.
 pub(crate) fn unenforced(schema: &Value, path: &FieldPath) -> Vec<String> {
     let mut found = Vec::new();
     let rules = schema.get("x-kubernetes-validations").and_then(Value::as_array).into_iter().flatten();

@@ -7,15 +7,14 @@ use serde_json::Value;
 use super::validate::{by_identity, identity, name_of};
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::structural::{Additional, Expression, List, Schema};
-use sampan_cel::{Budget, Fault, Program, Val};
+use sampan_cel::{Budget, EvalError, Program, Val};
 
 #[derive(Clone, Debug)]
 struct Programs {
-    /// `None` where it cannot be enforced; the answer to the definition's write contains a warning about
-    /// that.
+    /// `None` if the rule cannot be enforced; the response to the definition's write has a warning about that.
     rule: Option<Program>,
     message: Option<Program>,
-    /// Whether it is about a change.
+    /// Whether this is a transition rule.
     is_transition: bool,
 }
 
@@ -42,7 +41,7 @@ impl<'a> Compiled<'a> {
     }
 
     /// The error of this rule, if it has one. An `Err` is the last error: the budget is used up.
-    fn judge(
+    fn validate(
         &self,
         (value, old): (&Value, Option<&Value>),
         schema: &Schema,
@@ -59,7 +58,7 @@ impl<'a> Compiled<'a> {
         }
         let variables = || {
             let old = old.map(|old| Val::of(old, Some(schema)));
-            let old = if self.source.optional_old { Some(Val::Maybe(old.map(Into::into))) } else { old };
+            let old = if self.source.optional_old { Some(Val::Optional(old.map(Into::into))) } else { old };
             let mut variables = vec![("self", Val::of(value, Some(schema)))];
             variables.extend(old.map(|old| ("oldSelf", old)));
             variables
@@ -76,10 +75,10 @@ impl<'a> Compiled<'a> {
                     format!("rule must evaluate to a bool: {said}"),
                 )));
             }
-            Err(Fault::TooCostly) => {
+            Err(EvalError::CostLimitExceeded) => {
                 let why = format!(
                     "'{}': no further validation rules will be run due to call cost exceeds limit for rule: {said}",
-                    Fault::TooCostly
+                    EvalError::CostLimitExceeded
                 );
                 return Err(FieldError::invalid(path, about, why));
             }
@@ -93,7 +92,7 @@ impl<'a> Compiled<'a> {
         }
         let made =
             programs.message.as_ref().and_then(|message| match message.evaluate(variables(), budget) {
-                Ok(Val::Text(text)) if !text.trim().is_empty() && !text.contains('\n') => {
+                Ok(Val::String(text)) if !text.trim().is_empty() && !text.contains('\n') => {
                     Some(text.into_owned())
                 }
                 _ => None,
@@ -124,7 +123,7 @@ impl<'a> Compiled<'a> {
     }
 }
 
-/// Whether a schema, or one within it, has a rule about changes. Such a rule also judges a value that stays the same.
+/// Whether a schema, or one within it, has a transition rule. Such a rule also validates an unchanged value.
 fn has_transition(schema: &Schema) -> bool {
     let each = if let Additional::Each(each) = &schema.additional { Some(&**each) } else { None };
     let mut nested =
@@ -137,8 +136,8 @@ fn has_transition(schema: &Schema) -> bool {
         || nested.any(has_transition)
 }
 
-/// Applies the rules of a schema and of all within it; whether more may be spent.
-pub(super) fn judge(
+/// Applies the rules of a schema and of all within it; returns whether any budget remains.
+pub(super) fn validate(
     schema: &Schema,
     value: &Value,
     old: Option<&Value>,
@@ -150,7 +149,7 @@ pub(super) fn judge(
         return true;
     }
     for expression in schema.rules.iter().flat_map(|rules| &rules.expressions) {
-        match Compiled::of(expression).judge((value, old), schema, path, budget) {
+        match Compiled::of(expression).validate((value, old), schema, path, budget) {
             Ok(complaint) => out.extend(complaint),
             Err(complaint) => {
                 out.push(complaint);
@@ -162,7 +161,7 @@ pub(super) fn judge(
         Value::Object(members) => members.iter().all(|(name, member)| {
             let Some(field) = schema.field(name) else { return true };
             let old = old.and_then(|old| old.get(name));
-            judge(field, member, old, &path.child(name), budget, out)
+            validate(field, member, old, &path.child(name), budget, out)
         }),
         Value::Array(elements) => {
             let Some(items) = &schema.items else { return true };
@@ -175,7 +174,7 @@ pub(super) fn judge(
             elements.iter().enumerate().all(|(index, element)| {
                 let id = identity(&schema.list, element).filter(|_| !before.is_empty());
                 let old = id.and_then(|id| before.get(&id.to_string()).copied());
-                judge(items, element, old, &path.index(index), budget, out)
+                validate(items, element, old, &path.index(index), budget, out)
             })
         }
         _ => true,

@@ -16,7 +16,7 @@ use serde_json::Value;
 pub(crate) use check::{check, unenforced};
 pub(crate) use validate::validate;
 
-/// What is wrong with a new or changed schema of a whole object, beyond what [`check`] finds: its extensions, and the
+/// Validates a new or changed schema of a whole object, beyond what [`check`] finds: its extensions, and the
 /// types and costs of its rules. A stored schema with such errors is still served.
 pub(crate) fn check_new(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     [extensions::check, rule_types::check, rule_costs::check]

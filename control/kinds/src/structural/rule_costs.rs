@@ -98,12 +98,12 @@ fn measure(schema: &Value, path: &FieldPath, times: Option<u64>, out: &mut Vec<C
         ("string", "duration") => (Size::None, 3),
         ("string", "date") => (Size::None, 12),
         ("string", "date-time") => (Size::None, 21),
-        ("string", "byte") => (Size::Text(limit("maxLength").unwrap_or(UNLIMITED)), 2),
+        ("string", "byte") => (Size::String(limit("maxLength").unwrap_or(UNLIMITED)), 2),
         ("string", _) => {
             // A character has up to four bytes.
             let bytes = limit("maxLength").map(|characters| characters.saturating_mul(4));
             let longest = texts(schema, "enum").map(|value| value.len() as u64).max();
-            (Size::Text(bytes.or(longest).unwrap_or(UNLIMITED)), 2)
+            (Size::String(bytes.or(longest).unwrap_or(UNLIMITED)), 2)
         }
         _ => (Size::None, 1),
     }

@@ -1,4 +1,4 @@
-//! What is wrong with an object by its schema, in the words of Kubernetes' OpenAPI validation.
+//! Validates an object against its schema, with the messages of Kubernetes' OpenAPI validation.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,18 +9,18 @@ use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::structural::{List, Rules, Schema, Type, formats, is_common, patterns};
 use sampan_cel::Budget;
 
-/// Errors in one answer, at most.
+/// Maximum number of errors in one response.
 const MAX_ERRORS: usize = 100;
 
-/// What is wrong with an object. Of an update, `old` is the object before it: unchanged values are not
+/// Validates an object. Of an update, `old` is the object before it: unchanged values are not
 /// checked again, so that objects outlive schemas that became stricter.
 pub(crate) fn validate(schema: &Schema, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     check(schema, object, old, &FieldPath::root(), true, &mut errors);
     if errors.is_empty() {
-        // Expressions count on the schema.
+        // Expressions rely on the object matching its schema.
         let mut budget = Budget::default();
-        expressions::judge(schema, object, old, &FieldPath::root(), &mut budget, &mut errors);
+        expressions::validate(schema, object, old, &FieldPath::root(), &mut budget, &mut errors);
     }
     errors.truncate(MAX_ERRORS);
     errors
@@ -214,7 +214,7 @@ fn check_choices(rules: &Rules, value: &Value, path: &FieldPath, out: &mut Error
         check(schema, value, None, path, false, &mut errors);
         errors
     };
-    // Kubernetes does not say where, except in the sentence.
+    // Kubernetes names the path only in the message.
     let mut complain = |what: &str| {
         let why = format!("{} {what}", sampan_api::field::go_quote(path.as_str()));
         out.push(FieldError::invalid(&FieldPath::root(), "", why));

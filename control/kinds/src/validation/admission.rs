@@ -13,7 +13,7 @@ use super::view::{list, opt_text, text, texts};
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
 /// The maximum number of match conditions.
-const MOST_CONDITIONS: usize = 64;
+const MAX_CONDITIONS: usize = 64;
 
 /// Validates a rule.
 pub fn rule(rule: &Value, path: &FieldPath, out: &mut Errors) {
@@ -48,8 +48,8 @@ pub fn rule(rule: &Value, path: &FieldPath, out: &mut Errors) {
 /// Validates `matchConditions`, whose expressions may use these variables.
 pub fn conditions(of: &Value, variables: &[&str], path: &FieldPath, out: &mut Errors) {
     let (all, path) = (list(of, "matchConditions"), path.child("matchConditions"));
-    if all.len() > MOST_CONDITIONS {
-        out.push(FieldError::too_many(&path, all.len(), MOST_CONDITIONS));
+    if all.len() > MAX_CONDITIONS {
+        out.push(FieldError::too_many(&path, all.len(), MAX_CONDITIONS));
     }
     let mut names = BTreeSet::new();
     for (i, condition) in all.iter().enumerate() {

@@ -18,10 +18,10 @@ pub(crate) const IMMUTABLE: &str = "field is immutable";
 
 const FILE_MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
-/// Complaints so far.
+/// The validation errors found so far.
 pub type Errors = Vec<FieldError>;
 
-/// One `Invalid` for each complaint about a text.
+/// Adds an `Invalid` error for each message about a string.
 pub fn each(path: &FieldPath, value: &str, complaints: Vec<String>, out: &mut Errors) {
     out.extend(FieldError::each_invalid(path, value, complaints));
 }
@@ -77,7 +77,7 @@ pub fn not_negative(value: i64, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// A required text.
+/// A required string.
 pub fn required(at: &Value, name: &str, path: &FieldPath, out: &mut Errors) {
     if view::text(at, name).is_empty() {
         out.push(FieldError::required(&path.child(name), ""));
@@ -98,14 +98,14 @@ pub(crate) fn file_mode(at: &Value, name: &str, path: &FieldPath, out: &mut Erro
     }
 }
 
-/// An enumerated text, where there is one.
+/// An enumerated string, where there is one.
 pub(crate) fn one_of(value: &str, known: &[&str], path: &FieldPath, out: &mut Errors) {
     if !known.contains(&value) {
         out.push(FieldError::not_supported(path, value, known));
     }
 }
 
-/// An enumerated text that must be there.
+/// An enumerated string that must be there.
 pub(crate) fn required_one_of(value: &str, known: &[&str], path: &FieldPath, out: &mut Errors) {
     if value.is_empty() {
         out.push(FieldError::required(path, ""));

@@ -9,10 +9,10 @@ use super::view::{int, list, text};
 
 const STATUSES: &[&str] = &["False", "True", "Unknown"];
 const NOT_SET: &str = "must be set";
-const LONGEST_REASON: usize = 1024;
-const LONGEST_MESSAGE: usize = 32 * 1024;
+const MAX_REASON: usize = 1024;
+const MAX_MESSAGE: usize = 32 * 1024;
 
-/// What is wrong with the conditions of a status.
+/// Validates the conditions of a status.
 pub fn conditions(status: &Value, path: &FieldPath, out: &mut Errors) {
     let path = path.child("conditions");
     let mut seen = Vec::new();
@@ -41,12 +41,12 @@ fn one(condition: &Value, path: &FieldPath, out: &mut Errors) {
         out.push(FieldError::required(&at, NOT_SET));
     } else {
         each(&at, reason, names::is_condition_reason(reason), out);
-        if reason.len() > LONGEST_REASON {
-            out.push(FieldError::too_long(&at, LONGEST_REASON));
+        if reason.len() > MAX_REASON {
+            out.push(FieldError::too_long(&at, MAX_REASON));
         }
     }
-    if text(condition, "message").len() > LONGEST_MESSAGE {
-        out.push(FieldError::too_long(&path.child("message"), LONGEST_MESSAGE));
+    if text(condition, "message").len() > MAX_MESSAGE {
+        out.push(FieldError::too_long(&path.child("message"), MAX_MESSAGE));
     }
 }
 

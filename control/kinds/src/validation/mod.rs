@@ -1,5 +1,5 @@
-//! What the checks of kinds share: what is wrong with an object, in Kubernetes' words. Field paths, kinds of
-//! error and messages are those of its 1.35 API server. What a kind has alone is in its folder under `kinds`.
+//! The validation that kinds share. Field paths, error types and messages are those of Kubernetes' 1.35 API server. A
+//! kind's own validation is in its directory.
 //!
 //! Pure functions over objects as they are after decoding and defaulting; the strategies call them.
 //! Metadata is checked by the registry, except where a kind has rules of its own.

@@ -15,11 +15,11 @@ pub struct LogBounds<'a> {
     pub since_seconds: Option<i64>,
     /// `sinceTime`
     pub since_time: Option<&'a str>,
-    /// `stream`, which Kubernetes 1.35 knows only behind a gate that is closed.
+    /// `stream`, which Kubernetes 1.35 has only behind a disabled feature gate.
     pub stream: Option<&'a str>,
 }
 
-/// What is wrong with the options.
+/// Validates the options.
 pub fn validate(bounds: &LogBounds<'_>) -> Vec<FieldError> {
     let mut out = Errors::new();
     if let Some(lines) = bounds.tail_lines.filter(|lines| *lines < 0) {

@@ -12,9 +12,9 @@ use super::view::{list, member, text, texts};
 /// terms, where a term that matches nothing does no harm.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Values {
-    /// They must.
+    /// The values must be valid label values.
     Checked,
-    /// They need not.
+    /// The values are not validated.
     Unchecked,
 }
 

@@ -7,7 +7,7 @@ use super::checks::Errors;
 use super::view::{int, list, map, member, text};
 use super::volumes::token_lifetime;
 
-/// What is wrong with the body of `serviceaccounts/NAME/token`.
+/// Validates the body of `serviceaccounts/NAME/token`.
 pub fn validate(request: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let spec = member(request, "spec");

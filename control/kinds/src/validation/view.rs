@@ -1,8 +1,8 @@
 //! Reading objects as Go reads them: what is absent, null or of another type is the zero value of
 //! its field.
 //!
-//! Used by validation, strategies and columns. Objects have been decoded strictly before they come
-//! here, so a wrong type is never a client's mistake that would go unseen.
+//! Validation, strategies and columns use these functions. Objects have been decoded strictly before, so a wrong type
+//! never hides a client's error.
 
 use std::sync::LazyLock;
 
@@ -26,17 +26,17 @@ pub fn walk<'a>(at: &'a Value, names: &[&str]) -> &'a Value {
     names.iter().fold(at, |at, name| member(at, name))
 }
 
-/// A text; empty where there is none.
+/// A string; empty where there is none.
 pub fn text<'a>(at: &'a Value, name: &str) -> &'a str {
     opt_text(at, name).unwrap_or_default()
 }
 
-/// A text, if there is one.
+/// A string, if there is one.
 pub fn opt_text<'a>(at: &'a Value, name: &str) -> Option<&'a str> {
     at.get(name).and_then(Value::as_str)
 }
 
-/// A whole number, if there is one.
+/// An integer, if there is one.
 pub fn int(at: &Value, name: &str) -> Option<i64> {
     at.get(name).and_then(Value::as_i64)
 }
@@ -56,7 +56,7 @@ pub fn list<'a>(at: &'a Value, name: &str) -> &'a [Value] {
     at.get(name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// The texts of a list.
+/// The strings of a list.
 pub fn texts<'a>(at: &'a Value, name: &str) -> impl Iterator<Item = &'a str> {
     list(at, name).iter().filter_map(Value::as_str)
 }

@@ -22,7 +22,7 @@ const COLUMNS: &[Column] = &[
     AGE,
 ];
 
-/// Fills in what is missing.
+/// Sets the defaults.
 pub(super) fn complete(version: Version, kind: &str, object: &mut Object) {
     for webhook in fill::each(object, "webhooks") {
         if version == Version::AdmissionBeta1 {

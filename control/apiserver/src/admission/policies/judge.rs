@@ -1,6 +1,6 @@
 //! Evaluates the expressions of a policy for a write. No I/O: the caller passes the results of authorizer checks.
 
-use sampan_cel::{Budget, Fault, Rights, Val};
+use sampan_cel::{AccessCache, Budget, EvalError, Val};
 use serde_json::Value;
 
 use super::policy::{Mutation, Terms, Validation};
@@ -38,7 +38,7 @@ pub(super) fn judge(
     terms: &Terms,
     is_lenient: bool,
     facts: Facts<'_>,
-    rights: &Rights,
+    rights: &AccessCache,
 ) -> Result<Judgement, Asks> {
     let mut budget = Budget::default();
     let mut done = Judgement::default();
@@ -62,14 +62,14 @@ pub(super) fn judge(
                 continue;
             }
             Ok(_) => format!("expression '{expression}' must evaluate to bool"),
-            Err(Fault::Unanswered(question)) => return Err(question),
+            Err(EvalError::PendingCheck(question)) => return Err(question),
             Err(fault) => format!("expression '{expression}' resulted in error: {fault}"),
         };
         done.refusals.extend(Some(failure(index, why)).filter(|_| !is_lenient));
     }
     for (key, program) in &terms.notes {
         match program.evaluate(variables.clone(), &mut budget) {
-            Ok(Val::Text(text)) => {
+            Ok(Val::String(text)) => {
                 let text = text.trim();
                 let end = (0..=LONGEST_NOTE.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
                 let text = end.and_then(|end| text.get(..end)).unwrap_or_default();
@@ -79,7 +79,7 @@ pub(super) fn judge(
             }
             Ok(Val::Null) => {}
             Ok(_) => done.failures.push(format!("audit annotation {key:?} is neither a string nor null")),
-            Err(Fault::Unanswered(question)) => return Err(question),
+            Err(EvalError::PendingCheck(question)) => return Err(question),
             Err(_) if is_lenient => {}
             Err(fault) => done.failures.push(format!("audit annotation {key:?} resulted in error: {fault}")),
         }
@@ -97,13 +97,13 @@ fn message<'a>(
     let made =
         validation.message_program.as_ref().map(|program| program.evaluate(variables.to_vec(), budget));
     match made {
-        Some(Ok(Val::Text(text))) => {
+        Some(Ok(Val::String(text))) => {
             let text = text.trim();
             if !text.is_empty() && text.len() <= LONGEST_MESSAGE && !text.contains('\n') {
                 return Ok(text.to_owned());
             }
         }
-        Some(Err(Fault::Unanswered(question))) => return Err(question),
+        Some(Err(EvalError::PendingCheck(question))) => return Err(question),
         _ => {}
     }
     Ok(match validation.message.as_str() {
@@ -118,14 +118,14 @@ pub(super) fn change(
     terms: &Terms,
     mutation: &Mutation,
     facts: Facts<'_>,
-    rights: &Rights,
+    rights: &AccessCache,
 ) -> Result<Result<Value, String>, Asks> {
     let mut budget = Budget::default();
     let variables = terms.variables(facts, rights, &mut budget);
     let (Mutation::Merge(program) | Mutation::Patch(program)) = mutation;
     let made = match program.evaluate(variables, &mut budget) {
         Ok(value) => value.to_json(),
-        Err(Fault::Unanswered(question)) => return Err(question),
+        Err(EvalError::PendingCheck(question)) => return Err(question),
         Err(fault) => return Ok(Err(fault.to_string())),
     };
     let fits = |value: &Value| match mutation {
@@ -150,7 +150,7 @@ mod tests {
         let policy = Policy::read(json!({"metadata": {"name": "p"}, "spec": spec}));
         let (request, params) = (json!({"operation": "CREATE"}), json!({"data": {"most": "3"}}));
         let facts = Facts { object: Some(object), params: Some(&params), ..Facts::of(&request) };
-        judge(policy.terms.as_ref().unwrap(), policy.is_lenient, facts, &Rights::default()).unwrap()
+        judge(policy.terms.as_ref().unwrap(), policy.is_lenient, facts, &AccessCache::default()).unwrap()
     }
 
     #[test]

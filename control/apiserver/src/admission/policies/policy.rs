@@ -1,7 +1,7 @@
 //! Policies and bindings, parsed.
 
 use sampan_api::meta::ObjectMeta;
-use sampan_cel::{Budget, Fault, Program, Rights, Val};
+use sampan_cel::{AccessCache, Budget, EvalError, Program, Val};
 use serde_json::Value;
 
 use crate::admission::expressions::{Conditions, Facts};
@@ -105,7 +105,7 @@ impl Terms {
     pub(super) fn variables<'a>(
         &'a self,
         facts: Facts<'a>,
-        rights: &'a Rights,
+        rights: &'a AccessCache,
         budget: &mut Budget,
     ) -> Vec<(&'a str, Val<'a>)> {
         let mut all = facts.variables(rights);
@@ -113,7 +113,7 @@ impl Terms {
         all.push(("variables", Val::named([])));
         for (name, program) in &self.variables {
             let value = program.evaluate(all.clone(), budget);
-            own.push((name.clone(), value.unwrap_or_else(|fault: Fault| Val::Failed(fault.into()))));
+            own.push((name.clone(), value.unwrap_or_else(|fault: EvalError| Val::Failed(fault.into()))));
             all.pop();
             all.push(("variables", Val::named(own.clone())));
         }

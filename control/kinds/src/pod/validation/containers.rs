@@ -49,8 +49,8 @@ pub(super) fn init_containers(spec: &Value, scope: &Scope<'_>, path: &FieldPath,
         common(container, scope, &at, out);
         restart_policy(container, &at, out);
         unique_name(container, &mut seen, &at, out);
-        // They run one by one, so each has the ports of the host to itself. Complaints name the
-        // first one whichever it is: so does Kubernetes.
+        // Init containers run one at a time, so their host ports cannot conflict with each other. As in Kubernetes,
+        // errors always name the first one.
         host_port_conflicts(container, &mut BTreeSet::new(), &path.index(0), out);
         if opt_text(container, "restartPolicy") == Some("Always") {
             handlers::handlers(container, scope.grace, &at, out);

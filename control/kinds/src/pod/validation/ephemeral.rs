@@ -23,7 +23,7 @@ const REFUSED: &[&str] = &[
     "lifecycle",
 ];
 
-/// What is wrong with a pod whose ephemeral containers were changed: they may only become more.
+/// Validates an update of a pod's ephemeral containers: they may only be added.
 pub(crate) fn ephemeral_update(new: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     metadata_and_spec(new, &mut out);

@@ -1,4 +1,4 @@
-//! Pods and pod templates: what is wrong with a new one, with a change, with a reported status.
+//! Validation of pods and pod templates: on creation, on update, and on a status update.
 //!
 //! [`create`], [`update`] and [`status_update`] serve the pod's strategy; [`template`] serves every
 //! kind that makes pods. Metadata beyond what is particular to pods is checked by the registry.
@@ -37,7 +37,7 @@ use crate::validation::volumes;
 
 /// What the checks of containers want to know about their pod.
 struct Scope<'a> {
-    /// The volumes that are sound, by name.
+    /// The valid volumes, by name.
     volumes: BTreeMap<&'a str, &'a Value>,
     /// The pod's resource claims.
     claims: Vec<&'a str>,
@@ -64,7 +64,7 @@ pub(crate) fn each_container<'a>(
     }
 }
 
-/// What is wrong with a new pod.
+/// Validates a new pod.
 pub fn create(pod: &Value) -> Errors {
     let mut out = Errors::new();
     let path = FieldPath::new("spec");
@@ -109,7 +109,7 @@ fn tokens_without_account(spec: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with the template of a kind that makes pods: `spec.template` of a Deployment.
+/// Validates the template of a kind that makes pods: `spec.template` of a Deployment.
 pub fn template(template: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut out = Errors::new();
     let metadata = member(template, "metadata");
@@ -285,7 +285,7 @@ fn host_ports(spec: &Value, of_pod: bool, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with the body of `pods/NAME/binding`.
+/// Validates the body of `pods/NAME/binding`.
 pub fn binding(binding: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let target = member(binding, "target");

@@ -11,7 +11,7 @@ use crate::validation::view::{is_set, list, opt_text, part, text, walk};
 const PROPAGATION: &[&str] = &["Bidirectional", "HostToContainer", "None"];
 const RECURSIVE_READ_ONLY: &[&str] = &["Disabled", "Enabled", "IfPossible"];
 
-/// A container's `volumeMounts`, `volumeDevices` and files of variables, against the volumes that are sound.
+/// Validates a container's `volumeMounts`, `volumeDevices` and environment files against the valid volumes.
 pub(super) fn mounts(
     container: &Value,
     volumes: &BTreeMap<&str, &Value>,
@@ -73,7 +73,7 @@ fn beside_devices(mount: &Value, devices: &[Value], path: &FieldPath, out: &mut 
     }
 }
 
-/// Complaints about the form of a path name the list of mounts: so does Kubernetes.
+/// As in Kubernetes, errors about the form of a path name the list of mounts.
 fn sub_paths(mount: &Value, all: &FieldPath, path: &FieldPath, out: &mut Errors) {
     let (plain, expanded) = (text(mount, "subPath"), text(mount, "subPathExpr"));
     if !plain.is_empty() {

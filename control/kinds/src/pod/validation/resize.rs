@@ -28,7 +28,7 @@ pub(crate) fn keep_all_but_resources(object: &mut Value, old: &Value) {
     }
 }
 
-/// What is wrong with a resize.
+/// Validates a resize.
 pub fn update(new: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     metadata_and_spec(new, &mut out);

@@ -82,7 +82,7 @@ fn label_keys(term: &Value, path: &FieldPath, out: &mut Errors) {
             qualified_name(key, &path.index(i), out);
         }
     }
-    // The server itself adds an expression for each key, so only a second mention is a mistake.
+    // The server itself adds an expression for each key, so only a second occurrence is an error.
     let selector = member(term, "labelSelector");
     let mut mentioned: BTreeSet<&str> = map(selector, "matchLabels").keys().map(String::as_str).collect();
     for expression in list(selector, "matchExpressions") {

@@ -220,7 +220,7 @@ pub(super) fn host_users(spec: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// Where the annotations of old name a profile, the fields of today must name the same.
+/// Checks that the fields name the same profile as the legacy annotations, where these name one.
 pub(super) fn annotations_agree(metadata: &Value, spec: &Value, path: &FieldPath, out: &mut Errors) {
     let annotations = map(metadata, "annotations");
     let annotation = |key: String| annotations.get(&key).and_then(Value::as_str);

@@ -13,7 +13,7 @@ use crate::validation::checks::{
 };
 use crate::validation::view::{int, list, map, member, opt_text, part, text, walk};
 
-/// What is wrong with a reported status.
+/// Validates a status update.
 pub(crate) fn status_update(new: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let metadata = FieldPath::new("metadata");
@@ -59,7 +59,7 @@ fn conditions(status: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// An ended container that the pod's policy does not restart stays ended.
+/// Checks that a terminated container stays terminated unless the pod's policy restarts it.
 fn restarts(status: &Value, before: &Value, spec: &Value, path: &FieldPath, out: &mut Errors) {
     let policy = text(spec, "restartPolicy");
     let sidecar = |name: &str| {
@@ -85,7 +85,7 @@ fn restarts(status: &Value, before: &Value, spec: &Value, path: &FieldPath, out:
             let Some(ended) = part(member(old, "state"), "terminated") else { continue };
             let container = text(old, "name");
             let failed = int(ended, "exitCode").unwrap_or_default() != 0;
-            // A container with a policy of its own may leave its end as that policy says.
+            // A container with its own restart policy may be restarted as that policy says.
             if (failed && policy == "OnFailure") || sidecar(container) || own_policy(container) {
                 continue;
             }

@@ -12,7 +12,7 @@ use crate::validation::view::{int, list, map, member, part, restore, same, set, 
 
 const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// What is wrong with a changed pod.
+/// Validates an updated pod.
 pub fn update(new: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     metadata_and_spec(new, &mut out);
@@ -58,7 +58,7 @@ fn container_images(new: &[Value], old: &[Value], path: &FieldPath, out: &mut Er
     true
 }
 
-/// A deadline may be set, and moved nearer. Whether to look further.
+/// Checks that the deadline is only set or shortened. Returns whether validation continues.
 fn active_deadline(new: &Value, old: &Value, path: &FieldPath, out: &mut Errors) -> bool {
     let before = int(old, "activeDeadlineSeconds");
     let Some(seconds) = int(new, "activeDeadlineSeconds") else {
@@ -137,7 +137,7 @@ fn everything_else(new: &Value, old: &Value, path: &FieldPath, out: &mut Errors)
     }
 }
 
-/// A pod that waits at a gate may be bound closer to some nodes.
+/// The node selection of a pod with scheduling gates may be narrowed.
 fn gated(munged: &mut Value, old: &Value, path: &FieldPath, out: &mut Errors) {
     let selector = map(munged, "nodeSelector");
     if map(old, "nodeSelector").iter().any(|(key, value)| selector.get(key) != Some(value)) {

@@ -112,7 +112,7 @@ pub(super) fn options(options: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// What is wrong with `DOMAIN\user`.
+/// Validates `DOMAIN\user`.
 fn user_name(name: &str) -> Vec<&'static str> {
     if name.is_empty() {
         return vec!["runAsUserName cannot be an empty string"];

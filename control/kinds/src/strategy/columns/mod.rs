@@ -1,5 +1,5 @@
-//! What `kubectl get` shows of every kind, and the parts of columns that kinds share. A kind's own are in its
-//! folder under `kinds`; tables are put together by the endpoints.
+//! The columns that `kubectl get` shows for every kind, and helpers that kinds share. A kind's own columns are in its
+//! directory; the API server's endpoints assemble the tables.
 
 pub mod generic;
 
@@ -40,7 +40,7 @@ pub fn age(object: &Value, now: Timestamp) -> Value {
     time::age(opt_text(member(object, "metadata"), "creationTimestamp"), now).into()
 }
 
-/// A text, or a word where it is empty.
+/// A string, or a placeholder if it is empty.
 pub fn or(text: &str, word: &str) -> Value {
     if text.is_empty() { word.into() } else { text.into() }
 }

@@ -18,7 +18,7 @@ fn all_required(fields: &[&str], source: &Value, path: &FieldPath, out: &mut Err
 fn partition(source: &Value, path: &FieldPath, out: &mut Errors) {
     let number = int(source, "partition").unwrap_or_default();
     if !(0..=255).contains(&number) {
-        // Nought is taken although the text says otherwise: so does Kubernetes.
+        // As in Kubernetes, zero is accepted although the message says otherwise.
         let text = names::inclusive_range_error(1, 255);
         out.push(FieldError::invalid(&path.child("partition"), number, text));
     }

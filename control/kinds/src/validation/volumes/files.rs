@@ -72,7 +72,7 @@ pub(super) fn downward_api(volume: &Volume<'_>, path: &FieldPath, out: &mut Erro
     }
 }
 
-/// One file about the pod itself. Complaints name the volume, not the file: so does Kubernetes.
+/// Validates a downward API file. As in Kubernetes, errors name the volume, not the file.
 pub(super) fn downward_file(file: &Value, path: &FieldPath, out: &mut Errors) {
     required(file, "path", path, out);
     non_reserved_path(text(file, "path"), &path.child("path"), out);

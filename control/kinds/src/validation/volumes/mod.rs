@@ -31,7 +31,7 @@ pub struct Volume<'a> {
 
 type Check = fn(&Volume<'_>, &FieldPath, &mut Errors);
 
-/// A source: its field, the name in complaints about a second source, the name in complaints about
+/// A source: its field, the name in errors about a second source, the name in errors about
 /// its content (Kubernetes spells a few of them in its own way), and its check.
 struct Source(&'static str, &'static str, &'static str, Check);
 
@@ -74,7 +74,7 @@ pub(crate) fn source_names() -> impl Iterator<Item = &'static str> {
     SOURCES.iter().map(|source| source.0)
 }
 
-/// Checks the volumes of a pod; answers with those that are sound, by name, for the mounts.
+/// Validates the volumes of a pod; returns the valid ones by name, for the mounts.
 pub fn volumes<'a>(
     volumes: &'a [Value],
     pod: Option<&'a Value>,
@@ -137,7 +137,7 @@ fn source(volume: &Value, name: &str, pod: Option<&Value>, path: &FieldPath, out
     }
 }
 
-/// The claim that an ephemeral volume makes is named after pod and volume: is that a name?
+/// Validates the name of an ephemeral volume's claim, which is derived from the names of pod and volume.
 fn made_claim_name(name: &str, pod: Option<&Value>, path: &FieldPath, out: &mut Errors) {
     let pod_name = pod.and_then(|pod| pod.get("metadata")).map(|meta| text(meta, "name")).unwrap_or_default();
     if pod_name.is_empty() || name.is_empty() {

@@ -16,7 +16,7 @@ const KINDS: &[&str] =
     &["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
 const KEY_TYPES: &[&str] = &["ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519", "RSA3072", "RSA4096"];
 const TEN_MINUTES: i64 = 600;
-const LONGEST_TOKEN: i64 = 1 << 32;
+const MAX_TOKEN: i64 = 1 << 32;
 
 /// The files that the sources make; two sources may not make the same.
 struct Files<'a>(BTreeSet<&'a str>);
@@ -85,7 +85,7 @@ fn object_files<'a>(
 fn token(source: &Value, at: &FieldPath, volume: &FieldPath, out: &mut Errors) {
     let seconds = int(source, "expirationSeconds").unwrap_or_default();
     token_lifetime(seconds, &at.child("expirationSeconds"), out);
-    // Complaints about the path name the volume: so does Kubernetes.
+    // As in Kubernetes, errors about the path name the volume.
     required(source, "path", volume, out);
     non_reserved_path(text(source, "path"), &volume.child("path"), out);
 }
@@ -95,7 +95,7 @@ pub(crate) fn token_lifetime(seconds: i64, path: &FieldPath, out: &mut Errors) {
     if seconds < TEN_MINUTES {
         out.push(FieldError::invalid(path, seconds, "may not specify a duration less than 10 minutes"));
     }
-    if seconds > LONGEST_TOKEN {
+    if seconds > MAX_TOKEN {
         out.push(FieldError::invalid(path, seconds, "may not specify a duration larger than 2^32 seconds"));
     }
 }

@@ -1,9 +1,9 @@
-//! Rights: `authorizer.group('apps').resource('deployments').check('create').allowed()`.
+//! Authorization checks: `authorizer.group('apps').resource('deployments').check('create').allowed()`.
 
 use std::rc::Rc;
 
-use crate::eval::Fault;
-use crate::rights::Question;
+use crate::authorization::AccessCheck;
+use crate::eval::EvalError;
 use crate::value::Val;
 
 pub(super) const NAMES: &[&str] = &[
@@ -23,25 +23,25 @@ pub(super) const NAMES: &[&str] = &[
     "subresource",
 ];
 
-pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(match (name, arguments) {
-        ("allowed", [Val::Answer(answer)]) => Some(Val::Bool(answer.allowed)),
-        ("reason", [Val::Answer(answer)]) => Some(Val::text(answer.reason.as_str())),
+        ("allowed", [Val::Decision(answer)]) => Some(Val::Bool(answer.allowed)),
+        ("reason", [Val::Decision(answer)]) => Some(Val::text(answer.reason.as_str())),
         // The authorizer only allows or denies: there is never an error.
-        ("errored", [Val::Answer(_)]) => Some(Val::Bool(false)),
-        ("error", [Val::Answer(_)]) => Some(Val::text("")),
-        ("check", [Val::Access(rights, question), Val::Text(verb)]) => {
-            let question = Question { verb: verb.to_string(), ..(**question).clone() };
+        ("errored", [Val::Decision(_)]) => Some(Val::Bool(false)),
+        ("error", [Val::Decision(_)]) => Some(Val::text("")),
+        ("check", [Val::Access(rights, question), Val::String(verb)]) => {
+            let question = AccessCheck { verb: verb.to_string(), ..(**question).clone() };
             match rights.answer(&question) {
-                Some(answer) => Some(Val::Answer(Rc::new(answer.clone()))),
-                None => return Err(Fault::Unanswered(Box::new(question))),
+                Some(answer) => Some(Val::Decision(Rc::new(answer.clone()))),
+                None => return Err(EvalError::PendingCheck(Box::new(question))),
             }
         }
-        ("serviceAccount", [Val::Access(rights, question), Val::Text(namespace), Val::Text(name)]) => {
+        ("serviceAccount", [Val::Access(rights, question), Val::String(namespace), Val::String(name)]) => {
             let account = Some((namespace.to_string(), name.to_string()));
-            Some(Val::Access(rights, Rc::new(Question { account, ..(**question).clone() })))
+            Some(Val::Access(rights, Rc::new(AccessCheck { account, ..(**question).clone() })))
         }
-        (_, [Val::Access(rights, question), Val::Text(value)]) => {
+        (_, [Val::Access(rights, question), Val::String(value)]) => {
             let mut next = (**question).clone();
             let value = value.to_string();
             match name {

@@ -1,10 +1,10 @@
-//! Authorization checks in expressions (`authorizer`). Evaluation itself does no I/O: a check whose answer is not in
-//! [`Rights`] yet ends it with [`Fault::Unanswered`](super::Fault). The caller then gets the answer from the
-//! authorizer, adds it, and evaluates the expression again.
+//! Authorization checks in expressions (`authorizer`). Evaluation itself does no I/O: a check whose decision is not in
+//! [`AccessCache`] yet ends it with [`EvalError::PendingCheck`](super::EvalError). The caller then gets the decision
+//! from the authorizer, inserts it, and evaluates the expression again.
 
 /// An authorization check: may a user do this?
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Question {
+pub struct AccessCheck {
     /// Namespace and name of the service account to check; `None`: the user who makes the request.
     pub account: Option<(String, String)>,
     /// The path of a non-resource URL; `None`: the check is about a resource.
@@ -25,36 +25,36 @@ pub struct Question {
     pub fields: String,
 }
 
-/// The answer to a [`Question`].
+/// The authorizer's decision on an [`AccessCheck`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct AccessDecision {
     /// Whether the action is allowed.
     pub allowed: bool,
     /// The authorizer's reason.
     pub reason: String,
 }
 
-/// The answers to authorization checks that are known so far, for one request.
+/// The decisions on authorization checks that are known so far, for one request.
 #[derive(Clone, Debug, Default)]
-pub struct Rights {
+pub struct AccessCache {
     /// The check for the request's own resource (`authorizer.requestResource`).
-    pub request: Question,
-    answers: Vec<(Question, Answer)>,
+    pub request: AccessCheck,
+    answers: Vec<(AccessCheck, AccessDecision)>,
 }
 
-impl Rights {
-    /// Without any answers yet.
-    pub fn new(request: Question) -> Self {
+impl AccessCache {
+    /// Creates an empty cache.
+    pub fn new(request: AccessCheck) -> Self {
         Self { request, answers: Vec::new() }
     }
 
-    /// Adds an answer.
-    pub fn know(&mut self, question: Question, answer: Answer) {
+    /// Adds a decision.
+    pub fn insert(&mut self, question: AccessCheck, answer: AccessDecision) {
         self.answers.push((question, answer));
     }
 
-    /// The answer, if it is known.
-    pub(super) fn answer(&self, question: &Question) -> Option<&Answer> {
+    /// The decision, if it is known.
+    pub(super) fn answer(&self, question: &AccessCheck) -> Option<&AccessDecision> {
         self.answers.iter().find(|(known, _)| known == question).map(|(_, answer)| answer)
     }
 }

@@ -1,6 +1,6 @@
-//! Texts: parts, forms, patterns.
+//! Functions on strings: substrings, formats and regular expressions.
 
-use crate::eval::Fault;
+use crate::eval::EvalError;
 use crate::operators::number;
 use crate::value::{Items, Val};
 use sampan_api::field::go_quote;
@@ -57,30 +57,30 @@ const NAMED: [&str; 9] = [
     "uuid",
 ];
 
-pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, Fault> {
-    let bounds = |at: i64| Fault::new(format!("index out of range: {at}"));
+pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
+    let bounds = |at: i64| EvalError::new(format!("index out of range: {at}"));
     Ok(Some(match (name, arguments) {
-        ("size", [Val::Text(text)]) => length(text.chars().count()),
+        ("size", [Val::String(text)]) => length(text.chars().count()),
         ("size", [Val::Bytes(bytes)]) => length(bytes.len()),
-        ("contains", [Val::Text(text), Val::Text(part)]) => Val::Bool(text.contains(&**part)),
-        ("startsWith", [Val::Text(text), Val::Text(part)]) => Val::Bool(text.starts_with(&**part)),
-        ("endsWith", [Val::Text(text), Val::Text(part)]) => Val::Bool(text.ends_with(&**part)),
-        ("matches", [Val::Text(text), Val::Text(pattern)]) => Val::Bool(compile(pattern)?.is_match(text)),
-        ("find", [Val::Text(text), Val::Text(pattern)]) => {
+        ("contains", [Val::String(text), Val::String(part)]) => Val::Bool(text.contains(&**part)),
+        ("startsWith", [Val::String(text), Val::String(part)]) => Val::Bool(text.starts_with(&**part)),
+        ("endsWith", [Val::String(text), Val::String(part)]) => Val::Bool(text.ends_with(&**part)),
+        ("matches", [Val::String(text), Val::String(pattern)]) => Val::Bool(compile(pattern)?.is_match(text)),
+        ("find", [Val::String(text), Val::String(pattern)]) => {
             Val::text(compile(pattern)?.find(text).map_or("", |found| found.as_str()))
         }
-        ("findAll", [Val::Text(text), Val::Text(pattern), rest @ ..]) => {
+        ("findAll", [Val::String(text), Val::String(pattern), rest @ ..]) => {
             let most = count(rest)?;
             Val::list(
                 compile(pattern)?.find_iter(text).take(most).map(|found| Val::text(found.as_str())).collect(),
             )
         }
-        ("lowerAscii", [Val::Text(text)]) => Val::text(text.to_ascii_lowercase()),
-        ("upperAscii", [Val::Text(text)]) => Val::text(text.to_ascii_uppercase()),
-        ("trim", [Val::Text(text)]) => Val::text(text.trim()),
-        ("reverse", [Val::Text(text)]) => Val::text(text.chars().rev().collect::<String>()),
-        ("strings.quote", [Val::Text(text)]) => Val::text(go_quote(text)),
-        ("charAt", [Val::Text(text), Val::Int(at)]) => {
+        ("lowerAscii", [Val::String(text)]) => Val::text(text.to_ascii_lowercase()),
+        ("upperAscii", [Val::String(text)]) => Val::text(text.to_ascii_uppercase()),
+        ("trim", [Val::String(text)]) => Val::text(text.trim()),
+        ("reverse", [Val::String(text)]) => Val::text(text.chars().rev().collect::<String>()),
+        ("strings.quote", [Val::String(text)]) => Val::text(go_quote(text)),
+        ("charAt", [Val::String(text), Val::Int(at)]) => {
             let index = usize::try_from(*at).map_err(|_| bounds(*at))?;
             match text.chars().nth(index) {
                 Some(character) => Val::text(character),
@@ -88,12 +88,12 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
                 None => return Err(bounds(*at)),
             }
         }
-        ("indexOf" | "lastIndexOf", [Val::Text(text), Val::Text(part)]) => {
+        ("indexOf" | "lastIndexOf", [Val::String(text), Val::String(part)]) => {
             let found = if name == "indexOf" { text.find(&**part) } else { text.rfind(&**part) };
             let before = found.and_then(|at| text.get(..at));
             before.map_or(Val::Int(-1), |before| length(before.chars().count()))
         }
-        ("substring", [Val::Text(text), Val::Int(from), rest @ ..]) => {
+        ("substring", [Val::String(text), Val::Int(from), rest @ ..]) => {
             let all = text.chars().count();
             let to = match rest {
                 [] => all,
@@ -106,13 +106,13 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
             }
             Val::text(text.chars().skip(start).take(to - start).collect::<String>())
         }
-        ("replace", [Val::Text(text), Val::Text(from), Val::Text(to), rest @ ..]) => {
+        ("replace", [Val::String(text), Val::String(from), Val::String(to), rest @ ..]) => {
             Val::text(text.replacen(&**from, to, count(rest)?))
         }
-        ("split", [Val::Text(text), Val::Text(by), rest @ ..]) => split(text, by, count(rest)?),
+        ("split", [Val::String(text), Val::String(by), rest @ ..]) => split(text, by, count(rest)?),
         ("join", [Val::List(items), rest @ ..]) => join(items, rest)?,
-        ("jsonpatch.escapeKey", [Val::Text(key)]) => Val::text(key.replace('~', "~0").replace('/', "~1")),
-        ("format", [Val::Text(pattern), Val::List(items)]) => Val::text(format(pattern, items)?),
+        ("jsonpatch.escapeKey", [Val::String(key)]) => Val::text(key.replace('~', "~0").replace('/', "~1")),
+        ("format", [Val::String(pattern), Val::List(items)]) => Val::text(format(pattern, items)?),
         _ => return Ok(named(name, arguments)),
     }))
 }
@@ -121,17 +121,17 @@ fn length(count: usize) -> Val<'static> {
     Val::Int(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
-/// How many at most; less than nothing is all.
-fn count(rest: &[Val<'_>]) -> Result<usize, Fault> {
+/// The optional limit argument; a negative number means no limit.
+fn count(rest: &[Val<'_>]) -> Result<usize, EvalError> {
     match rest {
         [] => Ok(usize::MAX),
         [Val::Int(most)] => Ok(usize::try_from(*most).unwrap_or(usize::MAX)),
-        _ => Err(Fault::no_overload()),
+        _ => Err(EvalError::no_overload()),
     }
 }
 
-fn compile(pattern: &str) -> Result<std::sync::Arc<regex::Regex>, Fault> {
-    patterns::compile(pattern).map_err(|why| Fault::new(format!("error parsing regexp: {why}")))
+fn compile(pattern: &str) -> Result<std::sync::Arc<regex::Regex>, EvalError> {
+    patterns::compile(pattern).map_err(|why| EvalError::new(format!("error parsing regexp: {why}")))
 }
 
 fn split<'a>(text: &str, by: &str, most: usize) -> Val<'a> {
@@ -143,19 +143,19 @@ fn split<'a>(text: &str, by: &str, most: usize) -> Val<'a> {
     Val::list(parts)
 }
 
-fn join<'a>(items: &Items<'a>, rest: &[Val<'a>]) -> Result<Val<'a>, Fault> {
+fn join<'a>(items: &Items<'a>, rest: &[Val<'a>]) -> Result<Val<'a>, EvalError> {
     let between = match rest {
         [] => "",
-        [Val::Text(between)] => &**between,
-        _ => return Err(Fault::no_overload()),
+        [Val::String(between)] => &**between,
+        _ => return Err(EvalError::no_overload()),
     };
     let texts: Option<Vec<String>> =
-        items.iter().map(|item| matches!(item, Val::Text(_)).then(|| string(&item)).flatten()).collect();
-    texts.map(|texts| Val::text(texts.join(between))).ok_or_else(Fault::no_overload)
+        items.iter().map(|item| matches!(item, Val::String(_)).then(|| string(&item)).flatten()).collect();
+    texts.map(|texts| Val::text(texts.join(between))).ok_or_else(EvalError::no_overload)
 }
 
-/// `%s`, `%d`, `%.2f` and their like.
-fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
+/// Formats a string with verbs such as `%s`, `%d` and `%.2f`.
+fn format(pattern: &str, items: &Items<'_>) -> Result<String, EvalError> {
     let (mut out, mut rest, mut items) = (String::new(), pattern.chars().peekable(), items.iter());
     while let Some(c) = rest.next() {
         if c != '%' {
@@ -172,7 +172,7 @@ fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
                 precision.push(digit);
             }
         }
-        let item = items.next().ok_or_else(|| Fault::new("format argument index out of range"))?;
+        let item = items.next().ok_or_else(|| EvalError::new("format argument index out of range"))?;
         let places = precision.parse().map_or(6, |places: u8| places.into());
         let shown = match (rest.next(), &item) {
             (Some('s'), item) => show(item),
@@ -186,13 +186,13 @@ fn format(pattern: &str, items: &Items<'_>) -> Result<String, Fault> {
             _ => None,
         };
         out.push_str(
-            &shown.ok_or_else(|| Fault::new("format argument is not valid for its formatting clause"))?,
+            &shown.ok_or_else(|| EvalError::new("format argument is not valid for its formatting clause"))?,
         );
     }
     Ok(out)
 }
 
-/// Any value, as `%s` has it.
+/// Formats any value as `%s` does.
 fn show(value: &Val<'_>) -> Option<String> {
     match value {
         Val::List(items) => {
@@ -210,13 +210,13 @@ fn show(value: &Val<'_>) -> Option<String> {
     }
 }
 
-/// Named forms, and whether a text has one: what is wrong with it, or nothing.
+/// Named formats, and the validation of a string against one, which yields the errors if there are any.
 fn named<'a>(name: &str, arguments: &[Val<'a>]) -> Option<Val<'a>> {
     let find = |name: &str| NAMED.into_iter().find(|known| *known == name).map(Val::Format);
     match (name, arguments) {
-        ("format.named", [Val::Text(name)]) => Some(Val::maybe(find(name))),
+        ("format.named", [Val::String(name)]) => Some(Val::maybe(find(name))),
         ("format.uri", []) => Some(Val::Format("uri")),
-        ("validate", [Val::Format(form), Val::Text(text)]) => {
+        ("validate", [Val::Format(form), Val::String(text)]) => {
             let complaints = match *form {
                 "dns1035Label" => names::is_dns1035_label(text),
                 "dns1123Label" => names::is_dns1123_label(text),
