@@ -9,7 +9,7 @@ use super::documents::{self, Location, Manifest, ManifestError};
 
 /// All objects of files and directories.
 #[derive(Debug, Default)]
-pub(crate) struct Loaded {
+pub struct Loaded {
     /// The objects that were read.
     pub manifests: Vec<Manifest>,
     /// The errors in the files.

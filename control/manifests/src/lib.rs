@@ -15,7 +15,7 @@ use serde_json::Value;
 pub use apply::{Applier, ApplyError, Outcome, Target};
 pub use directory::{DIRECTORY, DirectorySync};
 pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_documents};
-pub use files::load;
+pub use files::{Loaded, load};
 pub use inventory::{Applied, Inventory, superfluous, union};
 pub use order::sort;
 

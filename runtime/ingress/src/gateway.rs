@@ -10,8 +10,9 @@ use http::request;
 use regex::{Regex, RegexBuilder};
 use sampan_api::gateway::{Headers, Match, NewPath, Path, Rule, Table, host_matches};
 use sampan_client::ObjectKey;
+use sampan_network::service::PortRef;
 
-use super::routes::{Backend, Matcher, PATTERN_SIZE, PortRef, Route};
+use super::routes::{Backend, Matcher, PATTERN_SIZE, Route};
 use super::settings::Settings;
 
 /// All rules, the most specific first.
@@ -73,11 +74,6 @@ impl Gateways {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-
-    /// Whether any rule is for a host, which is in lower case and has no port.
-    pub(super) fn has_host(&self, host: &str, tls: bool) -> bool {
-        self.0.iter().any(|ready| ready.rule.tls == tls && host_matches(&ready.rule.host, host))
     }
 
     /// The rule that applies to a request; `host` is in lower case and has no port.

@@ -94,24 +94,13 @@ pub(super) fn wants_upgrade(parts: &request::Parts) -> bool {
 
 /// Whether it is a gRPC call, which needs HTTP/2. gRPC-Web does not.
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|value| is_grpc_type(value.as_bytes()))
-}
-
-/// Whether a `Content-Type` value is that of a gRPC call.
-pub(super) fn is_grpc_type(value: &[u8]) -> bool {
-    value.strip_prefix(b"application/grpc").is_some_and(|rest| !rest.starts_with(b"-web"))
+    let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    rest.is_some_and(|rest| !rest.starts_with(b"-web"))
 }
 
 /// Whether a header is valid for one connection only.
 pub(super) fn is_hop_by_hop(name: &str) -> bool {
     HOP_BY_HOP.iter().any(|known| name.eq_ignore_ascii_case(known))
-}
-
-/// Whether a backend gets a client's header as it is.
-pub(super) fn is_passed_on(name: &str) -> bool {
-    let is = |known: &str| name.eq_ignore_ascii_case(known);
-    let is_replaced = name.starts_with(['x', 'X']) && X_FORWARDED.iter().any(|known| is(known.as_str()));
-    !(is("host") || is("forwarded") || is_replaced || is_hop_by_hop(name))
 }
 
 /// Removes headers of the connection, including those that `Connection` names.
