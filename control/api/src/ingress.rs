@@ -81,10 +81,18 @@ pub enum Effect {
 }
 
 const ACTING: &[&str] = &[
+    "allowlist-source-range",
     "app-root",
     "backend-protocol",
+    "denylist-source-range",
     "enable-access-log",
     "force-ssl-redirect",
+    "limit-allowlist",
+    "limit-burst-multiplier",
+    "limit-connections",
+    "limit-rpm",
+    "limit-rps",
+    "limit-whitelist",
     "permanent-redirect",
     "permanent-redirect-code",
     "proxy-body-size",
@@ -109,17 +117,57 @@ const NEEDLESS: &[&str] = &[
     "proxy-request-buffering",
 ];
 
-const CLOSING: &[&str] =
-    &["auth-secret", "auth-tls-secret", "auth-type", "auth-url", "denylist-source-range"];
+/// The restrictions that are not implemented.
+const CLOSING: &[&str] = &[
+    "auth-secret",
+    "auth-tls-match-cn",
+    "auth-tls-secret",
+    "auth-tls-verify-client",
+    "auth-type",
+    "auth-url",
+    "enable-modsecurity",
+    "enable-owasp-core-rules",
+    "global-rate-limit",
+    "modsecurity-snippet",
+    "proxy-ssl-verify",
+    "ssl-passthrough",
+];
+
+/// The annotations with nginx's own configuration.
+const SNIPPETS: &[&str] = &["configuration-snippet", "server-snippet"];
+
+/// The restrictions under the prefix that ingress-nginx had at first, which other controllers still read.
+const CLOSING_ELSEWHERE: &[&str] = &[
+    "ingress.kubernetes.io/auth-type",
+    "ingress.kubernetes.io/auth-url",
+    "ingress.kubernetes.io/whitelist-source-range",
+];
+
+/// Whether nginx's configuration has a directive that refuses requests.
+fn restricts(snippet: &str) -> bool {
+    let code: Vec<&str> = snippet.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
+    code.join("\n").split([';', '{', '}']).any(|directive| {
+        let mut words = directive.split_whitespace();
+        match words.next().unwrap_or_default() {
+            "deny" | "internal" | "ssl_verify_client" => true,
+            "return" => words.next().is_some_and(|status| status.starts_with(['4', '5'])),
+            name => ["auth_", "limit_", "access_by_"].iter().any(|start| name.starts_with(start)),
+        }
+    })
+}
 
 /// The effect of the annotation with this full name. Annotations of other programs are `Needless`.
-pub fn effect(annotation: &str) -> Effect {
-    let Some(name) = annotation.strip_prefix(NGINX) else { return Effect::Needless };
+pub fn effect(annotation: &str, value: &str) -> Effect {
+    let Some(name) = annotation.strip_prefix(NGINX) else {
+        return if CLOSING_ELSEWHERE.contains(&annotation) { Effect::Closes } else { Effect::Needless };
+    };
     if ACTING.contains(&name) {
         Effect::Acts
     } else if NEEDLESS.contains(&name) {
         Effect::Needless
     } else if CLOSING.contains(&name) {
+        if matches!(value.trim(), "false" | "off") { Effect::Needless } else { Effect::Closes }
+    } else if SNIPPETS.contains(&name) && restricts(value) {
         Effect::Closes
     } else {
         Effect::Ignored
@@ -173,14 +221,21 @@ mod tests {
 
     #[test]
     fn annotations_have_an_effect_or_cause_a_warning() {
-        for (name, expected) in [
-            ("rewrite-target", Effect::Acts),
-            ("proxy-buffering", Effect::Needless),
-            ("auth-url", Effect::Closes),
-            ("configuration-snippet", Effect::Ignored),
+        for (name, value, expected) in [
+            ("rewrite-target", "/", Effect::Acts),
+            ("proxy-buffering", "off", Effect::Needless),
+            ("auth-url", "http://a", Effect::Closes),
+            ("ssl-passthrough", "true", Effect::Closes),
+            ("ssl-passthrough", "false", Effect::Needless),
+            ("configuration-snippet", "add_header X-Frame-Options deny;\n# deny all;", Effect::Ignored),
+            ("configuration-snippet", "return 301 https://a;", Effect::Ignored),
+            ("configuration-snippet", "allow 10.0.0.0/8;\ndeny all;", Effect::Closes),
+            ("server-snippet", "location /admin { return 403; }", Effect::Closes),
+            ("server-snippet", "auth_basic x;", Effect::Closes),
         ] {
-            assert_eq!(effect(&format!("{NGINX}{name}")), expected, "{name}");
+            assert_eq!(effect(&format!("{NGINX}{name}"), value), expected, "{name}: {value}");
         }
-        assert_eq!(effect("example.com/owner"), Effect::Needless);
+        assert_eq!(effect("example.com/owner", "a"), Effect::Needless);
+        assert_eq!(effect("ingress.kubernetes.io/auth-type", "basic"), Effect::Closes);
     }
 }

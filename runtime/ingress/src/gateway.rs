@@ -12,6 +12,8 @@ use sampan_api::gateway::{Headers, Match, NewPath, Path, Rule, Table, host_match
 use sampan_client::ObjectKey;
 use sampan_network::service::PortRef;
 
+use super::headers::{is_hop_by_hop, remove_lookalikes};
+use super::path;
 use super::routes::{Backend, Matcher, PATTERN_SIZE, Route};
 use super::settings::Settings;
 
@@ -64,7 +66,11 @@ impl FieldMatch {
 
 /// Compiles a regular expression that must match the whole string.
 fn pattern(text: &str) -> Option<Regex> {
-    RegexBuilder::new(&format!("^(?:{text})$")).size_limit(PATTERN_SIZE).build().ok()
+    RegexBuilder::new(&format!("^(?:{text})$"))
+        .dot_matches_new_line(true)
+        .size_limit(PATTERN_SIZE)
+        .build()
+        .ok()
 }
 
 impl Gateways {
@@ -76,21 +82,37 @@ impl Gateways {
         self.0.is_empty()
     }
 
-    /// The rule that applies to a request; `host` is in lower case and has no port.
-    pub(super) fn find(&self, parts: &request::Parts, host: &str, tls: bool) -> Option<&CompiledRule> {
-        self.0.iter().find(|ready| ready.rule.tls == tls && ready.is_for(parts, host))
+    /// The rule that applies to a request with this normalised path; `host` is in lower case and has no port.
+    pub(super) fn find(
+        &self,
+        parts: &request::Parts,
+        path: &str,
+        host: &str,
+        tls: bool,
+    ) -> Option<&CompiledRule> {
+        self.0.iter().find(|ready| ready.rule.tls == tls && ready.is_for(parts, path, host))
     }
 }
 
 impl CompiledRule {
-    /// `None` if one of the rule's regular expressions is invalid: such a rule matches no request.
+    /// `None` if one of the rule's regular expressions is invalid: such a rule matches no request. A rule that refuses all
+    /// its requests matches more of them instead.
     fn new(rule: Rule) -> Option<Self> {
+        let refuses = rule.backends.is_empty() && rule.redirect.is_none();
         let path = match &rule.path {
-            Path::Exact(path) => Matcher::Exact(path.clone()),
-            Path::Prefix(path) => Matcher::Prefix(path.trim_end_matches('/').to_owned()),
-            Path::Pattern(text) => Matcher::Pattern(pattern(text)?),
+            Path::Exact(path) => Matcher::Exact(path::of_rule(path)),
+            Path::Prefix(path) => Matcher::prefix(path),
+            Path::Pattern(text) => pattern(text)
+                .map(Matcher::Pattern)
+                .or_else(|| refuses.then(|| Matcher::literal_start(text)))?,
         };
-        let all = |wanted: &[Match]| wanted.iter().map(FieldMatch::new).collect::<Option<Vec<_>>>();
+        let all = |wanted: &[Match]| {
+            wanted
+                .iter()
+                .map(FieldMatch::new)
+                .filter(|one| one.is_some() || !refuses)
+                .collect::<Option<Vec<_>>>()
+        };
         let (headers, parameters) = (all(&rule.headers)?, all(&rule.parameters)?);
         let route = ObjectKey::new(rule.namespace.as_str(), rule.route.as_str());
         let (matcher, rewrite) = rewriting(&rule, &path);
@@ -114,7 +136,7 @@ impl CompiledRule {
         Some(Self { path, headers, parameters, backends, route, rule })
     }
 
-    fn is_for(&self, parts: &request::Parts, host: &str) -> bool {
+    fn is_for(&self, parts: &request::Parts, path: &str, host: &str) -> bool {
         let has_header = |wanted: &FieldMatch| {
             let held = parts.headers.get(wanted.name.as_str());
             held.and_then(|held| held.to_str().ok()).is_some_and(|held| wanted.is(held))
@@ -126,7 +148,7 @@ impl CompiledRule {
             pairs.find(|(name, _)| *name == wanted.name).is_some_and(|(_, value)| wanted.is(value))
         };
         host_matches(&self.rule.host, host)
-            && self.path.matches(parts.uri.path())
+            && self.path.matches(path)
             && self.rule.method.as_ref().is_none_or(|method| parts.method.as_str() == method)
             && self.headers.iter().all(has_header)
             && self.parameters.iter().all(has_parameter)
@@ -170,7 +192,10 @@ impl CompiledRule {
             NewPath::Whole(whole) => whole.clone(),
             NewPath::Prefix(prefix) => {
                 let Matcher::Prefix(old) = &self.path else { return path.to_owned() };
-                let rest = path.strip_prefix(old.as_str()).unwrap_or(path);
+                let rest = path
+                    .strip_prefix(old.as_str())
+                    .or_else(|| path.strip_prefix(&path::encode(old.as_bytes())))
+                    .unwrap_or(path);
                 let joined = format!("{}{rest}", prefix.trim_end_matches('/'));
                 if joined.starts_with('/') { joined } else { format!("/{joined}") }
             }
@@ -179,7 +204,10 @@ impl CompiledRule {
 
     /// Changes the headers of the request to the backend.
     pub(super) fn change_request(&self, headers: &mut HeaderMap) {
-        change(headers, &self.rule.changes.request);
+        let changes = &self.rule.changes.request;
+        let replaced = || changes.set.iter().map(|(name, _)| name).chain(&changes.remove);
+        remove_lookalikes(headers, |name| replaced().any(|own| own.eq_ignore_ascii_case(name)));
+        change(headers, changes);
     }
 
     /// Changes the headers of the response to the client.
@@ -202,8 +230,10 @@ fn rewriting(rule: &Rule, path: &Matcher) -> (Matcher, Option<String>) {
 }
 
 fn change(headers: &mut HeaderMap, changes: &Headers) {
+    // The proxy itself sets the host and the headers of a connection.
+    let is_free = |name: &&String| !name.eq_ignore_ascii_case("host") && !is_hop_by_hop(name);
     let pair = |(name, value): &(String, String)| {
-        Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_str(value).ok()?))
+        Some((Some(name).filter(is_free)?.parse::<HeaderName>().ok()?, HeaderValue::from_str(value).ok()?))
     };
     for (name, value) in changes.set.iter().filter_map(pair) {
         headers.insert(name, value);
@@ -211,7 +241,7 @@ fn change(headers: &mut HeaderMap, changes: &Headers) {
     for (name, value) in changes.add.iter().filter_map(pair) {
         headers.append(name, value);
     }
-    for name in &changes.remove {
+    for name in changes.remove.iter().filter(is_free) {
         headers.remove(name.as_str());
     }
 }
@@ -255,7 +285,8 @@ mod tests {
             ("GET", "/a?p=x&p=q", &good[..], "a.b", false),
             ("GET", "/a?p=q", &good[..1], "a.b", false),
         ] {
-            assert_eq!(rule.is_for(&parts(method, uri, headers), host), is_for, "{method} {uri} {host}");
+            let parts = parts(method, uri, headers);
+            assert_eq!(rule.is_for(&parts, parts.uri.path(), host), is_for, "{method} {uri} {host}");
         }
     }
 

@@ -139,6 +139,9 @@ pub(super) fn forward(
         headers.insert(name, HeaderValue::from_bytes(value).ok()?);
     }
     headers.remove(FORWARDED);
+    // CGI turns this header into the variable HTTP_PROXY.
+    headers.remove("proxy");
+    remove_lookalikes(headers, |name| X_FORWARDED.iter().any(|own| own == name));
     let target: PathAndQuery = match (path, parts.uri.query()) {
         (Some(path), Some(query)) => format!("{path}?{query}").parse().ok()?,
         (Some(path), None) => path.parse().ok()?,
@@ -167,6 +170,16 @@ pub(super) fn forward(
     }
     parts.uri = Uri::from_parts(uri).ok()?;
     Some(())
+}
+
+/// Removes the headers whose names are protected once their underscores are hyphens: CGI and WSGI do not tell these apart.
+pub(super) fn remove_lookalikes(headers: &mut HeaderMap, is_protected: impl Fn(&str) -> bool) {
+    let is_lookalike =
+        |name: &&HeaderName| name.as_str().contains('_') && is_protected(&name.as_str().replace('_', "-"));
+    let lookalikes: Vec<HeaderName> = headers.keys().filter(is_lookalike).cloned().collect();
+    for name in lookalikes {
+        headers.remove(name);
+    }
 }
 
 /// Joins cookies: HTTP/2 allows a header for each, HTTP/1.1 only one for all.
@@ -202,6 +215,9 @@ mod tests {
                 .header("connection", "close, x-own")
                 .header("x-own", "1")
                 .header("x-forwarded-for", "10.0.0.1")
+                .header("X_Forwarded_For", "10.0.0.1")
+                .header("proxy", "http://a")
+                .header("api_key", "k")
                 .header("cookie", "a=1")
                 .header("cookie", "b=2"),
         );
@@ -212,6 +228,9 @@ mod tests {
             ("host", Some("Shop.Example:443")),
             ("connection", None),
             ("x-own", None),
+            ("x_forwarded_for", None),
+            ("proxy", None),
+            ("api_key", Some("k")),
             ("x-forwarded-for", Some("192.0.2.7")),
             ("x-forwarded-proto", Some("https")),
             ("x-forwarded-port", Some("443")),

@@ -13,7 +13,9 @@ mod counts;
 mod dial;
 mod gateway;
 mod headers;
+mod limits;
 mod listen;
+mod path;
 mod pool;
 mod proxy_protocol;
 mod respond;
@@ -47,11 +49,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use counts::Counts;
+pub use limits::Limits;
 pub use routes::{Backend, Route, Routes};
 pub use settings::{BackendProtocol, Redirect, Settings};
 
 use certificates::Certificates;
 use dial::Dialler;
+use limits::Limiter;
 use listen::Listeners;
 use sampan_network::Proxy;
 use sampan_network::dns::Resolver;
@@ -101,6 +105,7 @@ struct Inner {
     dialler: Dialler,
     names: Arc<Resolver>,
     counts: Counts,
+    limiter: Limiter,
     report: Arc<Report>,
     /// The port for HTTPS, once it is open.
     tls_port: AtomicU16,
@@ -156,6 +161,7 @@ impl IngressProxy {
             dialler: Dialler::new(config.proxy),
             names: config.names,
             counts: config.counts,
+            limiter: Limiter::default(),
             report: Arc::clone(&config.report),
             tls_port: AtomicU16::new(0),
             stopping: CancellationToken::new(),

@@ -19,32 +19,41 @@ use super::body::{Download, Progress, Upload};
 use super::dial::{ConnectParams, Failure};
 use super::gateway::CompiledRule;
 use super::headers::{self, Client};
-use super::routes::{Backend, Route, Routes};
+use super::limits::Permit;
+use super::path::Normalized;
+use super::routes::{Backend, Route, Routes, Selected};
 use super::settings::{BackendProtocol, Redirect, Settings};
 use sampan_network::proxy::both_ways;
 use sampan_network::service::ServicePort;
 
+/// Counts a request against the limits of its service and its client, until its response has ended.
+pub(super) type InProgress = Arc<(InFlight, Permit)>;
+
 impl Inner {
     /// Handles one request.
     pub(super) async fn respond(&self, request: Request<Incoming>, client: &Client) -> Response<Download> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let written = headers::host(&parts).unwrap_or_default().to_owned();
         let host = headers::bare(&written);
         let routes = Arc::clone(&self.certificates.routes.read());
-        if let Some(rule) = routes.gateways.find(&parts, &host, client.tls) {
-            let response = Box::pin(self.by_gateway(rule, parts, body, (&written, client))).await;
-            self.counts.add(&rule.route, response.status());
-            return response;
-        }
-        let Some(route) = routes.find(&host, parts.uri.path()) else {
-            self.counts.add(&ObjectKey::new("", ""), StatusCode::NOT_FOUND);
-            return status(StatusCode::NOT_FOUND);
+        let route = match routes.select(&mut parts, &host, client.tls) {
+            Some(Selected::Ingress(route)) => route,
+            Some(Selected::Gateway(rule)) => {
+                let response = Box::pin(self.by_gateway(rule, parts, body, (&written, client))).await;
+                self.counts.add(&rule.route, response.status());
+                return response;
+            }
+            unmatched => {
+                let code = if unmatched.is_some() { StatusCode::NOT_FOUND } else { StatusCode::BAD_REQUEST };
+                self.counts.add(&ObjectKey::new("", ""), code);
+                return status(code);
+            }
         };
         let logged =
             route.settings.logged.then(|| (Instant::now(), format!("{} {}", parts.method, parts.uri)));
         let response = match self.own_response(&parts.uri, &host, &routes, route, client) {
             Some(own) => own,
-            None => self.forward_request(route, parts, body, (&written, client)).await,
+            None => self.forward_request((route, None), parts, body, (&written, client)).await,
         };
         if let Some((begun, asked)) = logged {
             let (ingress, status, client) = (&route.ingress, response.status().as_u16(), client.address);
@@ -59,15 +68,14 @@ impl Inner {
     async fn by_gateway(
         &self,
         rule: &CompiledRule,
-        mut parts: request::Parts,
+        parts: request::Parts,
         body: Incoming,
         (written, client): (&str, &Client),
     ) -> Response<Download> {
         let mut response = if let Some((code, to)) = rule.redirect(&parts, written, client.tls) {
             redirect(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), &to)
         } else if let Some(route) = rule.backend(getrandom::u32().unwrap_or_default()) {
-            rule.change_request(&mut parts.headers);
-            self.forward_request(route, parts, body, (written, client)).await
+            self.forward_request((route, Some(rule)), parts, body, (written, client)).await
         } else {
             status(StatusCode::INTERNAL_SERVER_ERROR)
         };
@@ -108,12 +116,17 @@ impl Inner {
 
     async fn forward_request(
         &self,
-        route: &Route,
+        (route, rule): (&Route, Option<&CompiledRule>),
         mut parts: request::Parts,
         body: Incoming,
         (written, client): (&str, &Client),
     ) -> Response<Download> {
         let settings = &*route.settings;
+        let address = client.address.to_canonical();
+        let Some(permit) = self.limiter.admit(&route.ingress, &settings.limits, address, Instant::now())
+        else {
+            return status(StatusCode::SERVICE_UNAVAILABLE);
+        };
         let Some(port) = self.backend(route).await else { return status(StatusCode::SERVICE_UNAVAILABLE) };
         let Some(descriptors) = self.dialler.proxy.take_connection(&port.name) else {
             // Closing the connection makes room for the clients of other services.
@@ -123,7 +136,7 @@ impl Inner {
             }
             return response;
         };
-        let in_flight = Arc::new(client.connection.begin_charged_to(descriptors));
+        let in_flight = Arc::new((client.connection.begin_charged_to(descriptors), permit));
         if settings.largest_body.is_some_and(|most| body.size_hint().lower() > most) {
             return status(StatusCode::PAYLOAD_TOO_LARGE);
         }
@@ -136,10 +149,18 @@ impl Inner {
             is_upgrade,
         };
         let path = route.rewritten(parts.uri.path());
+        // A group may join the target to a dot segment: `/files..` with `/static/$1`.
+        if path.as_deref().is_some_and(|path| Normalized::of(path).is_none_or(|path| path.had_dot_segments)) {
+            return status(StatusCode::BAD_REQUEST);
+        }
         let host = settings.host.as_deref().unwrap_or(written);
         let is_http2 = matches!(way.speaks, BackendProtocol::Http2 | BackendProtocol::Http2Tls);
         if headers::forward(&mut parts, client, host, path.as_deref(), is_http2).is_none() {
             return status(StatusCode::BAD_REQUEST);
+        }
+        // Last, so that neither the client's `Connection` header nor the proxy's own headers undo it.
+        if let Some(rule) = rule {
+            rule.change_request(&mut parts.headers);
         }
         let has_length = parts.headers.contains_key(CONTENT_LENGTH);
         if !(is_http2 || is_upgrade || has_length || body.is_end_stream()) {
@@ -197,7 +218,7 @@ fn speaks(settings: &Settings, port: &ServicePort, parts: &request::Parts) -> Ba
 fn upgrade(
     mut response: Response<Download>,
     client: Option<hyper::upgrade::OnUpgrade>,
-    in_flight: Arc<InFlight>,
+    in_flight: InProgress,
 ) -> Response<Download> {
     let Some(client) = client else { return status(StatusCode::BAD_GATEWAY) };
     let backend = hyper::upgrade::on(&mut response);

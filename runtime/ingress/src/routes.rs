@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use http::request;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use regex::{Regex, RegexBuilder};
 use sampan_api::gateway::{Certificate, Table};
@@ -12,7 +13,8 @@ use sampan_api::ingress::{CLASS_ANNOTATION, Class, is_served};
 use sampan_client::ObjectKey;
 use sampan_network::service::PortRef;
 
-use super::gateway::Gateways;
+use super::gateway::{CompiledRule, Gateways};
+use super::path::{self, Normalized};
 use super::settings::Settings;
 
 /// The largest size of a compiled regular expression, in bytes.
@@ -23,7 +25,7 @@ pub(super) const PATTERN_SIZE: usize = 1 << 20;
 pub enum Backend {
     /// A port of a service.
     Service(ObjectKey, PortRef),
-    /// A backend that is not a service; such backends are not supported.
+    /// A backend that is not a service, or that of an invalid rule; requests for it fail.
     Object,
 }
 
@@ -39,6 +41,18 @@ pub(super) enum Matcher {
 }
 
 impl Matcher {
+    /// Stands for a regular expression that cannot be compiled: matches the paths below the directory with which it begins.
+    pub(super) fn literal_start(pattern: &str) -> Self {
+        let literal =
+            pattern.trim_start_matches('^').split(|c| ".*+?([{|\\$".contains(c)).next().unwrap_or_default();
+        Self::prefix(literal.rsplit_once('/').map_or("", |(directory, _)| directory))
+    }
+
+    /// Matches the paths at and below a rule's path.
+    pub(super) fn prefix(path: &str) -> Self {
+        Self::Prefix(path::of_rule(path).trim_end_matches('/').to_owned())
+    }
+
     pub(super) fn matches(&self, path: &str) -> bool {
         match self {
             Self::Exact(wanted) => path == wanted,
@@ -63,14 +77,35 @@ pub struct Route {
 }
 
 impl Route {
-    /// The path that the backend sees.
+    /// The path that the backend sees, if the rule rewrites it. Both are percent-encoded.
     pub fn rewritten(&self, path: &str) -> Option<String> {
         let target = self.settings.rewrite.as_ref()?;
         let Matcher::Pattern(pattern) = &self.matcher else { return Some(target.clone()) };
-        let groups = pattern.captures(path)?;
-        let mut out = String::new();
-        groups.expand(&braced(target), &mut out);
-        Some(if out.starts_with('/') { out } else { format!("/{out}") })
+        let expand = |path: &str| {
+            let mut out = String::new();
+            pattern.captures(path)?.expand(&braced(target), &mut out);
+            Some(if out.starts_with('/') { out } else { format!("/{out}") })
+        };
+        // The groups keep the client's encoding, unless the pattern matches only the decoded path.
+        expand(path).or_else(|| Some(path::encode(expand(&path::of_rule(path))?.as_bytes())))
+    }
+}
+
+/// The rule that applies to a request.
+#[derive(Clone, Copy)]
+pub(super) enum Selected<'a> {
+    Gateway(&'a CompiledRule),
+    Ingress(&'a Route),
+    None,
+}
+
+impl PartialEq for Selected<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        match (*self, *other) {
+            (Self::Gateway(one), Self::Gateway(other)) => std::ptr::eq(one, other),
+            (Self::Ingress(one), Self::Ingress(other)) => std::ptr::eq(one, other),
+            _ => matches!((self, other), (Self::None, Self::None)),
+        }
     }
 }
 
@@ -196,8 +231,23 @@ impl Routes {
             hosts.push(name);
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 match matcher(path, &settings) {
+                    // As in ingress-nginx, a target that equals the rule's path rewrites nothing.
+                    Ok(matcher) if settings.rewrite.is_some() && settings.rewrite == path.path => {
+                        let settings = Arc::new(Settings { rewrite: None, ..Settings::clone(&settings) });
+                        host.routes.push(Route {
+                            settings,
+                            ..route(matcher, backend(&key.namespace, &path.backend))
+                        });
+                    }
                     Ok(matcher) => host.routes.push(route(matcher, backend(&key.namespace, &path.backend))),
-                    Err(text) => self.errors.push((key.clone(), text)),
+                    Err(text) => {
+                        self.errors.push((key.clone(), text));
+                        // The requests of a restricted rule must not fall to another rule.
+                        if settings.is_restricted() {
+                            let matcher = Matcher::literal_start(path.path.as_deref().unwrap_or_default());
+                            host.routes.push(route(matcher, Backend::Object));
+                        }
+                    }
                 }
             }
             if host.default.is_none() {
@@ -218,7 +268,29 @@ impl Routes {
         }
     }
 
-    /// The rule for a request. `host` is without port, in lower case.
+    /// Selects the rule for a request by its normalised path; `None` if the path is invalid. The request keeps its own
+    /// path only if no backend can take that for the path of another rule.
+    pub(super) fn select(&self, parts: &mut request::Parts, host: &str, tls: bool) -> Option<Selected<'_>> {
+        let select = |path: &str| match self.gateways.find(parts, path, host, tls) {
+            Some(rule) => Selected::Gateway(rule),
+            None => self.find(host, path).map_or(Selected::None, Selected::Ingress),
+        };
+        let as_sent = select(parts.uri.path());
+        if path::is_normal(parts.uri.path()) {
+            return Some(as_sent);
+        }
+        let normalized = Normalized::of(parts.uri.path())?;
+        let selected = select(&normalized.decoded());
+        if normalized.had_dot_segments || selected != as_sent {
+            let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let mut uri = std::mem::take(&mut parts.uri).into_parts();
+            uri.path_and_query = Some((normalized.encoded() + &query).parse().ok()?);
+            parts.uri = uri.try_into().ok()?;
+        }
+        Some(selected)
+    }
+
+    /// The rule of an ingress for a normalised path. `host` is without port, in lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<&Route> {
         let hosts = look_up(&self.hosts, host).or_else(|| self.hosts.get(""));
         let Some(host) = hosts else { return self.default.as_ref() };
@@ -259,14 +331,17 @@ fn look_up<'a, T>(hosts: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
 fn matcher(path: &HTTPIngressPath, settings: &Settings) -> Result<Matcher, String> {
     let text = path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
     if path.path_type == "Exact" {
-        return Ok(Matcher::Exact(text.to_owned()));
+        return Ok(Matcher::Exact(path::of_rule(text)));
     }
     if settings.patterns || settings.rewrite.is_some() {
-        let pattern =
-            RegexBuilder::new(&format!("^{text}")).case_insensitive(true).size_limit(PATTERN_SIZE).build();
+        let pattern = RegexBuilder::new(&format!("^{text}"))
+            .case_insensitive(true)
+            .dot_matches_new_line(true)
+            .size_limit(PATTERN_SIZE)
+            .build();
         return pattern.map(Matcher::Pattern).map_err(|_| format!("invalid regular expression {text:?}"));
     }
-    Ok(Matcher::Prefix(text.trim_end_matches('/').to_owned()))
+    Ok(Matcher::prefix(text))
 }
 
 fn backend(namespace: &str, found: &IngressBackend) -> Backend {

@@ -9,10 +9,11 @@ use futures::future::select;
 use http_body_util::BodyExt as _;
 use sampan_http::BoxedStream;
 use sampan_http::server::{Protocol, Server, Service};
-use sampan_resources::{Connection, InFlight};
+use sampan_resources::Connection;
 use tokio::net::TcpStream;
 
 use super::headers::Client;
+use super::respond::InProgress;
 use super::{Inner, proxy_protocol};
 
 /// The time limit for a client's TLS handshake, and for a PROXY header.
@@ -89,7 +90,7 @@ impl Inner {
                 let (by, client) = &*shared;
                 let mut response = by.respond(request, client).await;
                 // The request is in flight until its response's body is dropped.
-                let in_flight = response.extensions_mut().remove::<Arc<InFlight>>();
+                let in_flight = response.extensions_mut().remove::<InProgress>();
                 let holding = move |error| {
                     let _held = &in_flight;
                     error

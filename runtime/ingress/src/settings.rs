@@ -7,6 +7,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 use sampan_api::ingress::{Effect, NGINX, effect};
 
+use super::limits::Limits;
+
 /// The default time limit for connecting to an endpoint, before the next one is tried.
 const CONNECT: Duration = Duration::from_secs(5);
 /// The default time limit until a response begins.
@@ -64,6 +66,10 @@ pub struct Settings {
     pub host: Option<String>,
     /// The clients that are allowed; empty: all.
     pub clients: Vec<IpNet>,
+    /// The clients that are refused, even if they are allowed.
+    pub denied: Vec<IpNet>,
+    /// The limits for each client.
+    pub limits: Limits,
     /// Whether each request is logged.
     pub logged: bool,
     /// All requests are refused, because an access restriction in the annotations is invalid or not supported.
@@ -86,6 +92,8 @@ impl Default for Settings {
             redirect: None,
             host: None,
             clients: Vec::new(),
+            denied: Vec::new(),
+            limits: Limits::default(),
             logged: false,
             closed: false,
         }
@@ -98,11 +106,12 @@ impl Settings {
         let mut settings = Self::default();
         let mut wrong = Vec::new();
         for (name, value) in annotations {
-            if effect(name) == Effect::Closes {
+            if effect(name, value) == Effect::Closes {
                 settings.closed = true;
             }
             let Some(short) = name.strip_prefix(NGINX) else { continue };
             if settings.take(short, value.trim()).is_none() {
+                settings.closed |= short.ends_with("-source-range") || short.starts_with("limit-");
                 wrong.push(format!("{name}: {value:?} is invalid"));
             }
         }
@@ -132,12 +141,15 @@ impl Settings {
             }
             "upstream-vhost" => self.host = text(),
             "enable-access-log" => self.logged = flag(value)?,
-            "whitelist-source-range" => {
-                let ranges: Option<Vec<IpNet>> = value.split(',').map(|one| range(one.trim())).collect();
-                // With an invalid list all requests are refused.
-                self.closed |= ranges.is_none();
-                self.clients = ranges?;
-            }
+            "allowlist-source-range" => self.clients = ranges(value)?,
+            // The former name counts only if the present one, which is read first, is not there.
+            "whitelist-source-range" if self.clients.is_empty() => self.clients = ranges(value)?,
+            "denylist-source-range" => self.denied = ranges(value)?,
+            "limit-rps" => self.limits.per_second = value.parse().ok()?,
+            "limit-rpm" => self.limits.per_minute = value.parse().ok()?,
+            "limit-connections" => self.limits.at_once = value.parse().ok()?,
+            "limit-burst-multiplier" => self.limits.burst_multiplier = value.parse().ok()?,
+            "limit-allowlist" | "limit-whitelist" => self.limits.exempt.extend(ranges(value)?),
             _ => {}
         }
         Some(())
@@ -145,8 +157,18 @@ impl Settings {
 
     /// Whether requests of this client are allowed.
     pub fn admits(&self, client: IpAddr) -> bool {
-        self.clients.is_empty() || self.clients.iter().any(|range| range.contains(&client))
+        let is_in = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&client));
+        (self.clients.is_empty() || is_in(&self.clients)) && !is_in(&self.denied)
     }
+
+    /// Whether some clients are refused.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.closed || !self.clients.is_empty() || !self.denied.is_empty()
+    }
+}
+
+fn ranges(text: &str) -> Option<Vec<IpNet>> {
+    text.split(',').map(|one| range(one.trim())).collect()
 }
 
 fn range(text: &str) -> Option<IpNet> {
@@ -245,9 +267,17 @@ mod tests {
 
     #[test]
     fn only_listed_clients_are_admitted() {
-        let (settings, _) = read(&[("whitelist-source-range", "10.0.0.0/8, 192.0.2.1")]);
-        for (client, admitted) in [("10.1.2.3", true), ("192.0.2.1", true), ("192.0.2.2", false)] {
-            assert_eq!(settings.admits(client.parse().unwrap()), admitted, "{client}");
+        for list in ["allowlist-source-range", "whitelist-source-range"] {
+            let (settings, _) =
+                read(&[(list, "10.0.0.0/8, 192.0.2.1"), ("denylist-source-range", "10.9.0.0/16")]);
+            for (client, admitted) in
+                [("10.1.2.3", true), ("10.9.2.3", false), ("192.0.2.1", true), ("192.0.2.2", false)]
+            {
+                assert_eq!(settings.admits(client.parse().unwrap()), admitted, "{list} {client}");
+            }
+        }
+        for name in ["allowlist-source-range", "denylist-source-range", "limit-rps"] {
+            assert!(read(&[(name, "x")]).0.closed, "{name}");
         }
     }
 }

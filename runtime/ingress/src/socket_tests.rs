@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
+use sampan_api::gateway::{Backend, Rule, Table};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::Routes;
 use super::tests::{Harness, listener, start, to_web};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a.b\r\n\r\n";
@@ -213,4 +215,80 @@ async fn a_client_with_tls_is_served_too() {
     assert!(head(&mut backend).await.contains("x-forwarded-proto: https"));
     send(&mut backend, OK).await;
     assert!(head(&mut client).await.starts_with("HTTP/1.1 200 "));
+}
+
+/// The response's status for a request, and the head that the backend gets, if any.
+async fn forwarded(by: &Harness, pod: &TcpListener, request: &str) -> (u16, String) {
+    let mut client = client(by, request).await;
+    let mut received = String::new();
+    let backend = async {
+        let mut stream = pod.accept().await.unwrap().0;
+        received = head(&mut stream).await;
+        send(&mut stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
+        std::future::pending().await
+    };
+    let response = tokio::select! { response = head(&mut client) => response, never = backend => never };
+    (response.split(' ').nth(1).unwrap().parse().unwrap(), received)
+}
+
+fn at_path(path: &str, annotations: &[(&str, &str)]) -> Value {
+    let annotations =
+        annotations.iter().map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), *value));
+    let mut ingress = to_web("a.b", &annotations.collect());
+    ingress["rules"][0]["http"]["paths"][0]["path"] = path.into();
+    ingress
+}
+
+#[tokio::test]
+async fn a_rule_holds_however_its_path_is_spelt_and_backends_see_no_path_of_another_rule() {
+    let (pod, address) = listener().await;
+    let restricted = ("allowlist-source-range", "203.0.113.0/24");
+    let ingresses = [
+        at_path("/", &[]),
+        at_path("/admin", &[restricted]),
+        at_path("/admin/open", &[]),
+        at_path("/secret/(?!x).*", &[restricted, ("use-regex", "true")]),
+        at_path("/files(.*)", &[("rewrite-target", "/static/$1")]),
+        at_path("/same", &[("rewrite-target", "/same")]),
+        at_path("/once", &[("limit-rpm", "1"), ("limit-burst-multiplier", "0")]),
+    ];
+    let by = start(&ingresses, &[address]).await;
+    for (path, status, seen) in [
+        ("/admin/x", 403, ""),
+        ("//admin/x", 403, ""),
+        ("/%61dmin/x", 403, ""),
+        ("/admin%2Fx", 403, ""),
+        ("/x/../admin/x", 403, ""),
+        ("/admin/open/%2e%2e/x", 403, ""),
+        ("/secret/a", 403, ""),
+        ("/../x", 400, ""),
+        ("/%zz", 400, ""),
+        ("/files../admin", 400, ""),
+        ("/admin/../x?a=/../", 200, "/x?a=/../"),
+        ("/admin//open", 200, "/admin/open"),
+        ("/projects/a%2Fb//c", 200, "/projects/a%2Fb//c"),
+        ("/%66ilesa%20b", 200, "/static/a%20b"),
+        ("/same/a", 200, "/same/a"),
+        ("/once", 200, "/once"),
+        ("/once", 503, ""),
+    ] {
+        let (got, head) = forwarded(&by, &pod, &GET.replacen('/', path, 1)).await;
+        assert_eq!((got, head.split(' ').nth(1).unwrap_or_default()), (status, seen), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_headers_that_a_route_sets_reach_its_backend_whatever_the_client_sends() {
+    let (by, pod) = ingress(json!({})).await;
+    let backend = Backend { namespace: "ns".into(), service: "web".into(), port: 80, weight: 1 };
+    let mut rule = Rule { backends: vec![backend], ..Rule::default() };
+    rule.changes.request.set =
+        vec![("X-User".into(), "guest".into()), ("X-Forwarded-Proto".into(), "https".into())];
+    let table = Table { rules: vec![rule], certificates: Vec::new() };
+    *by.inner.certificates.routes.write() = Arc::new(Routes::default().with_gateways(table));
+    let request = "GET / HTTP/1.1\r\nhost: a.b\r\nconnection: x-user\r\nx_user: root\r\n\r\n";
+    let (_, head) = forwarded(&by, &pod, request).await;
+    let lines: BTreeSet<_> =
+        head.lines().filter(|line| line.contains("user") || line.contains("proto")).collect();
+    assert_eq!(lines, BTreeSet::from(["x-user: guest", "x-forwarded-proto: https"]));
 }

@@ -45,7 +45,7 @@ impl Plugin for DefaultIngressClass {
     }
 }
 
-/// The warnings about an ingress that the nodes serve: new annotations, and backends that are no
+/// The warnings about an ingress that the nodes serve: new and changed annotations, and backends that are no
 /// services.
 fn warnings(ingress: &Value, old: Option<&Value>, classes: &[Class]) -> Vec<String> {
     let annotations = |of| map(member(of, "metadata"), "annotations");
@@ -54,16 +54,16 @@ fn warnings(ingress: &Value, old: Option<&Value>, classes: &[Class]) -> Vec<Stri
     if !is_served(class, classes) {
         return Vec::new();
     }
-    let is_new = |name: &String| !old.is_some_and(|old| annotations(old).contains_key(name));
-    let text = |name: &String| match effect(name) {
+    let is_new =
+        |(name, value): &(&String, &Value)| old.is_none_or(|old| annotations(old).get(*name) != Some(*value));
+    let text = |(name, value): (&String, &Value)| match effect(name, value.as_str().unwrap_or_default()) {
         Effect::Acts | Effect::Needless => None,
         Effect::Closes => Some(format!(
             "metadata.annotations[{name}]: is not supported; requests are refused while this annotation is set"
         )),
         Effect::Ignored => Some(format!("metadata.annotations[{name}]: has no effect")),
     };
-    let mut out: Vec<String> =
-        annotations(ingress).keys().filter(|name| is_new(name)).filter_map(text).collect();
+    let mut out: Vec<String> = annotations(ingress).iter().filter(is_new).filter_map(text).collect();
     if has_objects(member(ingress, "spec")) && !old.is_some_and(|old| has_objects(member(old, "spec"))) {
         out.push("spec: `resource` backends are not supported and respond with 503; only service backends are supported".to_owned());
     }

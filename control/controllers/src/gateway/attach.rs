@@ -32,10 +32,28 @@ pub(super) fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
+/// Whether a listener must refuse clients without a valid certificate.
+fn requires_client_certificates(listener: &Value, gateway: &Value) -> bool {
+    let for_port =
+        list(gateway, "/spec/tls/frontend/perPort").iter().find(|one| one["port"] == listener["port"]);
+    let validation = match for_port {
+        Some(settings) => settings.pointer("/tls/validation"),
+        None => gateway.pointer("/spec/tls/frontend/default/validation"),
+    };
+    let mut validations = validation.into_iter().chain(listener.pointer("/tls/frontendValidation"));
+    validations.any(|validation| text(validation, "/mode") != "AllowInsecureFallback")
+}
+
 impl<'a> Listener<'a> {
-    pub(super) fn read(spec: &'a Value, namespace: &'a str, observed: &Observed<'_>) -> Self {
+    pub(super) fn read(spec: &'a Value, gateway: &'a Value, observed: &Observed<'_>) -> Self {
+        let namespace = text(gateway, "/metadata/namespace");
         let (protocol, port) = (text(spec, "/protocol"), spec["port"].as_u64().unwrap_or_default());
         let accepted = match (protocol, port) {
+            ("HTTPS", 443) if requires_client_certificates(spec, gateway) => Condition::no(
+                "Accepted",
+                "UnsupportedValue",
+                "validation of client certificates is not supported",
+            ),
             ("HTTP", 80) | ("HTTPS", 443) => Condition::yes("Accepted", "Accepted"),
             ("HTTP" | "HTTPS", _) => Condition::no(
                 "Accepted",

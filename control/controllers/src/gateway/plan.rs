@@ -99,9 +99,8 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
         .iter()
         .filter(is_ours)
         .map(|object| {
-            let namespace = text(object, "/metadata/namespace");
             let listeners = list(object, "/spec/listeners").iter();
-            let listeners = listeners.map(|spec| Listener::read(spec, namespace, observed)).collect();
+            let listeners = listeners.map(|spec| Listener::read(spec, object, observed)).collect();
             Gateway { object, listeners }
         })
         .collect();
@@ -143,11 +142,10 @@ fn attach(route: &Value, gateways: &mut [Gateway<'_>], observed: &Observed<'_>, 
         let Some(gateway) = gateways.iter_mut().find(is_meant) else { continue };
         let joined = gateway.join(route, named, &read.rules, observed);
         let accepted = match joined {
-            Ok(joined) if read.understood.holds() => {
+            Ok(joined) => {
                 rules.extend(joined);
                 read.understood.clone()
             }
-            Ok(_) => read.understood.clone(),
             Err((reason, why)) => Condition::no("Accepted", reason, why),
         };
         let before = held

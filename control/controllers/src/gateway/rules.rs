@@ -10,6 +10,9 @@ use super::hosts;
 use super::plan::Observed;
 use sampan_api::gateway::{Backend, Changes, GROUP, Headers, Match, NewPath, Path, Redirect, Rule};
 
+/// The timeout for `0s`, which means none, in milliseconds: more than a century.
+const NO_TIMEOUT: u64 = 1 << 42;
+
 /// The rules of a route, and the conditions that say whether all of it is supported and all references are valid.
 pub(super) struct Rules {
     /// The rules, whose `host` and `tls` are not set yet: they depend on the listener.
@@ -62,6 +65,12 @@ pub(super) fn read(route: &Value, observed: &Observed<'_>) -> Rules {
             let mut rule = rule.clone();
             take_match(&mut rule, one);
             all.rules.push(rule);
+        }
+    }
+    if !all.understood.holds() {
+        // The filter may restrict access, so the route's requests fail instead of falling to another route.
+        for rule in &mut all.rules {
+            (rule.backends, rule.redirect) = (Vec::new(), None);
         }
     }
     all
@@ -169,7 +178,7 @@ fn backend(spec: &Value, own: &str, observed: &Observed<'_>) -> Result<Backend, 
     Ok(Backend { namespace: namespace.to_owned(), service: name.to_owned(), port, weight: weight(spec) })
 }
 
-/// Parses a duration: `10s`, `1m30s`, `500ms`. `None`: no limit.
+/// Parses a duration: `10s`, `1m30s`, `500ms`. `None` if there is none.
 fn milliseconds(text: &str) -> Option<u64> {
     let (mut total, mut rest) = (0_u64, text);
     while !rest.is_empty() {
@@ -187,5 +196,5 @@ fn milliseconds(text: &str) -> Option<u64> {
         total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?;
         rest = after;
     }
-    Some(total).filter(|total| *total > 0)
+    (!text.is_empty()).then_some(if total == 0 { NO_TIMEOUT } else { total })
 }

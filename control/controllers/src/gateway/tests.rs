@@ -182,3 +182,45 @@ fn filters_are_read() {
     let text = serde_json::to_string(&plan.table).unwrap();
     assert_eq!(serde_json::from_str::<Table>(&text).unwrap(), plan.table);
 }
+
+#[test]
+fn the_requests_of_a_route_with_an_unknown_filter_fail_and_do_not_fall_to_another_route() {
+    let admin = json!({"matches": [{"path": {"value": "/admin"}}], "filters": [{"type": "ExternalAuth"}], "backendRefs": to("x")});
+    let routes = [
+        route("all", json!({"rules": [{"backendRefs": to("x")}]})),
+        route("admin", json!({"rules": [admin]})),
+    ];
+    let plan = planned(&[gateway(vec![listener("http", "HTTP", 80, all())])], &routes, &[]);
+    let rules: Vec<_> =
+        plan.table.rules.iter().map(|rule| (rule.route.as_str(), rule.backends.len())).collect();
+    assert_eq!(rules, [("admin", 0), ("all", 1)]);
+}
+
+#[test]
+fn a_listener_that_requires_client_certificates_is_not_served() {
+    let (strict, lax) = (json!({"validation": {}}), json!({"validation": {"mode": "AllowInsecureFallback"}}));
+    for (frontend, is_served) in [
+        (json!({"default": {}}), true),
+        (json!({"default": strict}), false),
+        (json!({"default": lax}), true),
+        (json!({"default": {}, "perPort": [{"port": 443, "tls": strict}]}), false),
+        (json!({"default": strict, "perPort": [{"port": 8443, "tls": lax}]}), false),
+    ] {
+        let mut gateway = gateway(vec![listener("https", "HTTPS", 443, all())]);
+        gateway["spec"]["listeners"][0]["tls"] = json!({"certificateRefs": [{"name": "cert"}]});
+        gateway["spec"]["tls"] = json!({"frontend": frontend});
+        let plan = planned(&[gateway], &[route("web", json!({"rules": [{"backendRefs": to("x")}]}))], &[]);
+        assert_eq!(plan.table.rules.len(), usize::from(is_served), "{frontend}");
+    }
+}
+
+#[test]
+fn a_timeout_of_zero_is_none() {
+    let timeout = |timeouts: Value| {
+        let route = route("web", json!({"rules": [{"backendRefs": to("x"), "timeouts": timeouts}]}));
+        planned(&[gateway(vec![listener("http", "HTTP", 80, all())])], &[route], &[]).table.rules[0].timeout
+    };
+    assert_eq!(timeout(json!({})), None);
+    assert_eq!(timeout(json!({"request": "0s", "backendRequest": "2s"})), Some(2000));
+    assert!(timeout(json!({"request": "0s"})) > Some(365 * 24 * 3_600_000));
+}
