@@ -129,7 +129,7 @@ impl sampan_wasm::PodConnectivity for ClusterNetwork {
             // For connections, the proxy checks the policies when it selects the endpoint.
             by == Transport::Tcp || self.proxy.get().is_none_or(|proxy| proxy.may_send(&key(pod), remote))
         } else {
-            self.policies.may_connect(&key(pod), meant, protocol)
+            self.may_reach(&key(pod), meant, protocol)
         };
         is_allowed && self.host.may_connect(pod, remote, by)
     }
@@ -146,15 +146,19 @@ impl sampan_wasm::PodConnectivity for ClusterNetwork {
         };
         let allowed = |policies: &Policies| match made_by {
             MadeBy::Remote => policies.may_accept(&pod, remote.ip()),
-            MadeBy::Pod => {
-                self.services.contains(remote.ip()) || policies.may_connect(&pod, remote, Protocol::Tcp)
-            }
+            MadeBy::Pod => self.services.contains(remote.ip()) || self.may_reach(&pod, remote, Protocol::Tcp),
         };
         self.policies.until_forbidden(allowed).await;
     }
 }
 
 impl ClusterNetwork {
+    /// Whether the policies let a WebAssembly pod connect to an address outside the range of services.
+    fn may_reach(&self, pod: &ObjectKey, to: SocketAddr, protocol: Protocol) -> bool {
+        self.policies.may_connect(pod, to, protocol)
+            && self.proxy.get().is_none_or(|proxy| proxy.may_enter(pod, to, protocol))
+    }
+
     /// Whether the policies now forbid an existing direct connection of a container. The proxy closes the connections
     /// that it forwards by itself.
     fn is_forbidden(&self, connection: Connection) -> bool {

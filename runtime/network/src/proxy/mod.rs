@@ -232,6 +232,30 @@ impl Proxy {
         None
     }
 
+    /// Whether the policies let a WebAssembly pod reach all endpoints behind a node port, a load balancer's port or an
+    /// external address of this machine; true for other destinations. They cannot be checked later, because the pod's
+    /// socket then has the machine's address.
+    pub fn may_enter(&self, pod: &ObjectKey, to: SocketAddr, protocol: Protocol) -> bool {
+        let config = &self.0.config;
+        if config.policies.is_empty() {
+            return true;
+        }
+        let (is_own, port) = (config.addresses.borrow().contains(&to.ip()), to.port());
+        if !is_own && !config.announced.borrow().contains(&to.ip()) {
+            return true;
+        }
+        let privileged = port.checked_sub(UNPRIVILEGED).filter(|port| *port < 1024);
+        let fronts = [Some(port), privileged].into_iter().flatten().flat_map(|port| {
+            let on_node = [At::Node(port), At::Balancer(port)].into_iter().filter(|_| is_own);
+            on_node.chain([At::External(SocketAddr::new(to.ip(), port))])
+        });
+        let table = self.0.table.read();
+        let mut endpoints = fronts
+            .filter_map(|at| table.find(&Front { protocol, at }))
+            .flat_map(|port| port.endpoints(Via::Shortcut).iter());
+        endpoints.all(|endpoint| config.policies.may_connect(pod, endpoint.address, protocol))
+    }
+
     /// The address at which this machine serves a service's address. Any other address is returned unchanged.
     pub fn here(&self, address: SocketAddr) -> SocketAddr {
         let here = self.0.config.services.here(address);

@@ -14,7 +14,7 @@ mod p2;
 mod p3;
 mod resolve;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
@@ -168,6 +168,7 @@ impl PodNet {
     /// The address for a guest's connection: a pod's if the guest names a service.
     #[must_use]
     pub(crate) fn connection_target(&self, wanted: SocketAddr) -> SocketAddr {
+        let wanted = destination(wanted);
         let endpoint = || self.network.endpoint(&self.pod, self.own(wanted.ip()), wanted);
         let endpoint = if self.host_network { None } else { endpoint() };
         endpoint.unwrap_or_else(|| self.connect_address(wanted))
@@ -176,6 +177,7 @@ impl PodNet {
     /// The destination of a guest's datagrams or connection, without replacing services.
     #[must_use]
     pub(crate) fn connect_address(&self, wanted: SocketAddr) -> SocketAddr {
+        let wanted = destination(wanted);
         if self.namespace.is_some() {
             return wanted;
         }
@@ -274,6 +276,17 @@ fn is_any(address: SocketAddr) -> bool {
     address.ip().is_unspecified() && address.port() == 0
 }
 
+/// Where the kernel connects to for an address: the wildcard stands for the loopback address, and an IPv4-mapped address
+/// for its IPv4 address.
+fn destination(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(match address.ip().to_canonical() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        other => other,
+    });
+    address
+}
+
 /// Whether this is the usual loopback address; others in 127.0.0.0/8 may belong to pods.
 fn is_localhost(ip: IpAddr) -> bool {
     match ip {
@@ -342,6 +355,14 @@ mod tests {
     fn the_loopback_address_is_the_pod_itself() {
         assert_eq!(net(false).connect_address(address("127.0.0.1:80")), address("127.42.0.7:80"));
         assert_eq!(net(false).connect_address(address("127.42.0.9:80")), address("127.42.0.9:80"));
+        for spelling in ["0.0.0.0:80", "[::ffff:0.0.0.0]:80", "[::ffff:127.0.0.1]:80"] {
+            assert_eq!(
+                net(false).connection_target(address(spelling)),
+                address("127.42.0.7:80"),
+                "{spelling}"
+            );
+        }
+        assert_eq!(net(false).connection_target(address("[::ffff:10.42.1.9]:80")), address("10.42.1.9:80"));
         assert_eq!(net(true).connect_address(address("127.0.0.1:80")), address("127.0.0.1:80"));
         for (remote, source) in [
             ("127.42.0.9:80", Some("127.42.0.7:0")),
@@ -379,6 +400,9 @@ mod tests {
             ("127.0.0.53:53", UdpSend, false),
             ("127.0.0.1:22", TcpConnect, false),
             ("[::1]:22", TcpConnect, false),
+            ("[::]:22", TcpConnect, false),
+            ("0.0.0.0:22", TcpConnect, false),
+            ("[::ffff:0.0.0.0]:53", UdpSend, false),
             ("93.184.216.34:80", TcpConnect, true),
             ("127.42.0.9:1234", TcpAccept, true),
         ];

@@ -60,7 +60,7 @@ impl PodConnectivity for HostNetwork {
     }
 
     fn may_connect(&self, _: &PodRef, remote: SocketAddr, _: Transport) -> bool {
-        !remote.ip().to_canonical().is_loopback() || self.is_cluster(remote.ip())
+        !super::destination(remote).ip().is_loopback() || self.is_cluster(remote.ip())
     }
 
     fn may_accept(&self, _: &PodRef, _: SocketAddr) -> bool {
