@@ -1,6 +1,8 @@
 //! Requests to one registry for one image: authenticates, again when a token has
 //! expired, and follows redirects.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
@@ -9,7 +11,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use sampan_cri::PullCredentials;
 use serde::Deserialize;
-use url::Url;
+use url::{Origin, Url};
 
 use super::Failure;
 use super::auth;
@@ -40,7 +42,8 @@ pub(super) struct Session<'a> {
     http: &'a Http,
     endpoint: Endpoint,
     credentials: Option<PullCredentials>,
-    authorization: Mutex<Option<HeaderValue>>,
+    /// The `Authorization` header for each host that has asked for one.
+    authorization: Mutex<HashMap<Origin, HeaderValue>>,
 }
 
 impl<'a> Session<'a> {
@@ -89,27 +92,30 @@ impl<'a> Session<'a> {
             // A mirror of several registries needs this to know which one is meant.
             url.query_pairs_mut().append_pair("ns", registry);
         }
-        let (mut asked, mut tries) = (false, 0);
+        let (mut challenged, mut tries) = (Vec::new(), 0);
         loop {
-            let response = self.follow(url.clone(), headers).await?;
+            let (response, from) = self.follow(url.clone(), headers).await?;
             let status = response.status();
             match status {
                 StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE => {
                     return Ok(response);
                 }
                 // This may also happen in the middle of a long pull, when a token expires.
-                StatusCode::UNAUTHORIZED if !asked => {
-                    asked = true;
+                StatusCode::UNAUTHORIZED
+                    if !challenged.contains(&from.origin()) && challenged.len() <= REDIRECTS =>
+                {
+                    challenged.push(from.origin());
                     let Some(challenge) = auth::challenge(response.headers()) else {
                         return Err(Failure::Denied(
                             "the registry requires authentication, but names no supported method".to_owned(),
                         ));
                     };
-                    let (credentials, repository) = (self.credentials.as_ref(), &self.endpoint.repository);
-                    let secure = url.scheme() == "https";
+                    // The credentials are the registry's: a host to which it redirects gets an anonymous token.
+                    let credentials = self.credentials.as_ref().filter(|_| from.origin() == url.origin());
+                    let (repository, secure) = (&self.endpoint.repository, url.scheme() == "https");
                     let answer =
                         auth::authorization(self.http, &challenge, credentials, repository, secure).await?;
-                    *self.authorization.lock() = Some(answer);
+                    self.authorization.lock().insert(from.origin(), answer);
                 }
                 StatusCode::TOO_MANY_REQUESTS
                 | StatusCode::BAD_GATEWAY
@@ -131,19 +137,18 @@ impl<'a> Session<'a> {
         wanted.map_or(own, |seconds| std::time::Duration::from_secs(seconds.min(LONGEST_PAUSE)))
     }
 
-    /// Sends a request and follows redirects. Credentials are sent to no other host.
-    async fn follow(&self, mut url: Url, headers: &HeaderMap) -> Result<Response<Incoming>, Failure> {
-        let origin = url.origin();
+    /// Sends a request and follows redirects. Returns the response and the URL that it came from.
+    async fn follow(&self, mut url: Url, headers: &HeaderMap) -> Result<(Response<Incoming>, Url), Failure> {
         for _ in 0..=REDIRECTS {
             let mut request = Request::get(url.as_str())
                 .body(Full::default())
                 .map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
             request.headers_mut().extend(headers.clone());
-            let authorization = self.authorization.lock().clone().filter(|_| url.origin() == origin);
+            let authorization = self.authorization.lock().get(&url.origin()).cloned();
             request.headers_mut().extend(authorization.map(|value| (AUTHORIZATION, value)));
             let response = self.http.send(request).await?;
             if !response.status().is_redirection() {
-                return Ok(response);
+                return Ok((response, url));
             }
             let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             let next = location.and_then(|location| url.join(location).ok());

@@ -424,6 +424,31 @@ async fn credentials_are_not_sent_to_the_target_of_a_redirect() {
 }
 
 #[tokio::test]
+async fn credentials_are_not_sent_to_the_token_service_of_the_target_of_a_redirect() {
+    let layout = Layout::new();
+    layout.artifact(&module(1));
+    let store = Mock::start(&layout, |asked, reply| {
+        if asked.path.starts_with("/token") {
+            return Reply::new(200, r#"{"token": "anonymous"}"#);
+        }
+        let challenge = format!("Bearer realm=\"http://{}/token\"", asked.header("host"));
+        let is_allowed = asked.header("authorization") == "Bearer anonymous";
+        if is_allowed { reply } else { Reply::new(401, "").with("WWW-Authenticate", challenge) }
+    })
+    .await;
+    let port = store.port;
+    let mock = Mock::start(&layout, move |asked, _| {
+        Reply::new(307, "").with("Location", format!("http://127.0.0.1:{port}{}", asked.path))
+    })
+    .await;
+    Node::new("").store.pull(&mock.image("app"), &[user("me", "secret")]).await.unwrap();
+    assert!(
+        store.asked().iter().all(|asked| matches!(asked.header("authorization"), "" | "Bearer anonymous"))
+    );
+    assert!(mock.asked().iter().all(|asked| asked.header("authorization").is_empty()));
+}
+
+#[tokio::test]
 async fn a_registry_without_a_response_is_reported_as_unavailable() {
     let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = Node::new("").pull(&format!("{unused}/app")).await.unwrap_err();
