@@ -315,3 +315,7 @@ pub enum ContainerEvent {
     /// Some events were lost: list again.
     Lagged,
 }
+
+/// The extension of an HTTP request that a probe passes to a handler in this process. No client can set it.
+#[derive(Clone, Copy, Debug)]
+pub struct ProbeRequest;

@@ -180,8 +180,7 @@ impl Handler {
         let (reply, mut answer) = oneshot::channel();
         let deadline = Instant::now() + self.timeout;
         let (client, is_head) = (Client::default(), request.method() == Method::HEAD);
-        let agent = request.headers().get(USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
-        let is_probe = agent.starts_with(b"kube-probe/");
+        let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
         if !is_probe {
             self.container.requests.add();
         }

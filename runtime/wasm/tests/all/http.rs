@@ -109,19 +109,27 @@ async fn no_instance_is_kept_warm_for_a_probe() {
     let pod = node.pod("127.42.8.13").await;
     let id = pod.start(serving(&node.image(Flavor::HttpP2, &text::handler(COUNTS)), &[18_081])).await;
     for _ in 0..2 {
-        let mut stream = TcpStream::connect("127.42.8.13:18081").await.unwrap();
-        let probe =
-            b"GET / HTTP/1.1\r\nHost: pod\r\nUser-Agent: kube-probe/1.35\r\nConnection: close\r\n\r\n";
-        stream.write_all(probe).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 201 "), "by a fresh instance: {answer}");
+        let probe = http::Request::get("/").header("host", "pod").extension(sampan_cri::ProbeRequest);
+        let handler = node.runtime.handler("127.42.8.13:18081".parse().unwrap()).unwrap();
+        let response = handler.send(probe.body(Default::default()).unwrap()).await.unwrap();
+        assert_eq!(response.status(), 201, "by a fresh instance");
+        http_body_util::BodyExt::collect(response).await.unwrap();
         let gone = async {
             while node.runtime.container_stats(&id).await.unwrap().memory_bytes >= INSTANCE {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(TEST_TIMEOUT, gone).await.expect("the instance goes");
+    }
+    // A client that calls itself a probe is none: its instance stays.
+    for status in ["201", "202"] {
+        let mut stream = TcpStream::connect("127.42.8.13:18081").await.unwrap();
+        let request =
+            b"GET / HTTP/1.1\r\nHost: pod\r\nUser-Agent: kube-probe/1.35\r\nConnection: close\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response.split(' ').nth(1), Some(status));
     }
 }
 

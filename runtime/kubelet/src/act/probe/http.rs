@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
 use k8s_openapi::api::core::v1::HTTPGetAction;
+use sampan_cri::ProbeRequest;
 use sampan_http::BoxedStream;
 use url::Url;
 
@@ -82,7 +83,7 @@ async fn follow(first: Get<'_>) -> Result<Response, String> {
     let mut url = first.url.clone();
     let mut host = headers.get(HOST).cloned();
     for _ in 0..=MAX_REDIRECTS {
-        let response = send(first.context, &url, &headers, host.as_ref()).await?;
+        let response = send(&first, &url, &headers, host.as_ref()).await?;
         let followed = matches!(response.status.as_u16(), 301 | 302 | 303 | 307 | 308);
         let Some(location) = response.location.as_deref().filter(|_| followed) else { return Ok(response) };
         let next = url.join(location).map_err(|error| {
@@ -103,7 +104,7 @@ async fn follow(first: Get<'_>) -> Result<Response, String> {
 /// Sends a request without following redirects; the error says why there is no response.
 pub(in crate::act) async fn get(get: Get<'_>) -> Result<Response, String> {
     let headers = headers(&get);
-    send(get.context, &get.url, &headers, headers.get(HOST)).await
+    send(&get, &get.url, &headers, headers.get(HOST)).await
 }
 
 fn headers(get: &Get<'_>) -> HeaderMap {
@@ -136,7 +137,7 @@ fn headers(get: &Get<'_>) -> HeaderMap {
 }
 
 async fn send(
-    context: &Context,
+    get: &Get<'_>,
     url: &Url,
     headers: &HeaderMap,
     host: Option<&HeaderValue>,
@@ -154,10 +155,14 @@ async fn send(
     if let Some(host) = host.cloned().or(default) {
         request.headers_mut().insert(HOST, host);
     }
-    let handler = || context.config.local_pods.as_ref()?.handler(SocketAddr::new(name.parse().ok()?, port));
+    let handler =
+        || get.context.config.local_pods.as_ref()?.handler(SocketAddr::new(name.parse().ok()?, port));
     if url.scheme() == "http"
         && let Some(handler) = handler()
     {
+        if matches!(get.user_agent, UserAgent::Probe) {
+            request.extensions_mut().insert(ProbeRequest);
+        }
         let request = request.map(|body| body.map_err(|never| match never {}).boxed_unsync());
         let response = async { read(handler(request).await?).await };
         return response.await.map_err(|error| failed(error.to_string()));
