@@ -9,6 +9,7 @@ use http_body_util::BodyExt as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use kube::client::Body;
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use sampan_api::patch::three_way;
 use sampan_api::schema;
 use serde::{Deserialize, Serialize};
@@ -40,16 +41,22 @@ pub struct Target {
     pub(crate) plural: String,
 }
 
+/// Percent-encodes a segment of a URL's path, or a value of its query.
+fn escape(text: &str) -> PercentEncode<'_> {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED)
+}
+
 impl Target {
     /// Its path in the API.
     fn path(&self) -> String {
-        format!("{}/{}", self.collection(), self.name)
+        format!("{}/{}", self.collection(), escape(&self.name))
     }
 
     fn collection(&self) -> String {
         let root = if self.api_version.contains('/') { "/apis" } else { "/api" };
         let version = &self.api_version;
-        let namespace = self.namespace.as_ref().map(|namespace| format!("/namespaces/{namespace}"));
+        let namespace = self.namespace.as_ref().map(|namespace| format!("/namespaces/{}", escape(namespace)));
         format!("{root}/{version}{}/{}", namespace.unwrap_or_default(), self.plural)
     }
 }
@@ -216,7 +223,7 @@ impl Applier {
         by: &str,
         selector: &str,
     ) -> Result<Vec<Value>, ApplyError> {
-        let selector = percent_encoding::utf8_percent_encode(selector, percent_encoding::NON_ALPHANUMERIC);
+        let (namespace, selector) = (escape(namespace), escape(selector));
         let path = format!("/api/v1/namespaces/{namespace}/{plural}?{by}={selector}");
         let mut list = self.call(Method::GET, &path, None).await?.object;
         match list.get_mut("items").map(Value::take) {
@@ -375,6 +382,21 @@ fn merged(annotated: &Value, live: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_are_escaped_in_paths() {
+        let target = Target {
+            api_version: "rbac.authorization.k8s.io/v1".into(),
+            kind: "Role".into(),
+            namespace: Some("a/b".into()),
+            name: "on-call team?#".into(),
+            plural: "roles".into(),
+        };
+        assert_eq!(
+            target.path(),
+            "/apis/rbac.authorization.k8s.io/v1/namespaces/a%2Fb/roles/on-call%20team%3F%23"
+        );
+    }
 
     #[test]
     fn targets_have_the_paths_and_names_of_kubernetes() {
