@@ -28,7 +28,7 @@ mod namespace;
 mod network_policy;
 mod node;
 pub mod old;
-pub mod parts;
+pub(crate) mod parts;
 mod persistent_volume;
 mod persistent_volume_claim;
 mod plain;

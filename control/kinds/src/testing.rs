@@ -10,12 +10,12 @@ use super::Settings;
 use crate::strategy::{Context, Part, Strategy};
 
 /// The strategy of a core resource.
-pub fn strategy(plural: &str) -> Arc<dyn Strategy> {
+pub(crate) fn strategy(plural: &str) -> Arc<dyn Strategy> {
     super::all(&Settings::default()).into_iter().find(|(resource, _)| resource.plural == plural).unwrap().1
 }
 
 /// A request for a part of a core resource.
-pub fn context(plural: &str, part: Part) -> Context {
+pub(crate) fn context(plural: &str, part: Part) -> Context {
     let requested = Arc::clone(by_gvr("", "v1", plural).unwrap());
     Context { requested, part, now: Timestamp::UNIX_EPOCH }
 }

@@ -8,8 +8,8 @@ use sampan_cri::{ImageError, PullCredentials};
 
 use super::error::ImportError;
 use super::import::{self, Descriptor};
+use super::puller::blocking;
 use super::registry::Destination;
-use super::store::blocking;
 use super::{Library, LibraryError, Reference, Registry, media_type};
 use crate::Digest;
 use crate::single_flight::Stage;

@@ -107,7 +107,7 @@ impl VolumeLibrary {
     }
 
     /// Restores a damaged index.
-    pub(super) fn repair(&self) -> Result<(), LibraryError> {
+    pub fn repair(&self) -> Result<(), LibraryError> {
         self.list.repair(&self.tmp())
     }
 

@@ -408,7 +408,7 @@ async fn a_host_with_a_certificate_is_served_over_tls_alone() {
     ingress["tls"] = json!([{"hosts": ["a.b"], "secretName": "missing"}]);
     let by = start(&[ingress], &[address]).await;
     assert_eq!(ask(by.http, "a.b", "/x", "").await.0.as_u16(), 308);
-    let config = dial::client_config().unwrap();
+    let config = sampan_http::tls::unverified_config().unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let name = "a.b".try_into().unwrap();
     let stream =

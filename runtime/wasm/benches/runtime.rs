@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use sampan_cri::*;
 use sampan_images::{Flavor, ImageConfig};
 use sampan_wasm::artifact::{Artifact, ArtifactKind};
-use sampan_wasm::engine::Engines;
+use sampan_wasm::engine::{EngineClass, Engines};
 use sampan_wasm::{ArtifactSource, RuntimeConfig, WasmRuntime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

@@ -23,6 +23,7 @@ static MACHINE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     Arc::new(roots)
 });
 
+#[allow(clippy::derivable_impls, reason = "the type is generated")]
 impl Default for Settings {
     fn default() -> Self {
         Self { authorities: None, identity: None, alpn: None, insecure: false }

@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::{Operation, Review};
 use crate::conversion;
 use crate::scale::{SCALE, scale_of, scaled};
-use sampan_kinds as kinds;
 use sampan_kinds::validation::view::text;
 
 /// One pass of mutating webhooks or policies (`T`) over an object. It records which of them have to be called
@@ -87,7 +86,7 @@ pub(super) fn changed(
     // The object of a subresource may be of another kind than `resource`, and then gets no defaults here.
     if text(&changed, "kind") == resource.kind {
         strict::conform(message, &mut changed).map_err(|error| error.to_string())?;
-        kinds::complete(resource, &mut changed);
+        sampan_kinds::complete(resource, &mut changed);
     }
     conversion::to_stored(resource, &mut changed);
     Ok(changed)

@@ -295,11 +295,11 @@ fn too_old(requested: u64, oldest: u64) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sampan_kinds::{self, Settings};
+    use sampan_kinds::Settings;
 
     #[test]
     fn old_history_is_dropped_except_for_the_newest_events() {
-        let mut kinds = kinds::all(&Settings::default()).into_iter();
+        let mut kinds = sampan_kinds::all(&Settings::default()).into_iter();
         let (_, strategy) = kinds.find(|(resource, _)| resource.plural == "configmaps").unwrap();
         let cacher = Arc::new(Cacher::new(strategy, watch::channel(100).1));
         let object =

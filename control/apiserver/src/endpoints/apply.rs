@@ -16,7 +16,6 @@ use crate::conversion;
 use crate::registry::Updated;
 use crate::request::decode::{self, Duplicates};
 use crate::request::options::{WriteOptions, invalid_options};
-use sampan_kinds as kinds;
 use sampan_kinds::strategy::Part;
 use sampan_kinds::validation::view::{member, set};
 
@@ -129,7 +128,7 @@ fn applied(
     let message = decode::message(&resource.schema)?;
     decode::conform(message, &mut object, duplicates, validation, &call.warnings)
         .map_err(|why| decode::undecodable(resource, why))?;
-    kinds::complete(resource, &mut object);
+    sampan_kinds::complete(resource, &mut object);
     decode::ensure_name(&object, &call.info.name)?;
     decode::ensure_namespace(&mut object, call.namespace(resource))?;
     conversion::to_stored(resource, &mut object);

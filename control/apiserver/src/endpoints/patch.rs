@@ -17,7 +17,6 @@ use crate::conversion;
 use crate::request::decode::{self, Decoded, Duplicates};
 use crate::request::options::{FieldValidation, WriteOptions, invalid_options};
 use crate::warnings::Warnings;
-use sampan_kinds as kinds;
 use sampan_kinds::strategy::Part;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +105,7 @@ fn patched(
         ),
         decode::Refusal::Status(status) => *status,
     })?;
-    kinds::complete(resource, &mut object);
+    sampan_kinds::complete(resource, &mut object);
     Ok(object)
 }
 

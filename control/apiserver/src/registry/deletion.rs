@@ -104,11 +104,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use sampan_kinds::Settings;
     use sampan_kinds::strategy::Part;
-    use sampan_kinds::{self, Settings};
 
     fn strategy(plural: &str) -> std::sync::Arc<dyn Strategy> {
-        kinds::all(&Settings::default()).into_iter().find(|(resource, _)| resource.is_core(plural)).unwrap().1
+        sampan_kinds::all(&Settings::default())
+            .into_iter()
+            .find(|(resource, _)| resource.is_core(plural))
+            .unwrap()
+            .1
     }
 
     fn context(plural: &str) -> Context {

@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use crate::request::options::FieldValidation;
 use crate::warnings::Warnings;
-use sampan_kinds as kinds;
 
 /// Definitions that are written in other words than those of today.
 const OLD_DEFINITIONS: &str = "apiextensions.k8s.io/v1beta1";
@@ -93,7 +92,7 @@ pub(crate) fn object(
     check_type(&mut value, &resource.api_version(), &resource.kind)?;
     conform(message(&resource.schema)?, &mut value, &duplicates, validation, warnings)
         .map_err(|why| undecodable(resource, why))?;
-    kinds::complete(resource, &mut value);
+    sampan_kinds::complete(resource, &mut value);
     Ok(value)
 }
 
@@ -146,7 +145,7 @@ pub(crate) fn conform(
     warnings: &Warnings,
 ) -> Result<(), Refusal> {
     if value.get("apiVersion").and_then(Value::as_str) == Some(OLD_DEFINITIONS) {
-        kinds::definition_to_stable(value).into_iter().for_each(|warning| warnings.add(warning));
+        sampan_kinds::definition_to_stable(value).into_iter().for_each(|warning| warnings.add(warning));
     }
     let unknown = strict::conform(message, value).map_err(|e| Refusal::Fields(e.to_string()))?;
     let complaints =

@@ -14,7 +14,7 @@ use crate::state::ServerState;
 use sampan_kinds::priority_class::SYSTEM;
 use sampan_kinds::strategy::Part;
 use sampan_kinds::validation::view::set;
-use sampan_kinds::{self, api_service, flow_control, service_range};
+use sampan_kinds::{api_service, flow_control, service_range};
 
 /// Between two tries while the store does not take writes.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
@@ -75,7 +75,7 @@ async fn make(state: &ServerState, group: &str, plural: &str, objects: Vec<Value
                 }
                 return Ok(());
             }
-            kinds::complete(resource, &mut object);
+            sampan_kinds::complete(resource, &mut object);
             loop {
                 match registry.create(write, object.clone()).await {
                     // Another server may be creating them, or there is no leader at the moment.

@@ -38,8 +38,8 @@ use crate::openapi::Documents;
 use crate::remotes::Remotes;
 use crate::state::{Figures, Pages, ServerState};
 use crate::webhook::WebhookClient;
+use sampan_kinds::Settings;
 use sampan_kinds::service_range::ServiceRanges;
-use sampan_kinds::{self, Settings};
 use sampan_pki::{Pki, PkiError};
 
 pub use listener::{Handover, certificate_user};
@@ -204,7 +204,7 @@ impl ApiServer {
             let audit = audit.map(|path| audit_log(&path, config.audit_policy.as_deref())).transpose()?;
             let oidc = config.oidc.map(Oidc::new).transpose().map_err(ServerError::Oidc)?;
             let ranges = ServiceRanges::new(config.service_ranges.clone());
-            let strategies = kinds::all(&Settings { service_ranges: ranges.clone() });
+            let strategies = sampan_kinds::all(&Settings { service_ranges: ranges.clone() });
             let places = strategies
                 .iter()
                 .filter_map(|(resource, strategy)| Some((resource.storage.clone()?, Arc::clone(strategy))));

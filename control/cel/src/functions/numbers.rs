@@ -204,7 +204,7 @@ fn int(value: &Val<'_>) -> Result<i64, EvalError> {
 }
 
 /// Converts a value to a string; `None` if its type has no such conversion.
-pub(in crate::cel) fn string(value: &Val<'_>) -> Option<String> {
+pub(crate) fn string(value: &Val<'_>) -> Option<String> {
     Some(match value {
         Val::String(text) | Val::Url(text) => text.to_string(),
         Val::Bool(flag) => flag.to_string(),

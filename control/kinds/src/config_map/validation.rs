@@ -16,12 +16,12 @@ pub(crate) const SIZE_MAX: usize = 1024 * 1024;
 pub(crate) const IMMUTABLE: &str = "field is immutable when `immutable` is set";
 
 /// Decodes a base64 value, which was validated when the object was decoded.
-pub fn bytes(value: &Value) -> Vec<u8> {
+pub(crate) fn bytes(value: &Value) -> Vec<u8> {
     value.as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default()
 }
 
 /// Validates a ConfigMap.
-pub fn validate(object: &Value) -> Vec<FieldError> {
+pub(crate) fn validate(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let (texts, binaries) = (map(object, "data"), map(object, "binaryData"));
     let mut size = 0;
@@ -45,7 +45,7 @@ pub fn validate(object: &Value) -> Vec<FieldError> {
 }
 
 /// Validates an updated ConfigMap.
-pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = immutability(new, old, &["data", "binaryData"]);
     out.extend(validate(new));
     out

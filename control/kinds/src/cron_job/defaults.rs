@@ -5,7 +5,7 @@ use sampan_api::defaults::fill::{self, Object, child, made};
 use crate::replicas::defaults::template;
 
 /// Sets the defaults. In the job template only the pod template is defaulted: the rest is when a job is created.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     let Some(spec) = made(object, "spec") else { return };
     fill::zero(spec, "concurrencyPolicy", "Allow");
     fill::absent(spec, "suspend", false);

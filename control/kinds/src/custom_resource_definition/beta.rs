@@ -17,7 +17,7 @@ const SHARED: [(&str, &str); 3] = [
 
 /// Converts a definition of the beta version; one that has the form of `v1` already stays as it is. Returns warnings
 /// for the client.
-pub(crate) fn to_stable(object: &mut Value) -> Vec<String> {
+pub fn to_stable(object: &mut Value) -> Vec<String> {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Vec::new() };
     let version = remove(spec, "version");
     let shared = SHARED.map(|(old, new)| (new, remove(spec, old)));

@@ -4,7 +4,7 @@ use sampan_api::defaults::fill::{self, Object};
 use serde_json::{Value, json};
 
 /// Sets the defaults.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     let Some(Value::Object(spec)) = object.get_mut("spec") else { return };
     if let Some(Value::Object(names)) = spec.get_mut("names") {
         let kind = names.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();

@@ -10,7 +10,7 @@ use crate::replicas::defaults::{labels_from_template, template};
 const UNLIMITED: i32 = i32::MAX;
 
 /// Sets the defaults.
-pub fn apply(version: Version, object: &mut Object) {
+pub(crate) fn apply(version: Version, object: &mut Object) {
     let (step, history, deadline): (Value, i32, i32) = match version {
         Version::AppsBeta1 => ("25%".into(), 2, 600),
         Version::Extensions => (1.into(), UNLIMITED, UNLIMITED),

@@ -3,7 +3,7 @@
 use sampan_api::defaults::fill::{self, Object, each};
 
 /// Sets the defaults.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     for port in each(object, "ports") {
         fill::absent(port, "name", "");
         fill::absent(port, "protocol", "TCP");

@@ -9,7 +9,7 @@ use crate::strategy::columns::{NAME, column, name, wide};
 use crate::validation::view::{int, member, opt_text, part, text};
 
 /// The columns of events. The name comes last, and only in wide output.
-pub const COLUMNS: &[Column] = &[
+pub(super) const COLUMNS: &[Column] = &[
     column("Last Seen", "The time at which the most recent occurrence of this event was recorded."),
     column("Type", "Type of this event (Normal, Warning), new types could be added in the future"),
     column(
@@ -32,7 +32,7 @@ pub const COLUMNS: &[Column] = &[
 ];
 
 /// The cells of an event.
-pub fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
     let since = |at: &Value, name: &str| time::age(opt_text(at, name), now);
     let first = if part(event, "firstTimestamp").is_some() {
         since(event, "firstTimestamp")

@@ -38,7 +38,7 @@ const FIXED: &[(&str, &str)] = &[
 ];
 
 /// Validates a new event.
-pub fn validate(event: &Value, api: Api) -> Vec<FieldError> {
+pub(super) fn validate(event: &Value, api: Api) -> Vec<FieldError> {
     let mut out = Errors::new();
     of_old(event, &mut out);
     if api == Api::Core {
@@ -67,7 +67,7 @@ pub fn validate(event: &Value, api: Api) -> Vec<FieldError> {
 }
 
 /// Validates an updated event.
-pub fn validate_update(new: &Value, old: &Value, api: Api) -> Vec<FieldError> {
+pub(super) fn validate_update(new: &Value, old: &Value, api: Api) -> Vec<FieldError> {
     let mut out = Errors::new();
     of_old(new, &mut out);
     if api == Api::Core {

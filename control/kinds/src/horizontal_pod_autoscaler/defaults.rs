@@ -4,7 +4,7 @@ use sampan_api::defaults::fill::{self, Object, child, made};
 use serde_json::{Value, json};
 
 /// Sets the defaults. Metrics of `v1` come with the conversion.
-pub fn apply(version: &str, object: &mut Object) {
+pub(crate) fn apply(version: &str, object: &mut Object) {
     let Some(spec) = child(object, "spec") else { return };
     fill::absent(spec, "minReplicas", 1);
     if version == "v1" {

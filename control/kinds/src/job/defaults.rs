@@ -5,7 +5,7 @@ use sampan_api::defaults::fill::{self, Object, each, made};
 use crate::replicas::defaults::{labels_of_template, template};
 
 /// Sets the defaults.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     labels_of_template(object);
     let Some(spec) = made(object, "spec") else { return };
     let absent = |spec: &Object, name: &str| spec.get(name).is_none_or(serde_json::Value::is_null);

@@ -33,7 +33,7 @@ pub(super) fn job(object: &Value) -> Errors {
 }
 
 /// Validates the spec of a job, or of a template for jobs; the selector aside.
-pub fn spec(spec: &Value, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn spec(spec: &Value, path: &FieldPath, out: &mut Errors) {
     let counts = [
         "parallelism",
         "completions",

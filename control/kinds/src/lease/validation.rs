@@ -8,7 +8,7 @@ use crate::validation::checks::{Errors, each};
 use crate::validation::view::{int, member, opt_text, text};
 
 /// Validates a lease, new or changed.
-pub fn validate(lease: &Value) -> Vec<FieldError> {
+pub(super) fn validate(lease: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let spec = member(lease, "spec");
     let path = FieldPath::new("spec");

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// Fills in the defaults of each range of containers.
-pub fn apply(object: &mut Map<String, Value>) {
+pub(crate) fn apply(object: &mut Map<String, Value>) {
     let limits = object.get_mut("spec").and_then(|spec| spec.get_mut("limits")).and_then(Value::as_array_mut);
     for limit in limits.into_iter().flatten().filter_map(Value::as_object_mut) {
         if limit.get("type").and_then(Value::as_str) == Some("Container") {

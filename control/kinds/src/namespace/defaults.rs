@@ -4,7 +4,7 @@ use sampan_api::defaults::fill::{self, Object, child, made};
 use serde_json::Value;
 
 /// A namespace has a label with its own name, and is active unless it says otherwise.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     let name = object.get("metadata").and_then(|m| m.get("name")).and_then(Value::as_str).unwrap_or_default();
     let name = name.to_owned();
     if !name.is_empty()

@@ -14,7 +14,7 @@ fn finalizer(name: &str, path: &FieldPath, out: &mut Errors) {
 }
 
 /// Validates a new namespace.
-pub fn validate(object: &Value) -> Vec<FieldError> {
+pub(super) fn validate(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let path = FieldPath::new("spec").child("finalizers");
     for name in texts(member(object, "spec"), "finalizers") {

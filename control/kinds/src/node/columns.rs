@@ -14,7 +14,7 @@ const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE: &str = "kubernetes.io/role";
 
 /// The columns of nodes.
-pub const COLUMNS: &[Column] = &[
+pub(super) const COLUMNS: &[Column] = &[
     NAME,
     column("Status", "The status of the node"),
     column("Roles", "The roles of the node"),
@@ -37,7 +37,7 @@ pub const COLUMNS: &[Column] = &[
 ];
 
 /// The cells of a node.
-pub fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
     let status = member(node, "status");
     let info = member(status, "nodeInfo");
     let address = |kind: &str| {

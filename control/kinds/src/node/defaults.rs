@@ -3,7 +3,7 @@
 use sampan_api::defaults::fill::{self, Object, child};
 
 /// Sets the defaults: `allocatable` equals `capacity`.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     if let Some(status) = child(object, "status")
         && let Some(capacity) = status.get("capacity").filter(|c| !c.is_null()).cloned()
     {

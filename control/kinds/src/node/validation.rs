@@ -19,7 +19,7 @@ const TAINTS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/taints";
 type Check = fn(&str) -> Vec<String>;
 
 /// Validates a new node.
-pub fn validate(node: &Value) -> Vec<FieldError> {
+pub(super) fn validate(node: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     taints_and_resources(node, &mut out);
     pod_ranges(member(node, "spec"), &FieldPath::new("spec").child("podCIDRs"), &mut out);
@@ -27,7 +27,7 @@ pub fn validate(node: &Value) -> Vec<FieldError> {
 }
 
 /// Validates an updated node, be it its spec or its status that changed.
-pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(super) fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     taints_and_resources(new, &mut out);
     addresses(member(new, "status"), &FieldPath::new("status").child("addresses"), &mut out);

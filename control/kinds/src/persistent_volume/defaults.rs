@@ -3,7 +3,7 @@
 use sampan_api::defaults::fill::{self, Object, child};
 
 /// Sets the defaults: a file system volume that is retained when its claim is deleted.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     let Some(spec) = child(object, "spec") else { return };
     fill::zero(spec, "persistentVolumeReclaimPolicy", "Retain");
     fill::absent(spec, "volumeMode", "Filesystem");

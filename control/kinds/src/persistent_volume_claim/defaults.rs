@@ -3,7 +3,7 @@
 use sampan_api::defaults::fill::{self, Object, child};
 
 /// A claim wants a file system unless it says otherwise.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     if let Some(spec) = child(object, "spec") {
         spec_defaults(spec);
     }

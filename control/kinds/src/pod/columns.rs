@@ -11,7 +11,7 @@ use crate::strategy::columns::{AGE, NAME, age, column, name, or, wide};
 use crate::validation::view::{int, is_set, list, member, opt_text, part, text, walk};
 
 /// The columns of pods.
-pub const COLUMNS: &[Column] = &[
+pub(super) const COLUMNS: &[Column] = &[
     NAME,
     column("Ready", "The aggregate readiness state of this pod for accepting traffic."),
     column("Status", "The aggregate status of the containers in this pod."),
@@ -39,7 +39,7 @@ pub const COLUMNS: &[Column] = &[
 ];
 
 /// The cells of a pod.
-pub fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (member(pod, "spec"), member(pod, "status"));
     let summary = Summary::of(pod);
     let restarts = match summary.last_restart {

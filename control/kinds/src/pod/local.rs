@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 
 use super::validation;
 use super::warnings;
-use crate::kinds;
 use crate::priority_class::critical_priority;
 use crate::validation::view::{member, part, text};
 
@@ -31,7 +30,7 @@ pub fn examine(mut written: Value) -> Result<LocalPod, Vec<String>> {
         strict::conform(message, &mut written).map_err(|error| vec![error.to_string()])?;
     }
     let mut complete = written.clone();
-    kinds::complete(resource, &mut complete);
+    crate::complete(resource, &mut complete);
     if let Some(spec) = complete.get_mut("spec").and_then(Value::as_object_mut) {
         let class = spec.get("priorityClassName").and_then(Value::as_str).unwrap_or_default();
         if let Some(priority) = critical_priority(class) {

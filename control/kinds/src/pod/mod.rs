@@ -7,7 +7,7 @@ mod coverage;
 pub mod local;
 mod qos;
 pub mod validation;
-pub mod warnings;
+pub(crate) mod warnings;
 
 use jiff::Timestamp;
 use sampan_api::field::FieldError;

@@ -141,7 +141,7 @@ const NOT_PROJECTED: &[&str] = &["clusterTrustBundle", "podCertificate"];
 const NOT_MOUNTED: &str = "volumes of this type are not supported";
 
 /// Warnings about a pod's fields without effect.
-pub fn of_pod(pod: &Value) -> Vec<String> {
+pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
     of_spec(member(pod, "spec"), &FieldPath::new("spec"))
 }
 

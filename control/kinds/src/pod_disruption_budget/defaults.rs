@@ -9,7 +9,7 @@ use crate::old::Version;
 const NEVER: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
 
 /// An empty selector selected nothing in the beta, and selects every pod since.
-pub fn apply(version: Version, object: &mut Object) {
+pub(crate) fn apply(version: Version, object: &mut Object) {
     if version == Version::PolicyBeta1
         && let Some(selector) = child(object, "spec").and_then(|spec| spec.get_mut("selector"))
         && selector.as_object().is_some_and(Object::is_empty)

@@ -6,7 +6,7 @@ use serde_json::Value;
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Fills in the groups.
-pub fn binding(object: &mut Object) {
+pub(crate) fn binding(object: &mut Object) {
     if let Some(Value::Object(role)) = object.get_mut("roleRef") {
         fill::zero(role, "apiGroup", GROUP);
     }

@@ -6,7 +6,7 @@ use crate::old::Version;
 use crate::replicas::defaults::{labels_from_template, template};
 
 /// Sets the defaults.
-pub fn apply(version: Version, object: &mut Object) {
+pub(crate) fn apply(version: Version, object: &mut Object) {
     if version == Version::Extensions {
         labels_from_template(object, "matchLabels");
     }

@@ -8,13 +8,13 @@ use crate::strategy::columns::{or, wide};
 use crate::validation::view::{int, list, map, member, text, walk};
 
 /// Names of the containers.
-pub const CONTAINERS: Column = wide("Containers", "Names of each container in the template.");
+pub(crate) const CONTAINERS: Column = wide("Containers", "Names of each container in the template.");
 
 /// Their images.
 pub(crate) const IMAGES: Column = wide("Images", "Images referenced by each container in the template.");
 
 /// The cells of both.
-pub fn containers(object: &Value) -> [Value; 2] {
+pub(crate) fn containers(object: &Value) -> [Value; 2] {
     containers_of(walk(object, &["spec", "template", "spec"]))
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn containers_of(spec: &Value) -> [Value; 2] {
 }
 
 /// A `LabelSelector` as a string.
-pub fn selector(selector: &Value) -> Value {
+pub(crate) fn selector(selector: &Value) -> Value {
     match LabelSelector::from_json(Some(selector)) {
         Ok(selector) => or(&selector.to_string(), "<none>"),
         Err(_) => "<error>".into(),
@@ -34,7 +34,7 @@ pub fn selector(selector: &Value) -> Value {
 }
 
 /// A map of labels as a string.
-pub fn labels(object: &Value, name: &str) -> Value {
+pub(crate) fn labels(object: &Value, name: &str) -> Value {
     let pairs = map(object, name).iter();
     let pairs: Vec<String> =
         pairs.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
@@ -42,7 +42,7 @@ pub fn labels(object: &Value, name: &str) -> Value {
 }
 
 /// A count of the spec or the status; none is 0.
-pub fn count(object: &Value, part: &str, name: &str) -> i64 {
+pub(crate) fn count(object: &Value, part: &str, name: &str) -> i64 {
     int(member(object, part), name).unwrap_or_default()
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn counts_of(object: &Value) -> [Value; 3] {
 }
 
 /// A column of numbers.
-pub const fn number(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn number(name: &'static str, description: &'static str) -> Column {
     Column { name, kind: "integer", format: "", description, priority: 0 }
 }
 

@@ -5,7 +5,7 @@ use sampan_api::defaults::pod_template;
 use serde_json::{Value, json};
 
 /// Completes the template of a spec.
-pub fn template(spec: &mut Object) {
+pub(crate) fn template(spec: &mut Object) {
     if let Some(template) = spec.get_mut("template").filter(|template| !template.is_null()) {
         pod_template(template);
     }

@@ -38,7 +38,13 @@ pub(crate) fn selected_template(spec: &Value, path: &FieldPath, words: [&str; 2]
 }
 
 /// A template whose pods run until they are taken away, and are found by a selector.
-pub fn template(template: &Value, selector: &LabelSelector, path: &FieldPath, kind: &str, out: &mut Errors) {
+pub(crate) fn template(
+    template: &Value,
+    selector: &LabelSelector,
+    path: &FieldPath,
+    kind: &str,
+    out: &mut Errors,
+) {
     let labels = map(member(template, "metadata"), "labels");
     if !selector.is_everything() && !selector.matches(labels) {
         let value = if labels.is_empty() { Value::Null } else { labels.clone().into() };
@@ -69,7 +75,7 @@ pub(crate) fn none_negative(at: &Value, fields: &[&str], path: &FieldPath, out: 
 
 /// Counts of a status: none negative, `parts` no more than all replicas, and no more available than
 /// ready.
-pub fn counts(status: &Value, parts: &[&str], out: &mut Errors) {
+pub(crate) fn counts(status: &Value, parts: &[&str], out: &mut Errors) {
     let path = FieldPath::new("status");
     let count = |name: &str| int(status, name).unwrap_or_default();
     none_negative(status, &["observedGeneration", "replicas", "terminatingReplicas"], &path, out);

@@ -6,7 +6,7 @@ use sampan_api::defaults::fill::{self, Object, made};
 use serde_json::Value;
 
 /// A secret is opaque unless it says otherwise; plain text given in `stringData` goes to `data`.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     fill::zero(object, "type", "Opaque");
     let Some(Value::Object(plain)) = object.remove("stringData") else { return };
     if plain.is_empty() {

@@ -11,7 +11,7 @@ use crate::validation::view::{map, member, text, walk};
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 /// Validates a Secret.
-pub fn validate(object: &Value) -> Vec<FieldError> {
+pub(super) fn validate(object: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     let path = FieldPath::new("data");
     let mut size = 0;
@@ -82,7 +82,7 @@ fn json_error_message(error: &serde_json::Error) -> String {
 }
 
 /// Validates an updated Secret.
-pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(super) fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = Errors::new();
     immutable(member(new, "type"), member(old, "type"), &FieldPath::new("type"), &mut out);
     out.extend(immutability(new, old, &["data"]));

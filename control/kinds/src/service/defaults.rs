@@ -9,7 +9,7 @@ use super::spec::{externally_accessible, has_cluster_ip};
 const AFFINITY: i32 = 10_800;
 
 /// Sets the defaults.
-pub fn apply(object: &mut Object) {
+pub(crate) fn apply(object: &mut Object) {
     let Some(spec) = made(object, "spec") else { return };
     fill::zero(spec, "sessionAffinity", "None");
     match text(spec, "sessionAffinity") {

@@ -44,7 +44,7 @@ pub(super) fn validate_update(class: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// The name of the provisioner.
-pub fn provisioner(name: &str, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn provisioner(name: &str, path: &FieldPath, out: &mut Errors) {
     if name.is_empty() {
         out.push(FieldError::required(path, ""));
     } else {
@@ -53,7 +53,7 @@ pub fn provisioner(name: &str, path: &FieldPath, out: &mut Errors) {
 }
 
 /// Parameters for a provisioner or driver.
-pub fn parameters(class: &Value, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn parameters(class: &Value, path: &FieldPath, out: &mut Errors) {
     let parameters = map(class, "parameters");
     if parameters.len() > MAX_PARAMETERS {
         out.push(FieldError::too_long(path, MAX_PARAMETERS));

@@ -253,7 +253,7 @@ fn field_at<'a>(schema: &'a Value, path: &str) -> Option<&'a Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::yaml;
+    use sampan_api::codec::yaml;
 
     /// A schema with `~` for `x-kubernetes-`, and the end of the path at which Kubernetes refuses it.
     const CASES: &[(&str, &str)] = &[

@@ -16,7 +16,7 @@ const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const MAX_CONDITIONS: usize = 64;
 
 /// Validates a rule.
-pub fn rule(rule: &Value, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn rule(rule: &Value, path: &FieldPath, out: &mut Errors) {
     for field in ["operations", "apiGroups", "apiVersions", "resources"] {
         let (given, at) = (list(rule, field), path.child(field));
         if given.is_empty() {
@@ -46,7 +46,7 @@ pub fn rule(rule: &Value, path: &FieldPath, out: &mut Errors) {
 }
 
 /// Validates `matchConditions`, whose expressions may use these variables.
-pub fn conditions(of: &Value, variables: &[&str], path: &FieldPath, out: &mut Errors) {
+pub(crate) fn conditions(of: &Value, variables: &[&str], path: &FieldPath, out: &mut Errors) {
     let (all, path) = (list(of, "matchConditions"), path.child("matchConditions"));
     if all.len() > MAX_CONDITIONS {
         out.push(FieldError::too_many(&path, all.len(), MAX_CONDITIONS));
@@ -72,7 +72,12 @@ pub fn conditions(of: &Value, variables: &[&str], path: &FieldPath, out: &mut Er
 
 /// Compiles an expression that may use these variables. If it does not compile or uses others, an error is
 /// reported.
-pub fn expression(given: &str, variables: &[&str], path: &FieldPath, out: &mut Errors) -> Option<Program> {
+pub(crate) fn expression(
+    given: &str,
+    variables: &[&str],
+    path: &FieldPath,
+    out: &mut Errors,
+) -> Option<Program> {
     let undeclared = |name: String| format!("undeclared reference to '{name}' (in container '')");
     let read = Program::compile(given).and_then(|program| {
         let unknown = program.unknown_variable(variables).or_else(|| program.unknown_function());

@@ -13,7 +13,7 @@ const MAX_REASON: usize = 1024;
 const MAX_MESSAGE: usize = 32 * 1024;
 
 /// Validates the conditions of a status.
-pub fn conditions(status: &Value, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn conditions(status: &Value, path: &FieldPath, out: &mut Errors) {
     let path = path.child("conditions");
     let mut seen = Vec::new();
     for (i, condition) in list(status, "conditions").iter().enumerate() {

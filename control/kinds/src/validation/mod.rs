@@ -4,16 +4,16 @@
 //! Pure functions over objects as they are after decoding and defaulting; the strategies call them.
 //! Metadata is checked by the registry, except where a kind has rules of its own.
 
-pub mod admission;
+pub(crate) mod admission;
 pub mod checks;
-pub mod conditions;
+pub(crate) mod conditions;
 pub mod pod_log;
-pub mod refs;
+pub(crate) mod refs;
 pub mod resources;
-pub mod selectors;
+pub(crate) mod selectors;
 #[cfg(test)]
 pub(crate) mod testing;
 pub mod token;
 pub mod view;
-pub mod volumes;
-pub mod webhook;
+pub(crate) mod volumes;
+pub(crate) mod webhook;

@@ -68,7 +68,7 @@ const BYTE_DIVISORS: &[&str] =
     &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// A `fieldRef`.
-pub fn field(reference: &Value, of: Use, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn field(reference: &Value, of: Use, path: &FieldPath, out: &mut Errors) {
     for name in ["apiVersion", "fieldPath"] {
         if text(reference, name).is_empty() {
             out.push(FieldError::required(&path.child(name), ""));
@@ -118,7 +118,7 @@ fn resolve<'a>(version: &str, named: &'a str) -> Result<Field<'a>, String> {
 }
 
 /// A `resourceFieldRef`.
-pub fn resource(reference: &Value, of: Use, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn resource(reference: &Value, of: Use, path: &FieldPath, out: &mut Errors) {
     let name = text(reference, "resource");
     let huge = name.starts_with("limits.hugepages-") || name.starts_with("requests.hugepages-");
     if of == Use::Volume && text(reference, "containerName").is_empty() {
@@ -151,7 +151,7 @@ fn divisor(reference: &Value, name: &str, huge: bool, path: &FieldPath, out: &mu
 }
 
 /// A key of a ConfigMap or a Secret.
-pub fn key(reference: &Value, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn key(reference: &Value, path: &FieldPath, out: &mut Errors) {
     let (name, key) = (text(reference, "name"), text(reference, "key"));
     each(&path.child("name"), name, names::is_dns1123_subdomain(name), out);
     if key.is_empty() {

@@ -11,7 +11,7 @@ use super::view::{list, member, text, texts};
 /// Whether the values of an expression must be valid label values. They need not in preferred
 /// terms, where a term that matches nothing does no harm.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Values {
+pub(crate) enum Values {
     /// The values must be valid label values.
     Checked,
     /// The values are not validated.

@@ -3,6 +3,6 @@
 use sampan_api::field::FieldError;
 
 /// Errors as messages print them: path, title, value and detail.
-pub fn texts(errors: &[FieldError]) -> Vec<String> {
+pub(crate) fn texts(errors: &[FieldError]) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }

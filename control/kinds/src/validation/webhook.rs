@@ -11,7 +11,7 @@ use super::view::{int, list, opt_text, part, text, texts};
 const REVIEWS: &[&str] = &["v1", "v1beta1"];
 
 /// Checks a webhook's `clientConfig`, and the versions of reviews in its `field`.
-pub fn check(webhook: &Value, field: &str, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn check(webhook: &Value, field: &str, path: &FieldPath, out: &mut Errors) {
     let versions = path.child(field);
     if list(webhook, field).is_empty() {
         out.push(FieldError::required(&versions, "must specify one of v1, v1beta1"));

@@ -128,7 +128,7 @@ async fn a_caller_that_judges_later_refuses_with_its_own_words() {
 
 #[tokio::test]
 async fn silence_is_unreachable_and_says_where() {
-    let cluster = Cluster::with(|_| {}, |c| c.handshake_timeout = Duration::from_millis(700));
+    let cluster = Cluster::with(|_| {}, |c| c.handshake_timeout = std::time::Duration::from_millis(700));
     let deaf = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = deaf.local_addr().unwrap();
     let error = cluster.node.connect(&target(address)).await.unwrap_err();

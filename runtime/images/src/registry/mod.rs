@@ -26,7 +26,7 @@ use self::http::Http;
 use self::session::{Document, Session};
 use super::error::ImportError;
 use super::import::Descriptor;
-use super::store::blocking;
+use super::puller::blocking;
 use super::{LibraryError, Reference, media_type};
 use crate::Digest;
 use crate::single_flight::Stage;

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::AsFd;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -9,10 +9,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_cri::Progress;
@@ -20,7 +19,7 @@ use tokio::sync::Semaphore;
 
 use super::child::Mode;
 use super::entries::{Entries, engine_name};
-use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor, ModuleBytes, ModuleSource};
+use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor, ModuleSource};
 use crate::engine::{EngineClass, Engines};
 use sampan_images::single_flight::{Joined, SingleFlight, Stage};
 
@@ -146,7 +145,7 @@ impl ArtifactCache {
                 return Ok(kind);
             }
         }
-        if module.bytes.len() >= LARGE && self.underway.progress(&module.digest).is_none() {
+        if module.bytes.size() >= LARGE && self.underway.progress(&module.digest).is_none() {
             match self.join(module, Job::Baseline).await {
                 Ok(kind) => return Ok(kind),
                 Err(error) => tracing::info!(module = %module.digest, %error, "baseline compilation failed"),
@@ -247,7 +246,7 @@ match loaded {
         // The semaphores are never closed.
         let _turn = match job {
             Job::Replacement => self.background.acquire().await,
-            _ => self.turns.acquire_many(if module.bytes.len() < LARGE { 1 } else { self.permits }).await,
+            _ => self.turns.acquire_many(if module.bytes.size() < LARGE { 1 } else { self.permits }).await,
         };
         stage.set(Progress::Compiling { done: 0, total: 0 });
         let inner = self.clone();

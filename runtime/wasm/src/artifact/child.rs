@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use wasmtime::Engine;
 
-use super::digest::Digest;
+use super::Digest;
 use super::{count, footprint};
 use crate::engine::Tier;
 

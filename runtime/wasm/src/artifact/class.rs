@@ -26,9 +26,10 @@ pub fn engine_class(bytes: &[u8]) -> EngineClass {
 
 #[cfg(test)]
 mod tests {
-    use sampan_images::{Unrunnable, detect};
+    use sampan_images::{Digest, ModuleBytes, ModuleSource, Unrunnable, detect};
 
     use super::*;
+    use crate::artifact::{ArtifactCache, ArtifactKind, Compiler};
 
     /// Modules with one feature each; with the feature's name if it is refused.
     const FEATURED: [(&str, &str, Option<&str>); 16] = [
@@ -68,7 +69,6 @@ mod tests {
 
     #[tokio::test]
     async fn handlers_are_compiled_for_asynchronous_functions_only_if_they_need_them() {
-        use crate::{ArtifactCache, ArtifactKind, Compiler, Digest, ModuleBytes, ModuleSource};
         let (directory, engines) = (tempfile::tempdir().unwrap(), crate::engine::Engines::new().unwrap());
         let cache = ArtifactCache::open(directory.path(), engines, Compiler::InProcess).unwrap();
         for (part, is_async) in [

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use wasmtime::Engine;
 
-use super::digest::Digest;
+use super::Digest;
 use super::durable;
 use super::key::NodeKey;
 use super::native::{self, Verified};

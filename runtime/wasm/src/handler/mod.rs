@@ -28,8 +28,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use http::header::USER_AGENT;
-use http::{HeaderValue, Method, Request, Response};
+use http::{Method, Request, Response};
 use parking_lot::Mutex;
 use sampan_resources::Connections;
 use tokio::time::Instant;

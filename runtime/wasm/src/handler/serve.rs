@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, select};
+use futures::future::select;
 use http::header::{CONNECTION, HOST, HeaderValue, RETRY_AFTER};
 use http::{Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt as _, Full};

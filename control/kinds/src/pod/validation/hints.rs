@@ -65,7 +65,7 @@ pub(crate) fn old_label(key: &str) -> Option<&'static str> {
 }
 
 /// Warnings about a new pod, its name included.
-pub fn of_pod(pod: &Value) -> Vec<String> {
+pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
     let mut out = Vec::new();
     let complaints = names::is_dns1123_label(text(member(pod, "metadata"), "name"));
     if !complaints.is_empty() {

@@ -12,8 +12,8 @@ mod ephemeral;
 mod handlers;
 pub(crate) mod hints;
 mod mounts;
-pub mod resize;
-pub mod scheduling;
+pub(crate) mod resize;
+pub(crate) mod scheduling;
 mod security;
 mod status;
 mod update;
@@ -25,9 +25,9 @@ use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
 use serde_json::Value;
 
-pub use ephemeral::ephemeral_update;
-pub use status::status_update;
-pub use update::update;
+pub(crate) use ephemeral::ephemeral_update;
+pub(crate) use status::status_update;
+pub(crate) use update::update;
 
 use crate::validation::checks::{Errors, each, in_range, one_of, required_one_of};
 use crate::validation::checks::{dns_label, labels, qualified_name};

@@ -29,7 +29,7 @@ pub(crate) fn keep_all_but_resources(object: &mut Value, old: &Value) {
 }
 
 /// Validates a resize.
-pub fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     metadata_and_spec(new, &mut out);
     let (path, before, after) = (FieldPath::new("spec"), member(old, "spec"), member(new, "spec"));

@@ -101,7 +101,7 @@ fn label_keys(term: &Value, path: &FieldPath, out: &mut Errors) {
 }
 
 /// `spec.tolerations`.
-pub fn tolerations(tolerations: &[Value], path: &FieldPath, out: &mut Errors) {
+pub(crate) fn tolerations(tolerations: &[Value], path: &FieldPath, out: &mut Errors) {
     for (i, toleration) in tolerations.iter().enumerate() {
         let path = path.index(i);
         let (key, operator) = (text(toleration, "key"), text(toleration, "operator"));

@@ -13,7 +13,7 @@ use crate::validation::view::{int, list, map, member, part, restore, same, set, 
 const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// Validates an updated pod.
-pub fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     metadata_and_spec(new, &mut out);
     let path = FieldPath::new("metadata").child("annotations");

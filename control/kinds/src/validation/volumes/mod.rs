@@ -3,14 +3,14 @@
 //! Every source of the API is checked here, also those that no runtime of ours can mount;
 //! `super::warnings` warns about those.
 
-pub mod claim;
+pub(crate) mod claim;
 mod drivers;
 mod files;
-pub mod persistent;
+pub(crate) mod persistent;
 mod projected;
 mod storage;
 
-pub use projected::token_lifetime;
+pub(crate) use projected::token_lifetime;
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use super::checks::{Errors, dns_label};
 use super::view::{part, text};
 
 /// One volume, and what its source's check may want to know.
-pub struct Volume<'a> {
+pub(crate) struct Volume<'a> {
     /// The source: `{"secretName": …}`.
     pub source: &'a Value,
     /// The pod that has it; templates have no pod yet.
@@ -75,7 +75,7 @@ pub(crate) fn source_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Validates the volumes of a pod; returns the valid ones by name, for the mounts.
-pub fn volumes<'a>(
+pub(crate) fn volumes<'a>(
     volumes: &'a [Value],
     pod: Option<&'a Value>,
     path: &FieldPath,

@@ -37,12 +37,12 @@ const PERSISTENT: &[&str] = &[
 const MOUNTED: [&str; 2] = ["hostPath", "local"];
 
 /// The names of all sources.
-pub fn sources() -> impl Iterator<Item = &'static str> {
+pub(crate) fn sources() -> impl Iterator<Item = &'static str> {
     PERSISTENT.iter().copied()
 }
 
 /// Checks that a volume has one source, and what it says.
-pub fn source(spec: &Value, path: &FieldPath, out: &mut Errors) {
+pub(crate) fn source(spec: &Value, path: &FieldPath, out: &mut Errors) {
     let mut found = false;
     for name in sources() {
         let Some(source) = part(spec, name) else { continue };
@@ -78,7 +78,7 @@ fn csi(volume: &Volume<'_>, path: &FieldPath, out: &mut Errors) {
 }
 
 /// Warnings about a volume's fields without effect.
-pub fn warnings(spec: &Value) -> Vec<String> {
+pub(crate) fn warnings(spec: &Value) -> Vec<String> {
     let mut out: Vec<String> = sources()
         .filter(|source| part(spec, source).is_some() && !MOUNTED.contains(source))
         .map(|source| {
