@@ -88,6 +88,15 @@ impl Policies {
         self.0.known.send_replace(true);
     }
 
+    /// As if the cluster had this policy and these pods.
+    #[cfg(test)]
+    pub(crate) fn set(&self, policy: serde_json::Value, pods: serde_json::Value) {
+        let pods: Vec<PodAddress> = serde_json::from_value(pods).unwrap();
+        let pods: Vec<_> = pods.into_iter().map(Arc::new).collect();
+        let policy = Arc::new(serde_json::from_value(policy).unwrap());
+        self.0.put(Some(Arc::new(PolicyTable::new(&[policy], &[], &pods))));
+    }
+
     fn table(&self) -> Option<Arc<PolicyTable>> {
         self.0.table.read().clone()
     }

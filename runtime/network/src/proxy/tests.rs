@@ -380,3 +380,29 @@ async fn pods_connect_to_other_nodes_endpoints_themselves_where_packets_arrive()
         assert_eq!(routed.is_some(), is_direct, "{endpoint}");
     }
 }
+
+#[tokio::test]
+async fn policies_hold_for_a_pod_that_enters_by_a_port_of_its_own_node() {
+    let by = start().await;
+    let service = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {
+        "type": "LoadBalancer", "clusterIP": "127.43.7.7", "ports": [{"port": 977, "nodePort": 30_977}]}});
+    by.proxy.service_changed(&Change::Added(Arc::new(serde_json::from_value(service).unwrap())));
+    let slice = json!({
+        "metadata": {"namespace": "ns", "name": "web", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": [{"addresses": ["127.42.0.3"], "nodeName": "here"}],
+    });
+    by.proxy.slice_changed(&Change::Added(Arc::new(serde_json::from_value(slice).unwrap())));
+    let pod = |name: &str, address: &str| {
+        json!({"metadata": {"namespace": "ns", "name": name, "labels": {"pod": name}},
+            "spec": {"nodeName": "here"}, "status": {"phase": "Running", "podIP": address}})
+    };
+    let pods = json!([pod("denied", "127.42.0.1"), pod("free", "127.42.0.2"), pod("web", "127.42.0.3")]);
+    let spec = json!({"podSelector": {"matchLabels": {"pod": "denied"}}, "policyTypes": ["Egress"]});
+    by.proxy.0.config.policies.set(json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": spec}), pods);
+    for (port, is_front) in [(30_977, true), (977, true), (10_977, true), (22, false)] {
+        let may_enter = |pod| {
+            by.proxy.may_enter(&ObjectKey::new("ns", pod), ([127, 0, 0, 2], port).into(), Protocol::Tcp)
+        };
+        assert_eq!((may_enter("denied"), may_enter("free")), (!is_front, true), "{port}");
+    }
+}
