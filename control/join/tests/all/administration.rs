@@ -99,7 +99,7 @@ async fn a_kubeconfig_that_does_not_do_is_refused_with_one_line() {
         (good.replace("client-key-data", "client-key"), "the kubeconfig has no client-key-data"),
         (
             good.replace("client-key-data: ", "client-key-data: ?"),
-            "the kubeconfig holds a client-key-data that is not base64",
+            "the kubeconfig has a client-key-data that is not base64",
         ),
         (good.replace("https:", "http:"), ": expected https://HOST:6443"),
     ] {

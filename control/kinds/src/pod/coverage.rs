@@ -10,11 +10,12 @@ use serde_json::json;
 use super::warnings::of_spec;
 
 /// The code that gives fields their effect.
-const IMPLEMENTATIONS: [&str; 4] = [
+const IMPLEMENTATIONS: [&str; 5] = [
     "control/apiserver/src/admission",
     "control/controllers/src",
     "control/scheduler/src",
     "runtime/kubelet/src",
+    "runtime/network/src/dns",
 ];
 
 fn acting() -> BTreeSet<(&'static str, &'static str)> {
