@@ -69,8 +69,10 @@ fn silent(message: &Message, parents: &[&Field], unseen: &mut BTreeSet<(&str, &s
 fn each_field_of_a_pods_spec_acts_or_is_warned_about() {
     let mut unseen = acting();
     let silent = silent(schema::message("io.k8s.api.core.v1.PodSpec").unwrap(), &[], &mut unseen);
+    // Validation refuses the pod's own claims.
     assert_eq!(
-        silent, [""; 0],
+        silent,
+        ["resources.claims"],
         "implement these fields and list them in acting-fields.txt, or warn about them"
     );
     assert_eq!(unseen, BTreeSet::new(), "these listed fields are not in the schema");
