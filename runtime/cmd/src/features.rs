@@ -1,5 +1,5 @@
 //! The parts that a build may leave out. Their code is compiled in every build; behind a constant that is false the
-//! optimiser and the linker drop it.
+//! compiler and the linker drop it. A future behind such a constant must be boxed, or the code that resumes it stays.
 
 use crate::error::CommandError;
 

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use sampan_cri::{ContainerRuntime, ImageService, RuntimeError};
 use sampan_linux::{Both, BothImages, Client, Config, Found, LinuxImages, LinuxRuntime, Rotation};
 use sampan_network::{Cidrs, PodNetwork, cni, masquerade};
@@ -44,11 +45,21 @@ pub(crate) async fn beside(
     cluster: Cidrs,
 ) -> Result<Runtime, CommandError> {
     let Some(found) = sampan_linux::find(settings.container_runtime.as_deref()) else { return Ok(wasm) };
-    let socket = found.path().display().to_string();
-    if !LINUX_CONTAINERS.is_built {
-        tracing::info!(socket, "no Linux containers: {}", LINUX_CONTAINERS.missing());
-        return Ok(wasm);
+    if const { LINUX_CONTAINERS.is_built } {
+        return combine(wasm, &found, settings, network, cluster).boxed().await;
     }
+    tracing::info!(socket = %found.path().display(), "no Linux containers: {}", LINUX_CONTAINERS.missing());
+    Ok(wasm)
+}
+
+async fn combine(
+    wasm: Runtime,
+    found: &Found,
+    settings: &NodeSettings,
+    network: &PodNetwork,
+    cluster: Cidrs,
+) -> Result<Runtime, CommandError> {
+    let socket = found.path().display().to_string();
     let Some(gateway) = network.reserve_gateway() else {
         tracing::warn!(
             socket,
@@ -72,7 +83,7 @@ pub(crate) async fn beside(
     if let Err(error) = masquerade::set_up(network.net(), cluster) {
         tracing::warn!(%error, "Linux pods cannot reach addresses outside the cluster: failed to set up masquerading (NAT)");
     }
-    match (connect(&runtime, &gateway).await, &found) {
+    match (connect(&runtime, &gateway).await, found) {
         (Ok(()), _) => tracing::info!(socket, runtime = runtime.version(), "Linux containers can run"),
         (Err(why), Found::There(_)) => {
             tracing::warn!(

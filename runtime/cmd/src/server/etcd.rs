@@ -1,9 +1,10 @@
 //! `--etcd-listen`: the etcd v3 API over this server's store.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::StreamExt;
+use futures::{FutureExt as _, StreamExt};
 use rustls::pki_types::CertificateDer;
 use sampan_etcd::{
     ClusterView, DbSize, EtcdServer, Leadership, LeadershipStream, Lessor, Listener, LogPosition, MemberView,
@@ -33,12 +34,27 @@ pub(super) async fn start(
     let keeper = Arc::clone(&lessor);
     // Leases must expire even if only another server serves the etcd API.
     components.start("leases", STOP_TIMEOUT, |shutdown| async move { keeper.run(shutdown).await });
-    let store = Arc::clone(&setup.store);
-    let Some(address) = settings.etcd_listen.filter(|_| ETCD.is_built) else {
+    let Some(address) = settings.etcd_listen else {
+        let store = Arc::clone(&setup.store);
         components
             .start("no etcd API", STOP_TIMEOUT, |shutdown| etcd_urls::publish(store, || None, shutdown));
         return Ok(());
     };
+    if const { ETCD.is_built } {
+        serve(components, settings, setup, address, (view, lessor)).boxed().await
+    } else {
+        ETCD.require("--etcd-listen")
+    }
+}
+
+async fn serve(
+    components: &mut Components,
+    settings: &Settings,
+    setup: &ServerSetup,
+    address: SocketAddr,
+    (view, lessor): (Arc<dyn ClusterView>, Arc<Lessor>),
+) -> Result<(), CommandError> {
+    let store = Arc::clone(&setup.store);
     let mend = || "--etcd-listen".to_owned();
     let security = if address.ip().to_canonical().is_loopback() {
         Security::Plaintext
