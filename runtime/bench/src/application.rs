@@ -22,9 +22,9 @@ use crate::report::{median, megabytes, millis, percentile, row};
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(900);
 /// How often short operations are measured.
 const ROUNDS: usize = 5;
-/// The numbers of replicas whose memory is compared.
+/// The numbers of replicas whose memory is compared. A node with 20,000 open files admits about 2,280 pods.
 const FEW: u32 = 1_000;
-const MANY: u32 = 5_000;
+const MANY: u32 = 2_000;
 
 pub(crate) async fn run(sampan: &Path, seconds: u64) -> Result<(), BenchError> {
     replicas(sampan, seconds).await?;
