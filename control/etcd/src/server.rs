@@ -24,8 +24,8 @@ use crate::view::ClusterView;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How many handshakes may be in progress.
-const MAX_HANDSHAKES: usize = 1024;
+/// How many handshakes may be in progress. Each holds one of the descriptors that the node keeps for itself.
+const MAX_HANDSHAKES: usize = 64;
 /// How often an idle connection gets a ping, and how long the client may take to respond.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -50,7 +50,7 @@ struct Args {
     #[arg(long, default_value_t = 200)]
     at_once: usize,
     /// Idle HTTP pods whose memory is measured
-    #[arg(long, value_delimiter = ',', default_values_t = [1000, 10000])]
+    #[arg(long, value_delimiter = ',', default_values_t = [1000, 2000])]
     density: Vec<usize>,
     /// Linux pods on a full node; the first number of --density is that of its WebAssembly pods
     #[arg(long, default_value_t = 110)]

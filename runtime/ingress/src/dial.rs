@@ -105,24 +105,25 @@ impl Dialler {
     /// Sends a request to an endpoint.
     pub(super) async fn send(
         &self,
-        way: &ConnectParams<'_>,
+        params: &ConnectParams<'_>,
         request: Request<Upload>,
     ) -> Result<Response<Download>, Failure> {
         let mut failed = None;
         // A handler would get the error of a body that is too large, and respond in the ingress's place.
-        let is_plain =
-            way.speaks == BackendProtocol::Http && !way.is_upgrade && !request.body().may_exceed_limit();
+        let is_plain = params.speaks == BackendProtocol::Http
+            && !params.is_upgrade
+            && !request.body().may_exceed_limit();
         let mut request = request.map(sampan_http::body);
-        for endpoint in way.port.choose(Via::Shortcut, way.client, Instant::now()) {
+        for endpoint in params.port.choose(Via::Shortcut, params.client, Instant::now()) {
             if is_plain && let Some(handler) = self.proxy.handler(&endpoint) {
                 let response =
                     handler(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
                 return Ok(response.map_err(Failure::Unreachable)?.map(Download::Local));
             }
-            let target = Target::new(&endpoint.place, endpoint.address, way.speaks);
+            let target = Target::new(&endpoint.place, endpoint.address, params.speaks);
             // The endpoint may just have closed an idle connection. The request is sent again if it was not written yet,
             // and once more, on a new connection, if it can be repeated.
-            while let Some(waiting) = self.waiting(way, &target) {
+            while let Some(waiting) = self.waiting(params, &target) {
                 let copy = copy_for_retry(&request);
                 match (waiting.send(self, request).await, copy) {
                     (Ok(answer), _) => return Ok(answer),
@@ -135,7 +136,7 @@ impl Dialler {
                 }
             }
             // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
-            match Box::pin(self.connect(way, &endpoint, target)).await {
+            match Box::pin(self.connect(params, &endpoint, target)).await {
                 Ok(connection) => match connection.send(self, request).await {
                     Ok(answer) => return Ok(answer),
                     Err((_, failure)) => return Err(failure),
@@ -146,11 +147,11 @@ impl Dialler {
         Err(Failure::of_last(failed))
     }
 
-    fn waiting(&self, way: &ConnectParams<'_>, target: &Target) -> Option<Connection> {
-        if way.is_upgrade {
+    fn waiting(&self, params: &ConnectParams<'_>, target: &Target) -> Option<Connection> {
+        if params.is_upgrade {
             return None;
         }
-        match way.speaks {
+        match params.speaks {
             BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
                 self.pool.shared(target).map(Connection::Shared)
             }
@@ -162,27 +163,27 @@ impl Dialler {
     }
 
     /// Connects to an endpoint, with TLS if the backend speaks that.
-    async fn open(&self, way: &ConnectParams<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
+    async fn open(&self, params: &ConnectParams<'_>, endpoint: &Endpoint) -> io::Result<BoxedStream> {
         let connecting = async {
-            let stream = self.proxy.connect(way.port, endpoint).await?;
-            match way.speaks {
+            let stream = self.proxy.connect(params.port, endpoint).await?;
+            match params.speaks {
                 BackendProtocol::Https | BackendProtocol::Http2Tls => {
-                    self.encrypt(stream, endpoint, way.speaks).await
+                    self.encrypt(stream, endpoint, params.speaks).await
                 }
                 BackendProtocol::Http | BackendProtocol::Http2 => Ok(stream),
             }
         };
-        tokio::time::timeout(way.settings.connect, connecting).await?
+        tokio::time::timeout(params.settings.connect, connecting).await?
     }
 
     async fn connect(
         &self,
-        way: &ConnectParams<'_>,
+        params: &ConnectParams<'_>,
         endpoint: &Endpoint,
         target: Target,
     ) -> io::Result<Connection> {
-        let stream = self.open(way, endpoint).await?;
-        match way.speaks {
+        let stream = self.open(params, endpoint).await?;
+        match params.speaks {
             BackendProtocol::Http2 | BackendProtocol::Http2Tls => {
                 let (sender, driver) = client::http2(stream).await.map_err(io::Error::other)?;
                 sampan_util::spawn(driver.map(log_end));
@@ -192,7 +193,7 @@ impl Dialler {
             BackendProtocol::Http | BackendProtocol::Https => {
                 let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
                 sampan_util::spawn(driver.map(log_end));
-                Ok(Connection::Single(sender, (!way.is_upgrade).then_some(target)))
+                Ok(Connection::Single(sender, (!params.is_upgrade).then_some(target)))
             }
         }
     }

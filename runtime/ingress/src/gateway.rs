@@ -90,7 +90,7 @@ impl Gateways {
         host: &str,
         tls: bool,
     ) -> Option<&CompiledRule> {
-        self.0.iter().find(|ready| ready.rule.tls == tls && ready.is_for(parts, path, host))
+        self.0.iter().find(|compiled| compiled.rule.tls == tls && compiled.is_for(parts, path, host))
     }
 }
 
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    fn ready(rule: serde_json::Value) -> CompiledRule {
+    fn compiled(rule: serde_json::Value) -> CompiledRule {
         let mut whole =
             json!({"namespace": "ns", "route": "r", "tls": false, "host": "", "path": {"Prefix": "/"}});
         for (name, value) in rule.as_object().unwrap() {
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_rule_is_for_requests_that_have_all_it_names() {
-        let rule = ready(json!({"host": "*.b", "path": {"Prefix": "/a/"}, "method": "GET",
+        let rule = compiled(json!({"host": "*.b", "path": {"Prefix": "/a/"}, "method": "GET",
             "headers": [{"name": "X-One", "value": "1"}, {"name": "two", "value": "2+", "pattern": true}],
             "parameters": [{"name": "p", "value": "q"}]}));
         let good = [("x-one", "1"), ("two", "222")];
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn backends_get_their_share() {
         let backend = |name: &str, weight: u32| json!({"namespace": "ns", "service": name, "port": 80, "weight": weight});
-        let rule = ready(json!({"backends": [backend("a", 2), backend("", 1), backend("b", 0)]}));
+        let rule = compiled(json!({"backends": [backend("a", 2), backend("", 1), backend("b", 0)]}));
         let names: Vec<_> = (0..4)
             .map(|chance| match rule.backend(chance).map(|route| &route.backend) {
                 Some(Backend::Service(key, _)) => key.name.clone(),
@@ -301,12 +301,12 @@ mod tests {
             })
             .collect();
         assert_eq!(names, ["a", "a", "none", "a"]);
-        assert!(ready(json!({})).backend(1).is_none());
+        assert!(compiled(json!({})).backend(1).is_none());
     }
 
     #[test]
     fn paths_are_replaced() {
-        let rule = ready(json!({"path": {"Prefix": "/old"}, "changes": {"path": {"Prefix": "/new/"}},
+        let rule = compiled(json!({"path": {"Prefix": "/old"}, "changes": {"path": {"Prefix": "/new/"}},
             "redirect": {"path": {"Prefix": "/"}, "scheme": "https", "status": 301},
             "backends": [{"namespace": "ns", "service": "a", "port": 80, "weight": 1}]}));
         let route = rule.backend(0).unwrap();
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn headers_are_changed() {
-        let rule = ready(json!({"changes": {"request":
+        let rule = compiled(json!({"changes": {"request":
             {"set": [["a", "1"]], "add": [["b", "2"]], "remove": ["c"]}}}));
         let mut headers = parts("GET", "/", &[("a", "0"), ("b", "1"), ("c", "3")]).headers;
         rule.change_request(&mut headers);

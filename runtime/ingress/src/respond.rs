@@ -141,7 +141,7 @@ impl Inner {
             return status(StatusCode::PAYLOAD_TOO_LARGE);
         }
         let is_upgrade = headers::wants_upgrade(&parts);
-        let way = ConnectParams {
+        let params = ConnectParams {
             port: &port,
             client: client.address,
             settings,
@@ -154,7 +154,7 @@ impl Inner {
             return status(StatusCode::BAD_REQUEST);
         }
         let host = settings.host.as_deref().unwrap_or(written);
-        let is_http2 = matches!(way.speaks, BackendProtocol::Http2 | BackendProtocol::Http2Tls);
+        let is_http2 = matches!(params.speaks, BackendProtocol::Http2 | BackendProtocol::Http2Tls);
         if headers::forward(&mut parts, client, host, path.as_deref(), is_http2).is_none() {
             return status(StatusCode::BAD_REQUEST);
         }
@@ -172,7 +172,7 @@ impl Inner {
         let request = Request::from_parts(parts, Upload::new(body, settings.largest_body, progress.clone()));
         let answered = tokio::select! {
             biased;
-            answered = self.dialler.send(&way, request) => answered,
+            answered = self.dialler.send(&params, request) => answered,
             () = progress.stalled(settings.send.unwrap_or(settings.read), settings.read) => Err(Failure::TimedOut),
         };
         match answered {
