@@ -36,6 +36,7 @@ mod scale;
 mod server;
 mod state;
 pub mod stored;
+pub mod views;
 mod warnings;
 mod webhook;
 

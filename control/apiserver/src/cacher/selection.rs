@@ -1,9 +1,12 @@
 //! What a list or watch asks for: a namespace, labels, fields.
 
+use std::sync::Arc;
+
 use sampan_api::selector::fields::{FieldSelector, Operator};
 use sampan_api::selector::labels::LabelSelector;
 
 use super::object::Object;
+use crate::views::View;
 use sampan_kinds::strategy::Strategy;
 
 /// Which objects are wanted.
@@ -18,6 +21,8 @@ pub(crate) struct Selection {
     /// Only objects with such fields in the requested version of a custom resource. The cache does not know these:
     /// [`Selection::matches_converted`] is asked after the conversion.
     pub(crate) converted_fields: FieldSelector,
+    /// Only the objects of this view, and the changes that show in it.
+    pub(crate) view: Option<Arc<View>>,
 }
 
 impl Selection {
@@ -26,6 +31,7 @@ impl Selection {
         (self.namespace.is_empty() || object.namespace() == self.namespace)
             && self.labels.matches_by(|name| object.label(name))
             && self.fields.matches(|label| object.field(strategy, label))
+            && self.view.as_ref().is_none_or(|view| view.contains(strategy, object))
     }
 
     /// Whether an object that [`Selection::matches`] is still wanted in the requested version.
@@ -40,9 +46,12 @@ impl Selection {
         })
     }
 
-    /// Whether labels or fields restrict it.
+    /// Whether labels, fields or a view restrict it.
     pub(crate) fn is_filtered(&self) -> bool {
-        !self.labels.is_everything() || !self.fields.is_everything() || !self.converted_fields.is_everything()
+        !self.labels.is_everything()
+            || !self.fields.is_everything()
+            || !self.converted_fields.is_everything()
+            || self.view.is_some()
     }
 
     /// What the keys of all wanted objects begin with.

@@ -74,7 +74,12 @@ impl Delivery {
         };
         let (kind, object) = match (wanted(&event.before), wanted(&event.now)) {
             (None, Some(now)) => (DeliveryKind::Added, now),
-            (Some(_), Some(now)) => (DeliveryKind::Modified, now),
+            (Some(before), Some(now)) => {
+                if selection.view.as_ref().is_some_and(|view| !view.differs(&before, &now)) {
+                    return None;
+                }
+                (DeliveryKind::Modified, now)
+            }
             (Some(before), None) => (DeliveryKind::Deleted, before),
             (None, None) => return None,
         };

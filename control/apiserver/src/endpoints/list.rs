@@ -13,9 +13,10 @@ use crate::cacher::Selection;
 use crate::call::{Call, Target};
 use crate::conversion;
 use crate::request::ContinueToken;
-use crate::request::negotiate::Format;
+use crate::request::negotiate::{Form, Format};
 use crate::request::options::ListOptions;
 use crate::respond::{self, ListWriter};
+use crate::views::{self, Abridger, View};
 
 /// Answers the selected objects, or the part of them that the limit allows.
 pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Response<Body>, Status> {
@@ -28,6 +29,12 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
     })?;
     listing.objects = target.registry.selected(target.resource, &request.selection, listing.objects).await?;
     let mut writer = ListWriter::new(&renderer, listing);
+    if renderer.output.form == Form::Plain && target.resource.custom.is_none() {
+        let content_type = call.headers.get(http::header::CONTENT_TYPE);
+        let digests: &[u8] =
+            if content_type.is_some_and(|named| named == views::HELD) { &call.body } else { &[] };
+        writer.abridger = Abridger::new(request.selection.view.clone(), digests);
+    }
     if renderer.output.format == Format::Yaml {
         let json: Vec<u8> = std::iter::from_fn(|| writer.next(&renderer)).flatten().collect();
         let list = serde_json::from_slice(&json).map_err(|error| Status::internal(error.to_string()))?;
@@ -79,5 +86,6 @@ pub(super) fn selection(call: &Call, target: Target<'_>, options: &ListOptions) 
             FieldSelector::everything()
         },
         fields,
+        view: View::parse(&call.query, target.resource)?,
     })
 }

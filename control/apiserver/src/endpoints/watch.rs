@@ -17,11 +17,12 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::list::selection;
 use crate::body::Body;
 use crate::cacher::queue::{self, Next};
-use crate::cacher::{Delivery, Selection, Start, Subscription};
+use crate::cacher::{Delivery, Selection, Start, Subscription, TypeMeta};
 use crate::call::{Call, Target};
 use crate::request::negotiate::{Form, Output};
 use crate::request::options::{ListOptions, WatchStart};
 use crate::respond::{self, Renderer};
+use crate::views::View;
 
 /// How often a client that asked for bookmarks gets one.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
@@ -43,6 +44,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
     let converts = target.registry.converts() || !selection.converted_fields.is_everything();
     let after_conversion = converts.then(|| selection.clone());
     let output = call.renderer(target)?.output;
+    let view = selection.view.clone().filter(|_| output.form == Form::Plain);
     let subscribed = match start {
         WatchStart::Current { at_least, .. } => {
             match at_least {
@@ -74,6 +76,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         call: Arc::clone(call),
         resource: Arc::clone(target.resource),
         output,
+        view,
         shares_lines: output.form == Form::Plain
             && target.resource.custom.is_none()
             && Arc::ptr_eq(target.resource, target.registry.resource()),
@@ -172,6 +175,7 @@ struct Watch {
     call: Arc<Call>,
     resource: Arc<Resource>,
     output: Output,
+    view: Option<Arc<View>>,
     /// Whether its lines are those of [`Delivery::line`].
     shares_lines: bool,
     subscription: Subscription,
@@ -304,7 +308,15 @@ impl Watch {
         out.extend_from_slice(b"{\"type\":\"");
         out.extend_from_slice(delivery.kind.as_str().as_bytes());
         out.extend_from_slice(b"\",\"object\":");
-        renderer.write_event(out, &delivery.object, delivery.revision, self.headers);
+        match &self.view {
+            Some(view) => {
+                let api_version = self.resource.api_version();
+                let of = TypeMeta { api_version: &api_version, kind: &self.resource.kind };
+                let shown = view.show(&delivery.object, Some(of), delivery.revision);
+                out.extend_from_slice(shown.to_string().as_bytes());
+            }
+            None => renderer.write_event(out, &delivery.object, delivery.revision, self.headers),
+        }
         out.extend_from_slice(b"}\n");
         self.headers = false;
         self.position = self.position.max(delivery.revision);

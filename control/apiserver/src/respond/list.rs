@@ -9,6 +9,7 @@ use crate::cacher::{Listing, Object, TypeMeta};
 use crate::conversion;
 use crate::request::ContinueToken;
 use crate::request::negotiate::{Form, Include};
+use crate::views::Abridger;
 
 /// A chunk ends with the object that makes it this large.
 const CHUNK: usize = 64 << 10;
@@ -18,11 +19,17 @@ pub(crate) struct ListWriter {
     /// The text before the first object, until it is written.
     head: Vec<u8>,
     objects: std::vec::IntoIter<Arc<Object>>,
+    /// Writes the items of a node's list.
+    pub(crate) abridger: Option<Abridger>,
 }
 
 impl ListWriter {
     pub(crate) fn new(renderer: &Renderer<'_>, listing: Listing) -> Self {
-        Self { head: renderer.head(&listing).into_bytes(), objects: listing.objects.into_iter() }
+        Self {
+            head: renderer.head(&listing).into_bytes(),
+            objects: listing.objects.into_iter(),
+            abridger: None,
+        }
     }
 
     /// Whether the whole list is written.
@@ -41,7 +48,10 @@ impl ListWriter {
         while out.len() < CHUNK
             && let Some(object) = self.objects.next()
         {
-            renderer.write_item(&mut out, &object, of);
+            match &self.abridger {
+                Some(abridger) => write(&mut out, &abridger.item(renderer.requested, &object)),
+                None => renderer.write_item(&mut out, &object, of),
+            }
             if !self.is_done() {
                 out.push(b',');
             }
