@@ -14,10 +14,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use tokio::sync::mpsc;
 
+use crate::Pace;
 use correlate::{Correlator, Decision, Occurrence};
 
 /// Events that wait to be written; beyond this many, new ones are dropped.
 const QUEUE: usize = 4096;
+/// The most events in one batch.
+const BATCH: usize = 64;
 /// How often a write is tried.
 const TRIES: u32 = 4;
 /// How often the correlator forgets old occurrences, while it remembers any.
@@ -51,9 +54,15 @@ pub struct Recorder {
 impl Recorder {
     /// A recorder for `component` (as `kubelet`) on `host` (empty where it is bound to none).
     pub fn new(client: kube::Client, component: &str, host: &str) -> Self {
+        Self::with_pace(client, component, host, Pace::Immediate)
+    }
+
+    /// The same with a pace of writing.
+    pub fn with_pace(client: kube::Client, component: &str, host: &str, pace: Pace) -> Self {
         let (queue, occurrences) = mpsc::channel(QUEUE);
         let writer = Writer {
             client,
+            pace,
             source: EventSource {
                 component: Some(component.to_owned()),
                 host: (!host.is_empty()).then(|| host.to_owned()),
@@ -82,6 +91,7 @@ impl Recorder {
 /// The background half of a recorder.
 struct Writer {
     client: kube::Client,
+    pace: Pace,
     source: EventSource,
     instance: String,
 }
@@ -100,8 +110,35 @@ impl Writer {
                 }
             };
             let Some(occurrence) = occurrence else { return };
-            let decision = correlator.observe(&occurrence);
-            self.carry_out(occurrence, decision, &mut correlator).await;
+            if self.pace == Pace::Batched {
+                self.pace.wait().await;
+                let waiting = std::iter::from_fn(|| occurrences.try_recv().ok());
+                let batch = std::iter::once(occurrence).chain(waiting).take(BATCH).collect();
+                self.write_batch(batch, &mut correlator).await;
+            } else {
+                let decision = correlator.observe(&occurrence);
+                self.carry_out(occurrence, decision, &mut correlator).await;
+            }
+        }
+    }
+
+    /// Creates all new events at the same time, so that they share packets; then counts the repeated ones.
+    async fn write_batch(&self, batch: Vec<Occurrence>, correlator: &mut Correlator) {
+        let (mut creations, mut repeats) = (Vec::new(), Vec::new());
+        for occurrence in batch {
+            match correlator.observe(&occurrence) {
+                Decision::Create { message } => {
+                    let event = self.build(&occurrence, message);
+                    // If the creation fails, the next repeat finds no event and creates it.
+                    correlator.created(&occurrence, event.metadata.name.clone().unwrap_or_default());
+                    creations.push(self.post(event));
+                }
+                decision => repeats.push((occurrence, decision)),
+            }
+        }
+        futures::future::join_all(creations).await;
+        for (occurrence, decision) in repeats {
+            self.carry_out(occurrence, decision, correlator).await;
         }
     }
 
@@ -127,13 +164,21 @@ impl Writer {
     }
 
     async fn create(&self, occurrence: &Occurrence, message: String, correlator: &mut Correlator) {
-        let event = self.build(occurrence, message);
-        let api = self.api(&occurrence.object);
+        if let Some(name) = self.post(self.build(occurrence, message)).await {
+            correlator.created(occurrence, name);
+        }
+    }
+
+    /// Returns the event's name if it was created.
+    async fn post(&self, event: Event) -> Option<String> {
+        let api = self.api(&event.involved_object);
         let params = PostParams::default();
         match attempt(|| api.create(&params, &event)).await {
-            Ok(made) => correlator.created(occurrence, made.metadata.name.unwrap_or_default()),
+            Ok(made) => Some(made.metadata.name.unwrap_or_default()),
             Err(error) => {
-                tracing::debug!(reason = occurrence.reason, error = %sampan_util::error::chain(&error), "failed to record event");
+                let reason = event.reason.as_deref().unwrap_or_default();
+                tracing::debug!(reason, error = %sampan_util::error::chain(&error), "failed to record event");
+                None
             }
         }
     }
@@ -194,6 +239,33 @@ where
                 tries += 1;
             }
             result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_events_of_a_batch_do_not_wait_for_each_others_responses() {
+        for (pace, expected) in [(Pace::Immediate, 1), (Pace::Batched, 3)] {
+            let requests = Arc::new(AtomicUsize::new(0));
+            let counted = Arc::clone(&requests);
+            let silent = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+                counted.fetch_add(1, Ordering::Relaxed);
+                std::future::pending::<Result<http::Response<String>, std::convert::Infallible>>()
+            });
+            let recorder = Recorder::with_pace(kube::Client::new(silent, "default"), "kubelet", "n", pace);
+            let pod = ObjectReference { name: Some("p".into()), ..ObjectReference::default() };
+            for reason in ["Pulled", "Created", "Started"] {
+                recorder.event(&pod, EventType::Normal, reason, reason);
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert_eq!(requests.load(Ordering::Relaxed), expected, "{pace:?}");
         }
     }
 }

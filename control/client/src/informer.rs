@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache::{Cache, Held, typed};
 pub use crate::cache::{ObjectKey, Reader, Written};
-use crate::list_watch::{Event, Identity, Seen, list_watch};
+use crate::list_watch::{Event, Identity, Options, Seen, list_watch_with};
 
 /// What happened to an object.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ impl Default for Listing {
 /// Watches one kind. Built, given its handlers, then run; only [`Informer::run`] writes the cache.
 pub struct Informer<K> {
     api: Api<K>,
-    fields: String,
+    options: Options,
     cache: Arc<RwLock<Cache>>,
     synced: watch::Sender<bool>,
     handlers: Vec<Handler<K>>,
@@ -100,7 +100,7 @@ where
     pub fn new(api: Api<K>, fields: &str) -> Self {
         Self {
             api,
-            fields: fields.to_owned(),
+            options: Options { fields: fields.to_owned(), ..Options::default() },
             cache: Arc::default(),
             synced: watch::Sender::new(false),
             handlers: Vec::new(),
@@ -113,6 +113,11 @@ where
     pub fn trim(mut self, trim: impl Fn(&mut K) + Send + Sync + 'static) -> Self {
         self.trim = Some(Box::new(trim));
         self
+    }
+
+    /// Adds a query parameter to the informer's requests.
+    pub fn parameter(&mut self, name: &'static str, value: &str) {
+        self.options.parameters.push((name, value.to_owned()));
     }
 
     /// Adds a handler; it also sees every object of the first list, as added.
@@ -128,7 +133,8 @@ where
     /// Lists and watches until `shutdown`. Failures are logged and retried with back-off.
     pub async fn run(self, shutdown: CancellationToken) {
         let mut listing = Listing::default();
-        let events = list_watch(self.api.clone(), &self.fields, |event| self.apply(event, &mut listing));
+        let events =
+            list_watch_with(self.api.clone(), self.options.clone(), |event| self.apply(event, &mut listing));
         shutdown.run_until_cancelled(events).await;
     }
 

@@ -4,6 +4,7 @@
 //! Controllers, scheduler and kubelet talk to the API through [`kube::Client`], in process
 //! or over the network; nothing here knows which.
 
+mod batch;
 mod cache;
 pub mod events;
 pub mod informer;
@@ -13,6 +14,7 @@ pub mod pod;
 pub mod shared;
 pub mod workqueue;
 
+pub use batch::Pace;
 pub use events::{EventType, Recorder};
 pub use informer::{Change, Informer, ObjectKey, Reader, Written};
 pub use link::ApiLink;

@@ -11,19 +11,19 @@ use futures::future::BoxFuture;
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use kube::api::{Api, ListParams, WatchParams};
 use kube::core::{ListMeta, Request};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The objects in one page of a list.
 const PAGE: u32 = 500;
-/// After so many seconds the server ends a watch.
-const WATCH_SECONDS: u32 = 290;
-/// A watch that is silent for this long has lost its connection.
-const SILENCE: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
+/// The time limit that watches ask for, in seconds. A node's link lifts it, so silence says nothing here: the connection
+/// below the client must notice that its peer is gone.
+pub const WATCH_SECONDS: u32 = 290;
 /// The shortest and the longest pause after a failure.
 const FIRST_PAUSE: Duration = Duration::from_millis(800);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
@@ -72,16 +72,48 @@ pub struct Identity {
     pub resource_version: String,
 }
 
+/// What follows a failed watch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Recovery {
+    /// Another watch from where it ended. No event tells that it works.
+    #[default]
+    Watch,
+    /// A list.
+    List,
+}
+
+/// What is listed and watched, and how.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// A field selector; empty: all.
+    pub fields: String,
+    /// Further query parameters.
+    pub parameters: Vec<(&'static str, String)>,
+    /// What follows a failed watch.
+    pub recovery: Recovery,
+}
+
 /// Calls `handle` with the events of the objects of `api` that a field selector picks (empty: all). Never ends.
 pub fn list_watch<'a, K: kube::Resource + DeserializeOwned + 'a>(
     api: Api<K>,
     fields: &str,
+    handle: impl FnMut(Event<K>) + Send + 'a,
+) -> BoxFuture<'a, ()> {
+    list_watch_with(api, Options { fields: fields.to_owned(), ..Options::default() }, handle)
+}
+
+/// The same as [`list_watch`], with options.
+pub fn list_watch_with<'a, K: kube::Resource + DeserializeOwned + 'a>(
+    api: Api<K>,
+    options: Options,
     mut handle: impl FnMut(Event<K>) + Send + 'a,
 ) -> BoxFuture<'a, ()> {
     let source = Source {
         request: Request::new(api.resource_url()),
         client: api.into_client(),
-        fields: (!fields.is_empty()).then(|| fields.to_owned()),
+        fields: Some(options.fields).filter(|fields| !fields.is_empty()),
+        parameters: options.parameters,
+        recovery: options.recovery,
         metadata_only: K::metadata_api(),
     };
     source.run(Box::new(move |event| decode(event, &mut handle)))
@@ -138,6 +170,8 @@ struct Source {
     client: kube::Client,
     request: Request,
     fields: Option<String>,
+    parameters: Vec<(&'static str, String)>,
+    recovery: Recovery,
     metadata_only: bool,
 }
 
@@ -147,6 +181,7 @@ impl Source {
             let mut pauses = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
             // The resource version from which to watch; `None` if a list is needed.
             let mut version = None;
+            let mut follows_list = false;
             loop {
                 let (begun, before) = (Instant::now(), version.clone());
                 let ended = match &mut version {
@@ -154,7 +189,10 @@ impl Source {
                     None => self.list(&mut decode).await.map(|listed| version = Some(listed)),
                 };
                 let advanced = version != before;
-                if advanced || begun.elapsed() > LONGEST_PAUSE {
+                let version_was_new = std::mem::replace(&mut follows_list, before.is_none());
+                // If a list follows each failed watch, its success says nothing about the watch.
+                let counts = before.is_some() || self.recovery == Recovery::Watch;
+                if (advanced && counts) || begun.elapsed() > LONGEST_PAUSE {
                     pauses.reset();
                 }
                 match ended {
@@ -163,16 +201,28 @@ impl Source {
                     Ok(()) => sleep((FIRST_PAUSE / 8).saturating_sub(begun.elapsed())).await,
                     Err(error) => {
                         tracing::debug!(path = self.request.url_path, error = %chain(&*error), "watch failed; retrying");
-                        if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 410)
-                        {
+                        let expired = matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 410);
+                        if expired || self.recovery == Recovery::List {
                             version = None;
                         }
                         drop(decode(Event::Failed));
-                        sleep(pauses.failed()).await;
+                        // The version of a quiet watch has usually expired when it is resumed: that is no trouble.
+                        if !expired || version_was_new {
+                            sleep(pauses.failed()).await;
+                        }
                     }
                 }
             }
         })
+    }
+
+    /// Appends the further parameters to a request that has a query.
+    fn complete(&self, mut request: http::Request<Vec<u8>>) -> Result<http::Request<Vec<u8>>, Failure> {
+        for (name, value) in &self.parameters {
+            let uri = format!("{}&{name}={}", request.uri(), utf8_percent_encode(value, NON_ALPHANUMERIC));
+            *request.uri_mut() = uri.parse()?;
+        }
+        Ok(request)
     }
 
     /// Returns the list's resource version.
@@ -182,7 +232,8 @@ impl Source {
         let request = if self.metadata_only { Request::list_metadata } else { Request::list };
         decode(Event::ListStarted)?;
         loop {
-            let page = self.client.request_text(request(&self.request, &options)?).await?;
+            let request = self.complete(request(&self.request, &options)?)?;
+            let page = self.client.request_text(request).await?;
             let Page { metadata, items } = serde_json::from_str(&page)?;
             for object in items.unwrap_or_default() {
                 self.deliver(Seen::Listed, object.get(), decode)?;
@@ -203,9 +254,10 @@ impl Source {
             ..WatchParams::default().timeout(WATCH_SECONDS)
         };
         let request = if self.metadata_only { Request::watch_metadata } else { Request::watch };
-        let body = self.client.request_stream(request(&self.request, &options, version)?).await?;
+        let request = self.complete(request(&self.request, &options, version)?)?;
+        let body = self.client.request_stream(request).await?;
         let mut lines = std::pin::pin!(body.lines());
-        while let Some(line) = timeout(SILENCE, lines.next()).await? {
+        while let Some(line) = lines.next().await {
             let line = line?;
             let Line { r#type, object } = serde_json::from_str(&line)?;
             let object = object.get();
@@ -287,7 +339,8 @@ mod tests {
         });
         let mut seen = Vec::new();
         let api = Api::<ConfigMap>::all(kube::Client::new(server, "default"));
-        timeout(SILENCE, list_watch(api, "x=y", |event| seen.push(event))).await.unwrap_err();
+        let watching = list_watch(api, "x=y", |event| seen.push(event));
+        tokio::time::timeout(Duration::from_secs(300), watching).await.unwrap_err();
         let typed = |name, version| serde_json::from_value(map(name, version)).unwrap();
         let skipped = |seen, version: &str| {
             let identity =

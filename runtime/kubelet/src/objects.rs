@@ -14,7 +14,7 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::Api;
 use parking_lot::Mutex;
-use sampan_client::list_watch::{Event, Seen, list_watch};
+use sampan_client::list_watch::{Event, Options, Recovery, Seen, list_watch_with};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -283,7 +283,10 @@ impl<K: Object> Inner<K> {
 async fn watch<K: Object>(inner: Arc<Inner<K>>, key: Key, stop: CancellationToken) {
     let api: Api<K> = Api::namespaced(inner.client.clone(), &key.0);
     let (mut listed, settled) = (None, stop.child_token());
-    let events = list_watch(api, &format!("metadata.name={}", key.1), |event| {
+    // After a failure, only a list ends the periodic reads.
+    let fields = format!("metadata.name={}", key.1);
+    let options = Options { fields, recovery: Recovery::List, ..Options::default() };
+    let events = list_watch_with(api, options, |event| {
         match event {
             Event::ListStarted => listed = None,
             Event::Listed(object) => listed = Some(Arc::new(object)),

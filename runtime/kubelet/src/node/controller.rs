@@ -24,6 +24,8 @@ use crate::server::listener::Listener;
 
 /// The pause between tries to register.
 const RETRY: Duration = Duration::from_millis(200);
+/// How often a metered node writes a status that has not changed.
+const METERED_REPORT: Duration = Duration::from_secs(24 * 3600);
 /// After this many failed tries a warning is logged.
 const WARN_AFTER_TRIES: u32 = 10;
 
@@ -144,6 +146,7 @@ impl NodeController {
     /// when its first status is written.
     pub async fn run(&self, node: &Node, ready: impl FnOnce() + Send, shutdown: CancellationToken) {
         let periods = self.context.config.periods;
+        let report = if self.context.config.metered { METERED_REPORT } else { periods.node_report };
         let mut held = node.status.as_ref().map(to_json).unwrap_or(Value::Null);
         let mut known = node.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
         let mut written: Option<Instant> = None;
@@ -155,7 +158,7 @@ impl NodeController {
             let status = self.status(&known, false).await;
             let mut wanted = to_json(&status);
             extended::report(&self.context, &mut wanted);
-            let due = written.is_none_or(|at| at.elapsed() >= periods.node_report);
+            let due = written.is_none_or(|at| at.elapsed() >= report);
             if due || without_heartbeats(&held) != without_heartbeats(&wanted) {
                 match self.write(&wanted).await {
                     Ok(()) => {

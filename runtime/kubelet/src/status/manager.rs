@@ -7,6 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
+use sampan_client::Pace;
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, Semaphore};
 
@@ -37,7 +38,10 @@ struct Entry {
     can_wait: bool,
     /// Whether to delete the object after `wanted` is written.
     finished: bool,
+    /// Whether it has a task.
     busy: bool,
+    /// Whether that task has begun to send.
+    sending: bool,
     /// Notified when a newer status is set.
     newer: Arc<Notify>,
 }
@@ -45,6 +49,7 @@ struct Entry {
 #[derive(Debug)]
 struct Shared {
     client: Client,
+    pace: Pace,
     entries: Mutex<HashMap<String, Entry>>,
     writers: Semaphore,
     /// Notified when failed writes should be retried at once.
@@ -83,8 +88,14 @@ enum Task {
 impl StatusManager {
     /// A writer without pods.
     pub fn new(client: kube::Client) -> Self {
+        Self::with_pace(client, Pace::Immediate)
+    }
+
+    /// The same with a pace of writing.
+    pub fn with_pace(client: kube::Client, pace: Pace) -> Self {
         let shared = Shared {
             client: Client(client),
+            pace,
             entries: Mutex::default(),
             writers: Semaphore::new(WRITERS),
             retry_now: Notify::new(),
@@ -119,12 +130,13 @@ impl StatusManager {
                         can_wait: false,
                         finished: false,
                         busy: false,
+                        sending: false,
                         newer: Arc::default(),
                     },
                 );
             }
             // Events of our own writes, and older ones, contain nothing new.
-            Some(entry) if version > entry.version && !entry.busy => {
+            Some(entry) if version > entry.version && !entry.sending => {
                 entry.held = held();
                 entry.version = version;
                 if !entry.wanted.is_empty() {
@@ -196,10 +208,16 @@ impl StatusManager {
 
     /// Writes until the API has the wanted status.
     async fn write(self, uid: String) {
+        self.shared.pace.wait().await;
         let mut pause = RETRY;
         loop {
-            let can_wait =
-                self.shared.entries.lock().get(&uid).filter(|e| e.can_wait).map(|e| e.newer.clone());
+            let can_wait = self
+                .shared
+                .entries
+                .lock()
+                .get(&uid)
+                .filter(|e| e.can_wait && self.shared.pace == Pace::Immediate)
+                .map(|e| e.newer.clone());
             if let Some(newer) = can_wait {
                 // It is written with or without a newer status.
                 let _ = tokio::time::timeout(STATUS_DEBOUNCE, newer.notified()).await;
@@ -242,7 +260,7 @@ impl StatusManager {
     fn task(&self, uid: &str) -> Task {
         let mut entries = self.shared.entries.lock();
         let Some(entry) = entries.get_mut(uid) else { return Task::Nothing };
-        entry.can_wait = false;
+        (entry.can_wait, entry.sending) = (false, true);
         let (namespace, name) = (entry.namespace.clone(), entry.name.clone());
         let target = Target { namespace, name, uid: entry.object.clone() };
         let patch = (!entry.wanted.is_empty())
@@ -254,7 +272,7 @@ impl StatusManager {
         if entry.finished {
             return Task::Delete(target);
         }
-        entry.busy = false;
+        (entry.busy, entry.sending) = (false, false);
         Task::Nothing
     }
 

@@ -14,6 +14,11 @@ use crate::pod::spec;
 
 /// The lifetime of a token if the pod does not set one, in seconds.
 const DEFAULT_SECONDS: i64 = 3600;
+/// The lifetime that admission writes into the token volume that it adds to pods, in seconds. As in Kubernetes, this
+/// number says that the pod's author chose none.
+const ADMISSION_SECONDS: i64 = 3607;
+/// The lifetime of these tokens on a metered node, in seconds. Like all, they are void once their pod is deleted.
+const METERED_SECONDS: i64 = 86_400;
 /// The pause after a token could not be renewed.
 const RETRY: Duration = Duration::from_secs(30);
 /// A token is renewed after a day at the latest.
@@ -46,6 +51,8 @@ struct Key {
 /// The tokens of the node's pods.
 pub struct Tokens {
     client: kube::Client,
+    /// The lifetime that is requested in place of [`ADMISSION_SECONDS`].
+    usual_seconds: i64,
     held: Mutex<HashMap<String, HashMap<Key, Token>>>,
 }
 
@@ -58,7 +65,12 @@ impl std::fmt::Debug for Tokens {
 impl Tokens {
     /// No tokens yet.
     pub fn new(client: kube::Client) -> Self {
-        Self { client, held: Mutex::default() }
+        Self { client, usual_seconds: ADMISSION_SECONDS, held: Mutex::default() }
+    }
+
+    /// The same for a metered node, which renews tokens rarely.
+    pub fn metered(client: kube::Client) -> Self {
+        Self { usual_seconds: METERED_SECONDS, ..Self::new(client) }
     }
 
     /// The token for a volume of a pod; the error is for the user.
@@ -107,6 +119,10 @@ impl Tokens {
             .and_then(|spec| spec.service_account_name.clone())
             .filter(|name| !name.is_empty())
             .unwrap_or_else(|| "default".into());
+        let seconds = match source.expiration_seconds {
+            Some(ADMISSION_SECONDS) => self.usual_seconds,
+            chosen => chosen.unwrap_or(DEFAULT_SECONDS),
+        };
         let request = TokenRequest {
             spec: TokenRequestSpec {
                 audiences: source
@@ -115,7 +131,7 @@ impl Tokens {
                     .into_iter()
                     .filter(|audience| !audience.is_empty())
                     .collect(),
-                expiration_seconds: Some(source.expiration_seconds.unwrap_or(DEFAULT_SECONDS)),
+                expiration_seconds: Some(seconds),
                 bound_object_ref: Some(BoundObjectReference {
                     api_version: Some("v1".into()),
                     kind: Some("Pod".into()),
