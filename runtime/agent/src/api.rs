@@ -1,7 +1,8 @@
-//! The API over a node's connection: a tower service for [`kube::Client::new`]. Each request is a
-//! stream of its own, so that a long watch does not block other requests. Servers
-//! limit the number of a node's streams; watches may use only a part of them, so that one is always free for
-//! writes.
+//! The API over a node's connection: a tower service for [`kube::Client::new`].
+//!
+//! Requests share one compressed stream ([`compressed`]). Those that it must not carry, and all to a server that does not
+//! know it, have a stream of their own. Servers limit the number of both kinds of requests; watches may use only a part of
+//! each, so that writes are always possible.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,16 +12,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, Uri};
 use sampan_apiserver::{Body, http1};
-use sampan_transport::{Purpose, TransportError};
+use sampan_client::list_watch::WATCH_SECONDS;
+use sampan_transport::{Connection, Purpose, Stream, TransportError};
+use sampan_tunnel::compressed;
 
 use crate::link::Link;
 
-/// How many watches may be open over QUIC, where a server allows 128 streams or more;
+/// How many watches may have a stream of their own over QUIC, where a server allows 128 streams or more;
 const WATCHES_QUIC: usize = 96;
 /// and over TCP, where it allows 64 in both directions together.
 const WATCHES_TCP: usize = 40;
+/// The time limit of a watch that lasts as long as its connection: a year, the most that servers allow.
+const LASTING: &str = "timeoutSeconds=31536000";
 /// How long a request waits for a free stream.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -49,7 +54,17 @@ pub enum ApiError {
 #[derive(Clone, Debug)]
 pub struct ApiOverStreams {
     link: Link,
-    /// The number of open watches.
+    /// The number of open watches with a stream of their own.
+    watches: Arc<AtomicUsize>,
+    /// The compressed stream that was opened last.
+    shared: Arc<tokio::sync::Mutex<Option<SharedStream>>>,
+}
+
+#[derive(Clone, Debug)]
+struct SharedStream {
+    connection: Connection,
+    client: compressed::Client,
+    /// The number of its open watches.
     watches: Arc<AtomicUsize>,
 }
 
@@ -75,28 +90,61 @@ impl Drop for Counted {
 impl ApiOverStreams {
     /// The API over a link.
     pub fn new(link: Link) -> Self {
-        Self { link, watches: Arc::default() }
+        Self { link, watches: Arc::default(), shared: Arc::default() }
+    }
+
+    /// Whether the current server omits from lists what the node holds.
+    pub(crate) fn resumes_lists(&self) -> bool {
+        self.link.connection().is_some_and(|connection| connection.protocol() >= compressed::SINCE_PROTOCOL)
+    }
+
+    /// The compressed stream of a connection; the first request opens it.
+    async fn shared_stream(&self, connection: &Connection) -> Result<SharedStream, ApiError> {
+        let mut shared = self.shared.lock().await;
+        // Clones of a connection share their peer.
+        let is_usable = |stream: &&SharedStream| {
+            std::ptr::eq(stream.connection.peer(), connection.peer()) && !stream.client.is_closed()
+        };
+        if let Some(stream) = shared.as_ref().filter(is_usable) {
+            return Ok(stream.clone());
+        }
+        let stream = open(connection, Purpose::CompressedApi).await?;
+        let client = compressed::Client::new(stream).await.map_err(ApiError::Broken)?;
+        let stream = SharedStream { connection: connection.clone(), client, watches: Arc::default() };
+        Ok(shared.insert(stream).clone())
     }
 
     /// Sends one request.
     ///
     /// # Errors
     /// When there is no connection, or it ends before the response's headers have come.
-    pub async fn request<B>(&self, request: Request<B>) -> Result<Response<Body>, ApiError>
+    pub async fn request<B>(&self, mut request: Request<B>) -> Result<Response<Body>, ApiError>
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let connection = self.link.connection().ok_or(ApiError::NotConnected)?;
-        let counted = if is_watch(&request) {
-            let most = if connection.is_quic() { WATCHES_QUIC } else { WATCHES_TCP };
-            Some(Counted::one_more(&self.watches, most).ok_or(ApiError::TooManyWatches)?)
-        } else {
-            None
+        let (watch, is_current) = (is_watch(&request), connection.protocol() >= compressed::SINCE_PROTOCOL);
+        if watch
+            && is_current
+            && let Some(uri) = lasting(request.uri())
+        {
+            *request.uri_mut() = uri;
+        }
+        let count = |watches: &Arc<AtomicUsize>, most: usize| {
+            watch.then(|| Counted::one_more(watches, most).ok_or(ApiError::TooManyWatches)).transpose()
         };
-        let opening = tokio::time::timeout(STREAM_TIMEOUT, connection.open(Purpose::Api));
-        let stream = opening.await.map_err(|_| ApiError::Busy)?.map_err(ApiError::Open)?;
-        let answer = http1::send(stream, request).await.map_err(ApiError::Broken)?;
+        let (counted, answer) = if is_current && compressed::may_carry(&request) {
+            let shared = self.shared_stream(&connection).await?;
+            let counted = count(&shared.watches, compressed::MAX_WATCHES)?;
+            (counted, shared.client.send(request).await)
+        } else {
+            let counted =
+                count(&self.watches, if connection.is_quic() { WATCHES_QUIC } else { WATCHES_TCP })?;
+            let stream = open(&connection, Purpose::Api).await?;
+            (counted, http1::send(stream, request).await)
+        };
+        let answer = answer.map_err(ApiError::Broken)?;
         Ok(match counted {
             // The watch ends when its body is dropped.
             Some(counted) => answer.map(|body| {
@@ -128,6 +176,21 @@ where
     }
 }
 
+async fn open(connection: &Connection, purpose: Purpose) -> Result<Stream, ApiError> {
+    let opening = tokio::time::timeout(STREAM_TIMEOUT, connection.open(purpose));
+    opening.await.map_err(|_| ApiError::Busy)?.map_err(ApiError::Open)
+}
+
+/// An informer's watch without its time limit and its bookmarks, so that it costs nothing while nothing changes. The link
+/// notices a lost server, and a list after an expired version costs only the differences. `None` for other watches.
+fn lasting(uri: &Uri) -> Option<Uri> {
+    let usual = format!("timeoutSeconds={WATCH_SECONDS}");
+    let mut pairs: Vec<&str> = uri.query()?.split('&').collect();
+    *pairs.iter_mut().find(|pair| **pair == usual)? = LASTING;
+    pairs.retain(|pair| *pair != "allowWatchBookmarks=true");
+    format!("{}?{}", uri.path(), pairs.join("&")).parse().ok()
+}
+
 fn is_watch<B>(request: &Request<B>) -> bool {
     let query = request.uri().query().unwrap_or_default();
     query.split('&').any(|pair| matches!(pair, "watch=true" | "watch=1"))
@@ -146,6 +209,16 @@ mod tests {
         assert!(Counted::one_more(&watches, 2).is_none());
         drop(first);
         assert!(Counted::one_more(&watches, 2).is_some());
+    }
+
+    #[test]
+    fn an_informers_watch_has_no_bookmarks_and_is_not_reopened() {
+        let of = |query: &str| lasting(&format!("/api/v1/pods?{query}").parse().unwrap());
+        assert_eq!(
+            of("watch=true&timeoutSeconds=290&allowWatchBookmarks=true&resourceVersion=1").unwrap(),
+            "/api/v1/pods?watch=true&timeoutSeconds=31536000&resourceVersion=1"
+        );
+        assert_eq!(of("watch=true&timeoutSeconds=5"), None);
     }
 
     #[test]

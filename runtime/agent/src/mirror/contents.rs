@@ -10,6 +10,7 @@ use sampan_api::refs::{self, Reference};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::VIEWS;
 use super::packed::Packed;
 
 /// The prefix of ingresses' keys in a store.
@@ -183,9 +184,24 @@ impl Contents {
             }
             kept
         });
+        self.forget_endpoints_of_deleted_services();
         let uids: BTreeSet<String> = self.pods().map(|pod| ObjectMeta::of(&pod).uid().to_owned()).collect();
         self.tokens.retain(|_, token| token.pod.is_empty() || uids.contains(&token.pod));
         unused
+    }
+
+    fn forget_endpoints_of_deleted_services(&mut self) {
+        let is_orphan = |key: &Bytes| {
+            let rest = std::str::from_utf8(key).ok()?.strip_prefix(VIEWS)?.strip_prefix("endpointslices/")?;
+            let mut parts = rest.split('/');
+            let service = format!("/registry/core/services/{}/{}", parts.next()?, parts.next()?);
+            Some(!self.rows.contains_key(service.as_bytes()))
+        };
+        let orphans: Vec<Bytes> =
+            self.rows.keys().filter(|key| is_orphan(key) == Some(true)).cloned().collect();
+        for key in orphans {
+            self.rows.remove(&key);
+        }
     }
 
     /// The content without leases, which are only valid for a short time.

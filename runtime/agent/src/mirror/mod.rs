@@ -10,6 +10,7 @@ mod contents;
 mod packed;
 mod seal;
 mod store;
+mod views;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,7 @@ use crate::error::AgentError;
 use contents::{Contents, JOB_DELAY, JobPod, Row, TokenRow};
 use seal::Seal;
 use store::CopyStore;
+pub(crate) use views::{Snapshot, VIEWS};
 
 /// The least time between two writes of the file.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
@@ -469,7 +471,8 @@ impl Mirror {
 }
 
 fn fill(store: &CopyStore, held: &Contents) {
-    store.reset(held.rows.iter().map(|(key, row)| (key.clone(), row.value.text(), row.revision)));
+    let whole = held.rows.iter().filter(|(key, _)| !key.starts_with(VIEWS.as_bytes()));
+    store.reset(whole.map(|(key, row)| (key.clone(), row.value.text(), row.revision)));
 }
 
 /// Reads the file; if it cannot be used, logs a warning and returns nothing.

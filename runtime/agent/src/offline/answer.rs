@@ -12,7 +12,7 @@ use sampan_api::status::Status;
 use sampan_apiserver::Body;
 use serde_json::{Value, json};
 
-use super::ask::{Ask, Verb, Wanted};
+use super::ask::{Ask, SERVICE_NAME, Verb, Wanted};
 use super::token;
 use crate::mirror::Mirror;
 
@@ -57,6 +57,9 @@ pub(super) fn answer(
         return Answer::Now(lease(mirror, ask, body));
     }
     match ask.verb {
+        // A client of the Service waits for this list.
+        Verb::List if ask.service().is_some() => Answer::Now(list_of(ask, endpoints(mirror, ask))),
+        Verb::Watch if ask.service().is_some() => Answer::ExpireLater,
         Verb::Get if ask.subresource.is_empty() => Answer::Now(get(mirror, absence, ask)),
         Verb::List | Verb::Watch if absence == Absence::Lost => Answer::Hold,
         Verb::List => Answer::Now(list(mirror, ask)),
@@ -123,7 +126,34 @@ fn list(mirror: &Mirror, ask: &Ask) -> Response<Body> {
     {
         return unavailable();
     }
-    let items: Vec<Value> = mirror.list(ask.resource).into_iter().filter(wanted).collect();
+    list_of(ask, mirror.list(ask.resource).into_iter().filter(wanted).collect())
+}
+
+/// The slices of one Service: this node's endpoints, which are always watched, and the others as they were when the
+/// Service was last used.
+fn endpoints(mirror: &Mirror, ask: &Ask) -> Vec<Value> {
+    let mut slices = mirror.list(ask.resource);
+    slices.retain(|slice| {
+        let about = ObjectMeta::of(slice);
+        about.namespace() == ask.namespace && about.label(SERVICE_NAME) == ask.service()
+    });
+    for fetched in ask.view_prefix().map(|prefix| mirror.snapshots(&prefix)).unwrap_or_default() {
+        let mut fetched = fetched.object();
+        let name = ObjectMeta::of(&fetched).name().to_owned();
+        let Some(others) = fetched.get_mut("endpoints").and_then(Value::as_array_mut) else { continue };
+        others.retain(|endpoint| endpoint.get("nodeName").and_then(Value::as_str) != Some(mirror.node()));
+        let same = slices.iter_mut().find(|slice| ObjectMeta::of(slice).name() == name);
+        match same.and_then(|slice| slice.get_mut("endpoints")?.as_array_mut()) {
+            Some(endpoints) => endpoints.append(others),
+            None => slices.push(fetched),
+        }
+    }
+    // No server has this version, so the client takes the server's slices as changed.
+    slices.iter_mut().for_each(|slice| meta::set_resource_version(slice, 1));
+    slices
+}
+
+fn list_of(ask: &Ask, items: Vec<Value>) -> Response<Body> {
     object(&json!({
         "kind": format!("{}List", ask.resource.kind),
         "apiVersion": ask.resource.api_version(),

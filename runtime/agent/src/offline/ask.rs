@@ -5,6 +5,11 @@ use percent_encoding::percent_decode_str;
 use sampan_api::scheme::{self, Resource};
 use sampan_api::selector::fields::FieldSelector;
 
+use crate::mirror::VIEWS;
+
+/// The label of an endpoint slice with its Service's name.
+pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
 /// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
@@ -44,6 +49,10 @@ pub(crate) struct Ask {
     pub(crate) wanted: Wanted,
     /// The continue token of a list's later page; else empty.
     pub(crate) page: String,
+    /// The name of the view that it asks for; else empty.
+    pub(crate) view: String,
+    /// Its label selector; else empty.
+    labels: String,
 }
 
 impl Ask {
@@ -92,7 +101,24 @@ impl Ask {
             subresource: subresource.to_owned(),
             wanted: query.wanted,
             page: query.page,
+            view: query.view,
+            labels: query.labels,
         })
+    }
+
+    /// The Service whose endpoints are fetched on demand by this request.
+    pub(crate) fn service(&self) -> Option<&str> {
+        self.labels.strip_prefix(SERVICE_NAME)?.strip_prefix('=').filter(|_| self.view == "service")
+    }
+
+    /// What the mirror's keys for the response's objects begin with, if they are kept apart from whole objects. The view
+    /// `local` is not: it takes the place of all slices.
+    pub(crate) fn view_prefix(&self) -> Option<String> {
+        let plural = &self.resource.plural;
+        match self.view.as_str() {
+            "overlay" | "policy" => Some(format!("{VIEWS}{plural}/")),
+            _ => self.service().map(|service| format!("{VIEWS}{plural}/{}/{service}/", self.namespace)),
+        }
     }
 
     /// The plural of a resource of the core group; empty for others.
@@ -105,16 +131,25 @@ struct Query {
     watch: bool,
     wanted: Wanted,
     page: String,
+    view: String,
+    labels: String,
 }
 
 impl Query {
     fn parse(text: &str) -> Self {
-        let mut query = Self { watch: false, wanted: Wanted::All, page: String::new() };
+        let mut query = Self {
+            watch: false,
+            wanted: Wanted::All,
+            page: String::new(),
+            view: String::new(),
+            labels: String::new(),
+        };
         for (name, value) in form_urlencoded(text) {
             match name.as_str() {
                 "watch" => query.watch = matches!(value.as_str(), "true" | "1"),
                 "continue" => query.page = value,
-                "labelSelector" if !value.is_empty() => query.wanted = Wanted::Else,
+                "sampanView" => query.view = value,
+                "labelSelector" if !value.is_empty() => (query.wanted, query.labels) = (Wanted::Else, value),
                 "fieldSelector" if !value.is_empty() && query.wanted == Wanted::All => {
                     query.wanted = chosen(&value);
                 }

@@ -10,6 +10,7 @@
 mod answer;
 mod ask;
 mod record;
+mod resume;
 mod token;
 
 use std::convert::Infallible;
@@ -36,6 +37,7 @@ use crate::mirror::Mirror;
 use crate::quorum_check;
 use answer::{Absence, Answer};
 use ask::Ask;
+use resume::Held;
 
 /// How long a request waits for a server before it fails.
 const SERVER_WAIT: Duration = Duration::from_secs(240);
@@ -206,12 +208,23 @@ impl NodeApi {
         body: &Bytes,
         ask: Option<&Ask>,
     ) -> Result<Response<Body>, BoxError> {
-        let request = Request::from_parts(parts.clone(), Full::new(body.clone()));
-        let answer = self.shared.remote.request(request).await?;
+        let mut request = Request::from_parts(parts.clone(), Full::new(body.clone()));
+        // A server's own node has no traffic to spare, so it keeps no views.
+        let is_own = matches!(self.shared.remote, Remote::Own(_));
+        let ask = ask.filter(|ask| record::concerns(ask) && !(is_own && ask.view_prefix().is_some()));
+        let resumes = matches!(&self.shared.remote, Remote::Streams(streams) if streams.resumes_lists());
+        let held = ask.filter(|_| resumes).and_then(|ask| Held::of(&self.shared.mirror, ask));
+        if let Some(held) = &held {
+            held.announce(&mut request);
+        }
+        let mut answer = self.shared.remote.request(request).await?;
         if quorum_check::is_doubtful(answer.status()) {
             self.shared.doubt.notify_one();
         }
-        match ask.filter(|ask| record::concerns(ask)) {
+        if let Some(held) = held {
+            answer = held.complete(answer).await?;
+        }
+        match ask {
             Some(ask) => Ok(record::pass(&self.shared.mirror, ask, body, answer).await?),
             None => Ok(answer),
         }

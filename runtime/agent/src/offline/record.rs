@@ -48,6 +48,7 @@ pub(super) fn concerns(ask: &Ask) -> bool {
     let own = matches!(ask.subresource.as_str(), "" | "status");
     (own && ask.verb != Verb::Delete && (lease || KINDS.contains(&ask.core()) || is_whole(ask.resource)))
         || token::is_request(ask)
+        || ask.view_prefix().is_some()
 }
 
 /// Passes a response on and stores its objects in the mirror. `body` is the request's, if it was kept.
@@ -58,11 +59,7 @@ pub(super) async fn pass(
     answer: Response<Body>,
 ) -> Result<Response<Body>, axum::Error> {
     if ask.verb == Verb::Watch {
-        return Ok(if answer.status() == StatusCode::OK {
-            watch(mirror, ask.resource, answer)
-        } else {
-            answer
-        });
+        return Ok(if answer.status() == StatusCode::OK { watch(mirror, ask, answer) } else { answer });
     }
     let (parts, body) = answer.into_parts();
     let text = body.collect().await?.to_bytes();
@@ -96,6 +93,9 @@ fn note(mirror: &Mirror, ask: &Ask, request: &[u8], status: StatusCode, text: &B
 fn list(mirror: &Mirror, ask: &Ask, mut list: Value) {
     let Some(Value::Array(items)) = list.get_mut("items").map(Value::take) else { return };
     let next = list.pointer("/metadata/continue").and_then(Value::as_str).unwrap_or_default();
+    if let Some(prefix) = ask.view_prefix() {
+        return mirror.put_view_page(&prefix, ask.resource, items, (ask.page.as_str(), next));
+    }
     match &ask.wanted {
         Wanted::Node(node) if node == mirror.node() => mirror.put_page(ask.resource, items, &ask.page, next),
         Wanted::All if ask.namespace.is_empty() && is_whole(ask.resource) => {
@@ -109,24 +109,26 @@ fn list(mirror: &Mirror, ask: &Ask, mut list: Value) {
 }
 
 /// Passes a watch on and applies its events to the mirror.
-fn watch(mirror: &Arc<Mirror>, resource: &'static Resource, answer: Response<Body>) -> Response<Body> {
-    let mirror = Arc::clone(mirror);
+fn watch(mirror: &Arc<Mirror>, ask: &Ask, answer: Response<Body>) -> Response<Body> {
+    let (mirror, resource, view) = (Arc::clone(mirror), ask.resource, ask.view_prefix());
     let mut lines = Lines::default();
     answer.map(|body| {
         Body::from_stream(body.into_data_stream().inspect(move |chunk| {
             if let Ok(chunk) = chunk {
-                lines.take(chunk, |line| event(&mirror, resource, line));
+                lines.take(chunk, |line| event(&mirror, resource, view.as_deref(), line));
             }
         }))
     })
 }
 
-fn event(mirror: &Mirror, resource: &Resource, line: &[u8]) {
+fn event(mirror: &Mirror, resource: &Resource, view_prefix: Option<&str>, line: &[u8]) {
     let Ok(mut event) = serde_json::from_slice::<Value>(line) else { return };
     let object = event.get_mut("object").map(Value::take).unwrap_or_default();
-    match event.get("type").and_then(Value::as_str) {
-        Some("ADDED" | "MODIFIED") => mirror.put(resource, object),
-        Some("DELETED") => {
+    match (event.get("type").and_then(Value::as_str), view_prefix) {
+        (Some("ADDED" | "MODIFIED"), Some(prefix)) => mirror.put_in_view(prefix, resource, object),
+        (Some("ADDED" | "MODIFIED"), None) => mirror.put(resource, object),
+        (Some("DELETED"), Some(prefix)) => mirror.remove_from_view(prefix, resource, &object),
+        (Some("DELETED"), None) => {
             let about = ObjectMeta::of(&object);
             mirror.remove(resource, about.namespace(), about.name());
         }

@@ -1,0 +1,101 @@
+//! Objects from views of the API, which are not whole and so are kept apart from the others, and the copies from which
+//! a list is resumed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sampan_api::scheme::Resource;
+use sampan_apiserver::stored;
+use serde_json::Value;
+
+use super::contents::{Row, save_delay};
+use super::{Mirror, Places, place};
+
+/// What the keys of objects from views begin with.
+pub(crate) const VIEWS: &str = "/views/";
+
+/// An object as the mirror had it at one moment. It is decoded when it is needed.
+pub(crate) struct Snapshot(Row);
+
+impl Snapshot {
+    pub(crate) fn object(&self) -> Value {
+        stored::decode(&self.0.value.text(), self.0.revision).unwrap_or_default()
+    }
+}
+
+fn key(prefix: &str, object: &Value) -> String {
+    let (namespace, name) = place(object);
+    format!("{prefix}{namespace}/{name}")
+}
+
+impl Mirror {
+    /// The objects whose keys begin with `prefix`.
+    pub(crate) fn snapshots(&self, prefix: &str) -> Vec<Snapshot> {
+        let held = self.held.lock();
+        let rows = held.rows.iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));
+        rows.map(|(_, row)| Snapshot(row.clone())).collect()
+    }
+
+    /// The object with this key.
+    pub(crate) fn snapshot(&self, key: &Bytes) -> Option<Snapshot> {
+        self.held.lock().rows.get(key).cloned().map(Snapshot)
+    }
+
+    /// Stores an object of the view whose keys begin with `prefix`.
+    pub(crate) fn put_in_view(&self, prefix: &str, resource: &Resource, mut object: Value) {
+        let key = Bytes::from(key(prefix, &object));
+        sampan_api::meta::remove(&mut object, "managedFields");
+        let Some(new) = stored::encode(resource, object) else { return };
+        self.held.lock().rows.insert(key, Row { value: new.value.into(), revision: new.revision });
+        self.view_changed(resource);
+    }
+
+    /// An object has left a view.
+    pub(crate) fn remove_from_view(&self, prefix: &str, resource: &Resource, object: &Value) {
+        self.held.lock().rows.remove(key(prefix, object).as_bytes());
+        self.view_changed(resource);
+    }
+
+    /// The same as [`Mirror::put_page`] for a view.
+    pub(crate) fn put_view_page(
+        &self,
+        prefix: &str,
+        resource: &Resource,
+        objects: Vec<Value>,
+        (from, next): (&str, &str),
+    ) {
+        let mut lists = self.lists.lock();
+        let unseen = if from.is_empty() {
+            let held = self.held.lock();
+            let keys = held.rows.keys().filter_map(|key| std::str::from_utf8(key).ok()?.strip_prefix(prefix));
+            let places = keys.filter_map(|key| key.split_once('/'));
+            Some(places.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect::<Places>())
+        } else {
+            lists.remove(prefix).filter(|(expected, _)| expected == from).map(|(_, unseen)| unseen)
+        };
+        if let Some(mut unseen) = unseen {
+            for object in &objects {
+                unseen.remove(&place(object));
+            }
+            if next.is_empty() {
+                for (namespace, name) in unseen {
+                    self.held.lock().rows.remove(format!("{prefix}{namespace}/{name}").as_bytes());
+                }
+            } else {
+                lists.insert(prefix.to_owned(), (next.to_owned(), unseen));
+            }
+        }
+        drop(lists);
+        for object in objects {
+            self.put_in_view(prefix, resource, object);
+        }
+    }
+
+    /// A start without servers needs endpoints. Other views only spare traffic, and cause no write of their own.
+    fn view_changed(&self, resource: &Resource) {
+        let delay = save_delay(&resource.plural);
+        if delay > Duration::ZERO {
+            self.hurry(delay);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Lists that cost only the differences: the request has the digests of the mirror's objects, and the response has
+//! numbers in place of those that are current. The client gets the complete list.
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use sampan_apiserver::views::{self, Compared};
+use sampan_apiserver::{Body, stored};
+use serde_json::Value;
+
+use super::BoxError;
+use super::ask::{Ask, Verb, Wanted};
+use crate::mirror::{Mirror, Snapshot};
+
+/// The objects of which a list request tells the server.
+pub(super) struct Held {
+    objects: Vec<Snapshot>,
+    compared: Compared,
+}
+
+impl Held {
+    /// `None` if the request is no list, or the mirror has nothing that it could return.
+    pub(super) fn of(mirror: &Mirror, ask: &Ask) -> Option<Self> {
+        if ask.verb != Verb::List {
+            return None;
+        }
+        let objects = match (&ask.view_prefix(), &ask.wanted) {
+            (Some(prefix), _) => mirror.snapshots(prefix),
+            (None, Wanted::Name(name)) => {
+                Vec::from_iter(mirror.snapshot(&stored::key(ask.resource, &ask.namespace, name)?))
+            }
+            (None, Wanted::All | Wanted::Node(_)) => {
+                mirror.snapshots(&stored::prefix(ask.resource, &ask.namespace)?)
+            }
+            (None, Wanted::Else) => return None,
+        };
+        let compared = if ask.view.is_empty() { Compared::Version } else { Compared::Content };
+        (!objects.is_empty()).then_some(Self { objects, compared })
+    }
+
+    /// Adds the digests to the request.
+    pub(super) fn announce(&self, request: &mut Request<Full<Bytes>>) {
+        let digests: Vec<u8> =
+            self.objects.iter().flat_map(|held| views::digest(held.object(), self.compared)).collect();
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(views::HELD));
+        *request.body_mut() = Full::new(Bytes::from(digests));
+    }
+
+    /// Puts the objects in the place of their numbers.
+    pub(super) async fn complete(self, response: Response<Body>) -> Result<Response<Body>, BoxError> {
+        if !response.status().is_success() {
+            return Ok(response);
+        }
+        let (mut parts, body) = response.into_parts();
+        let mut list: Value = serde_json::from_slice(&body.collect().await?.to_bytes())?;
+        for item in list.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(position) = item.as_u64() {
+                let held = self.objects.get(usize::try_from(position)?);
+                *item =
+                    held.ok_or("the server's list refers to an object that the node does not hold")?.object();
+            }
+        }
+        parts.headers.remove(CONTENT_LENGTH);
+        Ok(Response::from_parts(parts, Body::from(list.to_string())))
+    }
+}
