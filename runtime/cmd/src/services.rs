@@ -18,7 +18,7 @@ use sampan_network::dns::{LookupError, Resolver};
 use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::proxy::UNPRIVILEGED;
 use sampan_network::remote::RemotePods;
-use sampan_network::service::{PortName, Protocol};
+use sampan_network::service::{CachedSlice, PortName, Protocol};
 use sampan_network::{
     Announcer, Family, FarPods, LocalHandler, LocalPods, Overlay, PodNetwork, Policies, Proxy, ProxyConfig,
     ServiceRange, StandIn, own_addresses,
@@ -275,9 +275,15 @@ pub(crate) fn start(
         }),
     };
     let proxy = Proxy::new(config).doing(|| "services cannot be served".to_owned())?;
-    let (by_service, by_slice, by_node) = (proxy.clone(), proxy.clone(), proxy.clone());
+    let (by_service, by_node) = (proxy.clone(), proxy.clone());
     informers.on_change(move |change| by_service.service_changed(change));
-    informers.on_change(move |change| by_slice.slice_changed(change));
+    if around.settings.metered {
+        fetch_on_demand(informers, &proxy, around.node, around.client.clone());
+        around.network.policies.watch_few_pods();
+    } else {
+        let by_slice = proxy.clone();
+        informers.on_change(move |change| by_slice.slice_changed(change));
+    }
     let own_node = informers.informer(&format!("metadata.name={}", around.node));
     own_node.on_change(move |change| by_node.node_changed(change));
     // This runs only once, so the value is not set yet.
@@ -313,6 +319,14 @@ pub(crate) fn start(
     let ingresses = IngressProxy::new(config, informers).doing(|| "ingresses cannot be served".to_owned())?;
     components.start("ingresses", STOP_TIMEOUT, |shutdown| ingresses.run(shutdown));
     Ok(())
+}
+
+/// Lets the proxy fetch the endpoints that it uses. The shared informer has only those that DNS and the kubelet need.
+fn fetch_on_demand(informers: &mut SharedInformers, proxy: &Proxy, node: &str, client: kube::Client) {
+    let slices = informers.informer::<CachedSlice>("");
+    slices.parameter("sampanView", "local");
+    slices.parameter("sampanNode", node);
+    proxy.fetch_endpoints_on_demand(client, slices.reader());
 }
 
 /// The ports at which ingresses may be served: a node without privileges replaces those below 1024.

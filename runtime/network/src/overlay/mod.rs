@@ -133,6 +133,7 @@ impl Overlay {
         let changed = Arc::new(Notify::new());
         let told = Arc::clone(&changed);
         let mut informer = Informer::<NodeObject>::new(Api::all(client), "");
+        informer.parameter("sampanView", "overlay");
         informer.on_change(move |_| told.notify_one());
         let reader = informer.reader();
         let following = async {

@@ -26,7 +26,7 @@ pub struct Machine {
     pub key: String,
 }
 
-/// The fields of a node object that the overlay network needs.
+/// The fields of a node object that the overlay network needs. The API's view `overlay` has no others.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct NodeObject {
     /// The node's name and annotations.

@@ -9,6 +9,7 @@
 pub mod guard;
 mod pods;
 mod rules;
+mod scope;
 pub mod sockets;
 mod starting;
 mod table;
@@ -18,6 +19,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -58,6 +60,8 @@ struct Inner {
     /// Whether the cluster's policies have been read.
     known: watch::Sender<bool>,
     starting: Mutex<Starting>,
+    /// Whether only those pods of other nodes are watched that can matter to a policy.
+    is_narrow: AtomicBool,
     /// Notified when the table must be rebuilt.
     outdated: Arc<Notify>,
 }
@@ -74,6 +78,7 @@ impl Policies {
         Self(Arc::new(Inner {
             stand_in: StandIn::new(cluster, own_pods),
             starting: Mutex::default(),
+            is_narrow: AtomicBool::new(false),
             outdated: Arc::default(),
             node: node.to_owned(),
             own_pods,
@@ -89,6 +94,12 @@ impl Policies {
     /// to the ports of other machines.
     pub fn set_ingress_ports(&self, ports: Vec<u16>) {
         *self.0.ingress_ports.write() = ports;
+    }
+
+    /// Watches only those pods of other nodes that can matter to a policy. A change of the policies then takes a request
+    /// before it applies. Must be called before [`Policies::follow`].
+    pub fn watch_few_pods(&self) {
+        self.0.is_narrow.store(true, Relaxed);
     }
 
     /// As if the cluster's policies had been read.
@@ -212,9 +223,11 @@ impl Policies {
                         *self.0.starting.lock() = Starting::default();
                         self.0.known.send_replace(true);
                     } else {
+                        let parameters = self.0.view_parameters(&policies);
+                        known = known.take().filter(|known| known.parameters == parameters);
                         let known = known.get_or_insert_with(|| {
                             self.0.known.send_replace(false);
-                            Known::watch(&client, &changed)
+                            Known::watch(&client, &changed, parameters)
                         });
                         // Without all namespaces and pods, the table would forbid connections that are allowed.
                         if known.namespaces.synced().await && known.pods.synced().await {
@@ -236,6 +249,16 @@ impl Policies {
 }
 
 impl Inner {
+    /// The query parameters that select the pods for these policies.
+    fn view_parameters(&self, policies: &[Arc<NetworkPolicy>]) -> Vec<(&'static str, String)> {
+        let mut parameters = vec![("sampanView", "policy".to_owned())];
+        if self.is_narrow.load(Relaxed) {
+            parameters.push(("sampanNode", self.node.clone()));
+            parameters.extend(scope::pods(policies).map(|pods| ("sampanPods", pods)));
+        }
+        parameters
+    }
+
     fn put(&self, table: Option<Arc<PolicyTable>>) {
         let mut held = self.table.write();
         if held.is_none() && table.is_none() {
@@ -294,20 +317,26 @@ impl Inner {
 struct Known {
     namespaces: Reader<Namespace>,
     pods: Reader<PodAddress>,
+    /// Those of the requests for pods.
+    parameters: Vec<(&'static str, String)>,
     _watching: DropGuard,
 }
 
 impl Known {
-    fn watch(client: &kube::Client, changed: &Arc<Notify>) -> Self {
+    fn watch(client: &kube::Client, changed: &Arc<Notify>, parameters: Vec<(&'static str, String)>) -> Self {
         let stop = CancellationToken::new();
         let mut namespaces = Informer::<Namespace>::new(Api::all(client.clone()), "");
         let mut pods = Informer::<PodAddress>::new(Api::all(client.clone()), "");
+        for (name, value) in &parameters {
+            pods.parameter(name, value);
+        }
         let (by_namespace, by_pod) = (Arc::clone(changed), Arc::clone(changed));
         namespaces.on_change(move |_| by_namespace.notify_one());
         pods.on_change(move |_| by_pod.notify_one());
         let known = Self {
             namespaces: namespaces.reader(),
             pods: pods.reader(),
+            parameters,
             _watching: stop.clone().drop_guard(),
         };
         sampan_util::spawn(namespaces.run(stop.clone()));

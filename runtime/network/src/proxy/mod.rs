@@ -10,6 +10,7 @@
 
 mod conntrack;
 mod copy;
+mod demand;
 mod dnat;
 mod fronts;
 mod health;
@@ -53,6 +54,7 @@ use crate::service::{
 use crate::threads::Threads;
 use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
 pub use copy::both_ways;
+use demand::Demand;
 use fronts::Fronts;
 pub use fronts::UNPRIVILEGED;
 use offload::Offload;
@@ -135,6 +137,7 @@ struct Inner {
     /// Notified when services have changed.
     changes: watch::Sender<()>,
     asked: Asked,
+    demand: Demand,
 }
 
 /// One of the proxy's sockets.
@@ -179,6 +182,7 @@ impl Proxy {
             troubled: watch::Sender::new(false),
             changes: watch::Sender::new(()),
             asked: Asked::default(),
+            demand: Demand::default(),
             config,
         };
         Ok(Self(Arc::new(inner)))
@@ -192,6 +196,7 @@ impl Proxy {
             }
             Change::Deleted(service) => table.remove_service(&ObjectKey::of(service.as_ref())),
         });
+        self.0.update_demand(change);
     }
 
     /// The same for an endpoint slice.
@@ -485,6 +490,7 @@ impl Inner {
     }
 
     fn close(&self) {
+        self.demand.end_all();
         let mut fronts = self.fronts.lock();
         for token in fronts.clear() {
             self.sockets.remove(token);

@@ -191,6 +191,39 @@ fn at(ip: &str, port: u16) -> Value {
 }
 
 #[tokio::test]
+async fn endpoints_on_demand_are_fetched_once_for_the_first_client() {
+    let harness = start().await;
+    let served = pod("127.42.0.2:0").await;
+    let list = json!({"metadata": {"resourceVersion": "5"}, "items": [{
+        "metadata": {"name": "web-1", "namespace": "default", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "ports": [{"port": served.port()}],
+        "endpoints": [{"addresses": [served.ip()], "nodeName": "here"}],
+    }]});
+    let lists: Arc<Mutex<Vec<String>>> = Arc::default();
+    let seen = lists.clone();
+    let api = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let uri = request.uri().to_string();
+        let response = (!uri.contains("watch=true")).then(|| http::Response::new(list.to_string()));
+        seen.lock().extend(response.is_some().then_some(uri));
+        async move {
+            let Some(response) = response else { return std::future::pending().await };
+            Ok::<_, std::convert::Infallible>(response)
+        }
+    });
+    let client = kube::Client::new(api, "default");
+    let local = sampan_client::Informer::<CachedSlice>::new(kube::Api::all(client.clone()), "");
+    harness.proxy.fetch_endpoints_on_demand(client, local.reader());
+    harness.named("unused", at("127.43.9.200", 4901));
+    harness.service(at("127.43.9.201", 4902));
+    for _ in 0..2 {
+        assert_eq!(ask("127.43.9.201:4902", "x").await.unwrap(), format!("{served} x"));
+    }
+    let lists = lists.lock().clone();
+    assert!(matches!(&lists[..], [only] if only.contains("%3Dweb&")), "{lists:?}");
+    assert!(harness.told.lock().is_empty(), "no pod is asked for");
+}
+
+#[tokio::test]
 async fn connections_reach_every_endpoint_and_are_refused_where_there_is_none() {
     let harness = start().await;
     let first = pod("127.42.0.2:0").await;

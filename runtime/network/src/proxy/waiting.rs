@@ -44,8 +44,8 @@ impl Asked {
 }
 
 impl Proxy {
-    /// The same as [`Proxy::backend`]; but if the service is scaled up from zero pods, it waits for the first
-    /// endpoint.
+    /// The same as [`Proxy::backend`]; but if the service is scaled up from zero pods, or its endpoints are not
+    /// fetched yet, it waits for the first endpoint.
     pub async fn answering(&self, service: &ObjectKey, port: &PortRef) -> Option<Arc<ServicePort>> {
         let found = self.backend(service, port)?;
         if !found.waits() {
@@ -77,7 +77,7 @@ impl Inner {
 
     /// Waits for the first endpoint of a port; `None` if the port is removed, or if no endpoint comes in time.
     async fn first_endpoint(
-        &self,
+        self: &Arc<Self>,
         find: impl Fn(&ServiceTable) -> Option<Arc<ServicePort>> + Send,
     ) -> Option<Arc<ServicePort>> {
         let (begun, mut changes) = (Instant::now(), self.changes.subscribe());
@@ -87,7 +87,12 @@ impl Inner {
             if !port.waits() {
                 return Some(port);
             }
-            if self.asked.is_due(&port.name, Instant::now()) {
+            if port.is_unfetched {
+                self.watch_endpoints(ObjectKey::new(
+                    port.name.namespace.as_str(),
+                    port.name.service.as_str(),
+                ));
+            } else if self.asked.is_due(&port.name, Instant::now()) {
                 let text = "a client waits for the first pod".to_owned();
                 (self.config.report)(&port.name, WAITS, text);
             }

@@ -32,6 +32,8 @@ pub(super) struct Known<'a> {
     pub(super) node: &'a str,
     /// This node's zone, if it has one.
     pub(super) zone: Option<&'a str>,
+    /// Whether the slices are fetched for the first client.
+    pub(super) is_unfetched: bool,
 }
 
 impl Known<'_> {
@@ -111,6 +113,7 @@ impl Known<'_> {
         ServicePort {
             ready_here: ipv4.max(ready.len() - ipv4),
             from_zero: protocol == Protocol::Tcp && options.from_zero,
+            is_unfetched: self.is_unfetched,
             protocol,
             speaks_http2: wanted.speaks_http2,
             inside: by(options.is_local_inside),

@@ -38,6 +38,8 @@ pub struct ServicePort {
     /// Whether the service is scaled up from zero pods by the first connection; clients' connections are held until
     /// then.
     pub(super) from_zero: bool,
+    /// Whether the node has yet to fetch the endpoints; clients' connections are held until then.
+    pub(crate) is_unfetched: bool,
     /// Whether `externalTrafficPolicy` is `Local`.
     pub(super) is_local: bool,
     /// All endpoints that accept connections.
@@ -96,6 +98,7 @@ impl ServicePort {
             protocol: Protocol::Tcp,
             speaks_http2: false,
             from_zero: false,
+            is_unfetched: false,
             is_local: false,
             inside: Arc::clone(&all),
             outside: Arc::clone(&all),
@@ -137,9 +140,10 @@ impl ServicePort {
         candidates
     }
 
-    /// Whether clients have to wait for the first endpoint: the service is being scaled up from zero pods.
+    /// Whether clients have to wait for the first endpoint: the service is being scaled up from zero pods, or the
+    /// node has yet to fetch its endpoints.
     pub fn waits(&self) -> bool {
-        self.from_zero && self.all.is_empty()
+        self.is_unfetched || (self.from_zero && self.all.is_empty())
     }
 
     /// Whether a client is to get the same endpoint again.

@@ -38,6 +38,8 @@ impl Changes {
 pub struct ServiceTable {
     node: String,
     zone: Option<String>,
+    /// Whether slices come only when they are asked for.
+    on_demand: bool,
     services: HashMap<ObjectKey, Entry>,
     fronts: HashMap<Front, Arc<ServicePort>>,
     /// The ports whose front belongs to another service.
@@ -50,6 +52,8 @@ pub struct ServiceTable {
 struct Entry {
     service: Option<Arc<CachedService>>,
     slices: Vec<Arc<CachedSlice>>,
+    /// Whether the slices that were asked for have come.
+    is_fetched: bool,
     ports: Box<[Port]>,
     fronts: Box<[Front]>,
 }
@@ -121,6 +125,28 @@ impl ServiceTable {
         changes
     }
 
+    /// Clients of services that are added from now on wait until [`ServiceTable::set_fetched`], if they can.
+    pub(crate) fn fetch_on_demand(&mut self) {
+        self.on_demand = true;
+    }
+
+    /// The table has the slices of a service.
+    pub(crate) fn set_fetched(&mut self, key: &ObjectKey) -> Changes {
+        if let Some(entry) = self.services.get_mut(key) {
+            entry.is_fetched = true;
+        }
+        self.rebuild(key)
+    }
+
+    /// Removes the slices of a deleted service.
+    pub(crate) fn forget_endpoints(&mut self, key: &ObjectKey) -> Changes {
+        let mut changes = Changes::default();
+        for slice in self.services.get(key).map(|entry| entry.slices.clone()).unwrap_or_default() {
+            merge(&mut changes, self.remove_slice(&slice));
+        }
+        changes
+    }
+
     /// Adds or replaces a service.
     pub fn put_service(&mut self, service: Arc<CachedService>) -> Changes {
         let key = ObjectKey::of(service.as_ref());
@@ -186,7 +212,8 @@ impl ServiceTable {
         let (ports, fronts) = match &entry.service {
             Some(service) => {
                 let (node, zone) = (&self.node, self.zone.as_deref());
-                let known = Known { key, service, slices: &entry.slices, node, zone };
+                let is_unfetched = self.on_demand && !entry.is_fetched && service.clients_can_wait();
+                let known = Known { key, service, slices: &entry.slices, node, zone, is_unfetched };
                 let ports = known.ports(&entry.ports);
                 let fronts = known.fronts(&ports);
                 (ports, fronts)

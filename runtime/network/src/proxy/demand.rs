@@ -1,0 +1,104 @@
+//! Endpoints on demand, for nodes on metered links: the proxy watches the endpoints of a service from its first client on.
+//! That client waits like one of a service without pods ([`super::waiting`]). Services whose clients cannot wait are
+//! watched from the start.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kube::Api;
+use parking_lot::Mutex;
+use sampan_client::{Change, Informer, ObjectKey, Reader};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Inner, Proxy};
+use crate::service::{CachedService, CachedSlice};
+
+/// How long clients wait for a server before they get the endpoints on this node.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The services whose endpoints are watched.
+#[derive(Default)]
+pub(super) struct Demand {
+    /// Empty if the proxy gets all endpoints.
+    source: OnceLock<Source>,
+    watched: Mutex<HashMap<ObjectKey, DropGuard>>,
+}
+
+#[derive(Clone)]
+struct Source {
+    client: kube::Client,
+    local: Reader<CachedSlice>,
+}
+
+impl Demand {
+    pub(super) fn end_all(&self) {
+        self.watched.lock().clear();
+    }
+}
+
+impl Proxy {
+    /// Lets the proxy fetch endpoints itself, in place of [`Proxy::slice_changed`]. `local` has at least the endpoints on
+    /// this node. Must be called before the first service is added.
+    pub fn fetch_endpoints_on_demand(&self, client: kube::Client, local: Reader<CachedSlice>) {
+        self.0.demand.source.get_or_init(|| Source { client, local });
+        self.0.table.write().fetch_on_demand();
+    }
+}
+
+impl Inner {
+    /// Starts or ends the watch of a service's endpoints, as a change of the service requires.
+    pub(super) fn update_demand(self: &Arc<Self>, change: &Change<CachedService>) {
+        let key = change.key();
+        if let Change::Deleted(_) = change {
+            let watch = self.demand.watched.lock().remove(&key);
+            if watch.is_some() {
+                drop(watch);
+                self.change(|table| table.forget_endpoints(&key));
+            }
+        } else if !change.object().clients_can_wait() {
+            self.watch_endpoints(key);
+        }
+    }
+
+    /// Watches the endpoints of a service from now on.
+    pub(super) fn watch_endpoints(self: &Arc<Self>, service: ObjectKey) {
+        let Some(source) = self.demand.source.get() else { return };
+        let mut watched = self.demand.watched.lock();
+        if watched.contains_key(&service) {
+            return;
+        }
+        let stop = CancellationToken::new();
+        watched.insert(service.clone(), stop.clone().drop_guard());
+        // The caller may be on one of the proxy's threads.
+        let _home = self.home.enter();
+        sampan_util::spawn(follow(Proxy(Arc::clone(self)), source.clone(), service, stop));
+    }
+}
+
+async fn follow(proxy: Proxy, source: Source, service: ObjectKey, stop: CancellationToken) {
+    let mut informer = Informer::<CachedSlice>::new(Api::namespaced(source.client, &service.namespace), "");
+    informer.parameter("labelSelector", &format!("kubernetes.io/service-name={}", service.name));
+    informer.parameter("sampanView", "service");
+    let (reader, told) = (informer.reader(), proxy.clone());
+    informer.on_change(move |change| told.slice_changed(change));
+    let local = source.local;
+    // It runs in the informer's task, so no change comes between its steps.
+    let first_list = async {
+        let mut substitutes = Vec::new();
+        if tokio::time::timeout(SERVER_TIMEOUT, reader.synced()).await.is_err() && !reader.is_synced() {
+            substitutes = local.in_namespace(&service.namespace);
+            substitutes.retain(|slice| slice.service.as_deref() == Some(service.name.as_str()));
+            for slice in &substitutes {
+                proxy.0.change(|table| table.put_slice(Arc::clone(slice)));
+                proxy.0.change(|table| table.set_fetched(&service));
+            }
+            reader.synced().await;
+        }
+        for slice in substitutes.iter().filter(|slice| reader.get(&ObjectKey::of(slice.as_ref())).is_none()) {
+            proxy.0.change(|table| table.remove_slice(slice));
+        }
+        proxy.0.change(|table| table.set_fetched(&service));
+    };
+    stop.run_until_cancelled(futures::future::join(informer.run(stop.clone()), first_list)).await;
+}
