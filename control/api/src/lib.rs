@@ -4,6 +4,7 @@
 //! Everything above the store imports this crate; it imports nothing of the project.
 
 pub mod apply;
+pub mod autonomy;
 pub mod codec;
 pub mod cron;
 pub mod custom;

@@ -1,12 +1,22 @@
-//! The time from a process's start to its node being Ready, without and with earlier state.
+//! The time from a process's start to its node being Ready, without and with earlier state; and the time for which a
+//! restart interrupts an HTTP pod.
 
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::node::{BenchError, NodeProcess};
+use k8s_openapi::api::core::v1::Pod;
+use kube::Api;
+use serde_json::json;
+
+use crate::http_load::wait_for_address;
+use crate::node::{BenchError, NodeProcess, create_http_pod, create_pod};
 use crate::report::{megabytes, millis, percentile, row};
 
 const ROUNDS: usize = 5;
+/// How long the slow pod beside the HTTP pod takes to stop.
+const SLOW_STOP: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let mut fresh = Vec::new();
@@ -19,6 +29,11 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     }
     row("empty directory to node Ready, median of 5", millis(percentile(&mut fresh, 0.5)), "1 s");
     row("restart with state to node Ready, median of 5", millis(percentile(&mut again, 0.5)), "0.5 s");
+    row(
+        "an HTTP pod is away during a restart, beside a pod that stops in 5 s",
+        millis(outage(sampan).await?),
+        "1 s",
+    );
     row("stripped binary", megabytes(std::fs::metadata(sampan)?.len()), "60 MB");
     Ok(())
 }
@@ -30,4 +45,45 @@ async fn time(sampan: &Path, data: &Path) -> Result<Duration, BenchError> {
     let took = begin.elapsed();
     node.stop()?;
     Ok(took)
+}
+
+/// The longest time between two responses of an HTTP pod while its node is restarted.
+async fn outage(sampan: &Path) -> Result<Duration, BenchError> {
+    let directory = tempfile::tempdir()?;
+    let data = directory.path().join("data");
+    let node = NodeProcess::ready(sampan, &data, 250).await?;
+    let pods = Api::<Pod>::default_namespaced(node.client().await?);
+    let hook = json!({"preStop": {"sleep": {"seconds": SLOW_STOP.as_secs()}}});
+    let slow = json!({"name": "c", "image": "sampan/hello-http", "lifecycle": hook});
+    create_pod(&pods, json!({"metadata": {"name": "slow"}, "spec": {"containers": [slow]}})).await?;
+    create_http_pod(&pods, "web").await?;
+    wait_for_address(&pods, "slow").await?;
+    let address = wait_for_address(&pods, "web").await?;
+    let watching = std::thread::spawn(move || longest_silence(address, SLOW_STOP * 2));
+    node.stop()?;
+    let node = NodeProcess::spawn(sampan, &data, 250)?;
+    let silence = watching.join().map_err(|_| BenchError::Failed("the HTTP client panicked".to_owned()));
+    node.stop()?;
+    silence
+}
+
+fn longest_silence(address: SocketAddr, watched: Duration) -> Duration {
+    let answers = || -> std::io::Result<bool> {
+        let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(20))?;
+        stream.set_read_timeout(Some(watched))?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response)?;
+        Ok(response.starts_with(b"HTTP/1.1 200"))
+    };
+    let (begin, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
+    while begin.elapsed() < watched {
+        let answered = answers().unwrap_or(false);
+        longest = longest.max(last.elapsed());
+        if answered {
+            last = Instant::now();
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    longest
 }

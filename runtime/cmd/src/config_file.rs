@@ -109,6 +109,11 @@ fn options(
                 (false, _) => return Err(wrong(format!("{key}: must be true or false"))),
                 (true, Value::String(text)) => options.push(format!("--{key}={text}").into()),
                 (true, Value::Number(number)) => options.push(format!("--{key}={number}").into()),
+                (true, Value::Bool(value))
+                    if argument.get_num_args().is_some_and(|range| range.min_values() == 0) =>
+                {
+                    options.push(format!("--{key}={value}").into());
+                }
                 (true, _) => {
                     return Err(wrong(format!("{key}: must be a string or a number, or a list of them")));
                 }

@@ -211,7 +211,9 @@ fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reach
     config.node_taints.clone_from(&settings.taints);
     let machine = reached.machine().and_then(|machine| serde_json::to_string(&machine).ok());
     let machine = machine.map(|machine| (sampan_network::overlay::MACHINE.to_owned(), machine));
-    config.node_annotations.extend(machine);
+    let autonomy =
+        settings.pods.autonomy.clone().map(|value| (sampan_api::autonomy::ANNOTATION.to_owned(), value));
+    config.node_annotations.extend(machine.into_iter().chain(autonomy));
     config.stand_ins = settings.stand_ins;
     config.server_port = settings.kubelet_port.filter(|port| *port != 0);
     config.server_certificate = Some(reached.serving_certificate());

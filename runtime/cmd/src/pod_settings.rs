@@ -24,6 +24,8 @@ pub(crate) struct PodSettings {
     pub(crate) devices: Vec<Grant>,
     pub(crate) device_plugin_dir: Option<PathBuf>,
     pub(crate) eviction: Eviction,
+    /// The value that the node gives its annotation for autonomy.
+    pub(crate) autonomy: Option<String>,
     pub(crate) reserved: Reserved,
     pub(crate) logs: Rotation,
     pub(crate) log_storage: LogStorage,
@@ -54,6 +56,7 @@ impl PodSettings {
         };
         Ok(Self {
             manifests: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(FOLDER)),
+            autonomy: args.autonomous,
             devices: args.device,
             device_plugin_dir: args.device_plugin_dir,
             reserved: Reserved::total(

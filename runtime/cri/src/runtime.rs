@@ -195,6 +195,11 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         false
     }
 
+    /// Whether a running container would end within moments if it were asked to now. Finding out may take such a moment.
+    async fn stops_promptly(&self, _id: &ContainerId) -> bool {
+        false
+    }
+
     /// Writes the lines that the runtime has buffered to the container's log file.
     async fn flush_log(&self, _id: &ContainerId) {}
 

@@ -158,7 +158,9 @@ impl Kubelet {
         let nodes = NodeController::new(context.clone(), self.server());
         // Static pods run meanwhile.
         let Some(node) = nodes.register(&shutdown).await else {
-            self.manager.halt(context.config.shutdown_grace, context.config.shutdown_grace_critical).await;
+            self.manager
+                .halt(context.config.shutdown_grace, context.config.shutdown_grace_critical, async {})
+                .await;
             return Ok(());
         };
         note_node(&context, &node);
@@ -264,12 +266,13 @@ impl Kubelet {
     async fn stop(&self, nodes: &NodeController) {
         let context = self.manager.context();
         let config = &context.config;
-        let halt = self.manager.halt(config.shutdown_grace, config.shutdown_grace_critical);
-        let report = tokio::time::timeout(REPORT_TIMEOUT, nodes.report_stop());
-        let (_, reported) = tokio::join!(halt, report);
-        if reported.is_err() {
-            tracing::debug!("timed out reporting the node's shutdown to the API server");
-        }
+        // A node that reports its shutdown gets no more requests for any of its pods.
+        let report = async {
+            if tokio::time::timeout(REPORT_TIMEOUT, nodes.report_stop()).await.is_err() {
+                tracing::debug!("timed out reporting the node's shutdown to the API server");
+            }
+        };
+        self.manager.halt(config.shutdown_grace, config.shutdown_grace_critical, report).await;
         let interrupted: Vec<ContainerId> =
             self.manager.all().iter().flat_map(|slot| slot.interrupted()).collect();
         write_interrupted(&context.paths, &interrupted);

@@ -372,6 +372,10 @@ impl ContainerRuntime for Both {
         self.of(&id.0).declares_unready(id)
     }
 
+    async fn stops_promptly(&self, id: &ContainerId) -> bool {
+        self.of(&id.0).stops_promptly(id).await
+    }
+
     async fn flush_log(&self, id: &ContainerId) {
         self.of(&id.0).flush_log(id).await;
     }

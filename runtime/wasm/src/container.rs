@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
@@ -30,6 +29,7 @@ use crate::pipe::Pipe;
 use crate::profile::Profiler;
 use crate::program::Program;
 use crate::record::{ContainerRecord, Records};
+use crate::requests::Requests;
 use crate::stdin::Stdin;
 use crate::traffic::Traffic;
 
@@ -78,23 +78,12 @@ pub(crate) struct Container {
     pub router: OnceLock<Weak<Router>>,
     /// Samples the stacks of its guests on demand.
     pub profiler: Profiler,
-    /// The number of requests that the container has received, if it is an HTTP handler.
+    /// The requests that the container has received, if it is an HTTP handler.
     pub requests: Requests,
     /// The bytes that it has received and sent.
     pub traffic: Traffic,
     /// The state of the interfaces beyond WASI, if its program imports any.
     pub host: Option<Box<HostState>>,
-}
-
-/// A counter of requests.
-#[derive(Debug, Default)]
-pub(crate) struct Requests(AtomicU64);
-
-impl Requests {
-    /// Counts one more request.
-    pub(crate) fn add(&self) {
-        self.0.fetch_add(1, Relaxed);
-    }
 }
 
 /// What a container is created from, beside its configuration.
@@ -191,10 +180,7 @@ impl Container {
             memory_bytes: self.account.used(),
             memory_peak_bytes: self.account.peak(),
             log_bytes: self.log.bytes_on_disk(),
-            requests: self
-                .program()
-                .filter(|program| program.serves_http())
-                .map(|_| self.requests.0.load(Relaxed)),
+            requests: self.program().filter(|program| program.serves_http()).map(|_| self.requests.count()),
         }
     }
 
@@ -334,6 +320,17 @@ impl Container {
     /// Whether it takes no new work.
     pub(crate) fn is_ending(&self) -> bool {
         self.stop.is_cancelled() || self.kill.is_cancelled()
+    }
+
+    /// Whether it would end within moments if it were asked to now: a command that cannot notice the request, or a
+    /// handler without long requests.
+    pub(crate) async fn stops_promptly(&self) -> bool {
+        match self.program() {
+            Some(program) if program.command().is_some() => {
+                !program.imports.shutdown && !self.stdin.awaited()
+            }
+            _ => self.requests.are_short().await,
+        }
     }
 
     /// When it was started, if it is running.

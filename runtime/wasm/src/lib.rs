@@ -5,6 +5,7 @@
 
 pub mod artifact;
 pub mod engine;
+mod requests;
 pub mod runtime;
 
 mod account;

@@ -477,6 +477,11 @@ impl ContainerRuntime for WasmRuntime {
         container.host.as_ref().is_some_and(|host| !host.lifecycle.is_ready())
     }
 
+    async fn stops_promptly(&self, id: &ContainerId) -> bool {
+        let Ok(container) = self.inner.container(id) else { return true };
+        container.stops_promptly().await
+    }
+
     async fn flush_log(&self, id: &ContainerId) {
         if let Ok(container) = self.inner.container(id) {
             container.log.flush().await;

@@ -14,7 +14,7 @@ use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, S
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::eviction::{Stay, stay};
+use super::eviction::{Stay, autonomy_of, never_arrived, stay_begins, stay_on};
 use super::plan::{Seen, is_lost, is_outage, lost_since};
 use crate::ControllerError;
 
@@ -28,13 +28,10 @@ pub(super) fn run(
     let queue = WorkQueue::<ObjectKey>::new();
     let (sender, pods) = (queue.clone(), informers.reader::<CachedPod>());
     informers.on_change(move |change: &Change<Node>| {
-        let before = match change {
-            Change::Updated { old, .. } => old.spec.as_ref().and_then(|spec| spec.taints.as_ref()),
-            Change::Added(_) | Change::Deleted(_) => None,
-        };
         let node = change.object();
-        let now = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
-        if before != now && executing(node).next().is_some() {
+        let is_same = matches!(change, Change::Updated { old, .. }
+            if executing(old).eq(executing(node)) && autonomy_of(old) == autonomy_of(node));
+        if !is_same && executing(node).next().is_some() {
             pods.on_node(&change.key().name).iter().for_each(|pod| sender.add(ObjectKey::of(&**pod)));
         }
     });
@@ -103,21 +100,22 @@ impl Evictor {
         match left {
             None => Ok(Next::Wait),
             Some(left) if !left.is_zero() => Ok(Next::After(left)),
-            Some(_) => self.evict(key, &pod).await.map(|()| Next::Wait),
+            Some(_) => self.evict(key, &pod, &node).await.map(|()| Next::Wait),
         }
     }
 
     /// How long a pod may stay yet in spite of a taint; `None`: for ever.
     fn time_left(&self, pod: &CachedPod, node: &Node, taint: &Taint, now: Timestamp) -> Option<Duration> {
-        let Stay::For(stay) = stay(pod, taint) else { return None };
-        // A taint without a time was set just now; the time will be noted.
-        let since = taint.time_added.as_ref().map_or(now, |time| time.0).max(self.began).min(now);
+        let Stay::For(stay) = stay_on(node, pod, taint) else { return None };
+        let since = stay_begins(pod, taint, now).max(self.began).min(now);
         let passed = Duration::try_from(now.duration_since(since)).unwrap_or_default();
-        if !is_lost(taint) {
-            return Some(stay.saturating_sub(passed));
-        }
-        // By then it would have been noticed that other nodes are silent, too.
+        // By then it would have been noticed that other nodes are silent, too. It also slows down a workload whose
+        // pods name an unreachable node and tolerate nothing.
         let settled = self.config.grace / 4;
+        if !is_lost(taint) {
+            let least = if never_arrived(pod, node) { settled } else { Duration::ZERO };
+            return Some(stay.max(least).saturating_sub(passed));
+        }
         let left = stay.max(settled).saturating_sub(passed);
         Some(if left.is_zero() { self.outage_left(node) } else { left })
     }
@@ -144,7 +142,7 @@ impl Evictor {
         left
     }
 
-    async fn evict(&self, key: &ObjectKey, pod: &CachedPod) -> Result<(), ControllerError> {
+    async fn evict(&self, key: &ObjectKey, pod: &CachedPod, node: &Node) -> Result<(), ControllerError> {
         let about = ObjectReference {
             kind: Some("Pod".to_owned()),
             api_version: Some("v1".to_owned()),
@@ -165,10 +163,11 @@ impl Evictor {
         let told =
             api.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await.map(drop);
         let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
+        let grace_period_seconds = never_arrived(pod, node).then_some(0);
+        let deletion =
+            DeleteParams { grace_period_seconds, ..DeleteParams::default() }.preconditions(preconditions);
         let result = match told {
-            Ok(()) => {
-                api.delete(&key.name, &DeleteParams::default().preconditions(preconditions)).await.map(drop)
-            }
+            Ok(()) => api.delete(&key.name, &deletion).await.map(drop),
             failed => failed,
         };
         match result {

@@ -132,3 +132,69 @@ async fn pods_stay_where_they_are_when_all_nodes_are_lost_at_once() {
     let kept = cluster.api::<Pod>().get("soon").await.unwrap();
     assert!(kept.metadata.deletion_timestamp.is_none(), "{}", kept.name_any());
 }
+
+/// Runs `story` while node `a` is unreachable and two others report.
+async fn while_a_is_away(cluster: &Cluster, story: impl Future<Output = ()>) {
+    let others = async {
+        loop {
+            beat(cluster, "b").await;
+            beat(cluster, "c").await;
+            tokio::time::sleep(GRACE / 10).await;
+        }
+    };
+    let away = async {
+        until("it is tainted", async || (taints(cluster, "a").await.len() == 2).then_some(())).await;
+        story.await;
+    };
+    tokio::select! {
+        () = away => {}
+        () = others => {}
+    }
+}
+
+async fn set_autonomy(cluster: &Cluster, value: &str) {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {"sampan.dev/autonomous": value}}}));
+    Api::<Node>::all(cluster.client.clone()).patch("a", &PatchParams::default(), &patch).await.unwrap();
+}
+
+async fn is_deleted(cluster: &Cluster, name: &str) -> bool {
+    cluster.api::<Pod>().get(name).await.unwrap().metadata.deletion_timestamp.is_some()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_autonomous_node_keeps_its_pods_until_its_time_is_over() {
+    let cluster = cluster_with_grace(GRACE).await;
+    for name in ["a", "b", "c"] {
+        join(&cluster, name).await;
+    }
+    set_autonomy(&cluster, "true").await;
+    pod(&cluster, "soon", 0).await;
+    while_a_is_away(&cluster, async {
+        for value in ["true", "30d", "yes"] {
+            set_autonomy(&cluster, value).await;
+            tokio::time::sleep(GRACE / 2).await;
+            assert!(!is_deleted(&cluster, "soon").await, "{value}");
+        }
+        set_autonomy(&cluster, "1s").await;
+        until("it leaves", async || is_deleted(&cluster, "soon").await.then_some(())).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_pod_of_an_unreachable_node_gets_its_own_time() {
+    let cluster = cluster_with_grace(GRACE).await;
+    for name in ["a", "b", "c"] {
+        join(&cluster, name).await;
+    }
+    pod(&cluster, "first", 3).await;
+    while_a_is_away(&cluster, async {
+        until("the first leaves", async || is_deleted(&cluster, "first").await.then_some(())).await;
+        let created = std::time::Instant::now();
+        pod(&cluster, "second", 3).await;
+        until("the second leaves", async || is_deleted(&cluster, "second").await.then_some(())).await;
+        // Timestamps have whole seconds.
+        assert!(created.elapsed() >= Duration::from_secs(2), "{:?}", created.elapsed());
+    })
+    .await;
+}

@@ -5,6 +5,7 @@ pub(super) mod defaults;
 mod validation;
 
 use jiff::Timestamp;
+use sampan_api::autonomy::{self, Autonomy};
 use sampan_api::field::FieldError;
 use serde_json::Value;
 
@@ -24,7 +25,7 @@ impl Strategy for Nodes {
     }
 
     fn warnings(&self, _cx: &Context, object: &Value) -> Vec<String> {
-        old_fields(object)
+        warnings(object)
     }
 
     fn prepare_for_update(&self, cx: &Context, object: &mut Value, old: &Value) {
@@ -39,7 +40,7 @@ impl Strategy for Nodes {
     }
 
     fn warnings_on_update(&self, _cx: &Context, object: &Value, _old: &Value) -> Vec<String> {
-        old_fields(object)
+        warnings(object)
     }
 
     fn field_labels(&self) -> &'static [&'static str] {
@@ -59,7 +60,7 @@ impl Strategy for Nodes {
     }
 }
 
-fn old_fields(object: &Value) -> Vec<String> {
+fn warnings(object: &Value) -> Vec<String> {
     let spec = member(object, "spec");
     let mut out = Vec::new();
     if part(spec, "configSource").is_some() {
@@ -67,6 +68,10 @@ fn old_fields(object: &Value) -> Vec<String> {
     }
     if !text(spec, "externalID").is_empty() {
         out.push("spec.externalID: this field is deprecated, and is unused by Kubernetes".to_owned());
+    }
+    let annotations = member(member(object, "metadata"), "annotations");
+    if let Some(Err(error)) = member(annotations, autonomy::ANNOTATION).as_str().map(str::parse::<Autonomy>) {
+        out.push(format!("metadata.annotations[{}]: {error}; it counts as \"true\"", autonomy::ANNOTATION));
     }
     out
 }
@@ -87,6 +92,15 @@ mod tests {
             strategy("nodes").prepare_for_update(&context("nodes", part), &mut object, &old);
             assert_eq!(object, json!({"spec": {"unschedulable": spec}, "status": {"x": status}}), "{part:?}");
         }
+    }
+
+    #[test]
+    fn an_invalid_autonomy_gets_a_warning() {
+        let node = |value: &str| json!({"metadata": {"annotations": {autonomy::ANNOTATION: value}}});
+        assert!(warnings(&node("72h")).is_empty() && warnings(&json!({})).is_empty());
+        assert!(
+            warnings(&node("yes"))[0].starts_with("metadata.annotations[sampan.dev/autonomous]: must be")
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use sampan_api::autonomy::{Autonomy, InvalidAutonomy};
 use sampan_kubelet::Reserved;
 use sampan_kubelet::devices::Grant;
 
@@ -48,6 +49,9 @@ pub(crate) struct PodArgs {
     /// How long the node reports pressure after its cause has ended
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time)]
     pub(crate) eviction_pressure_transition_period: Duration,
+    /// Keep this node's pods while it is offline: always, or for a time such as 72h or 30d; false ends that
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "true", value_parser = autonomy)]
+    pub(crate) autonomous: Option<String>,
     /// Where containers' logs are kept; those in memory are lost when the machine restarts
     #[arg(long, value_name = "PLACE", value_enum, default_value = "disk")]
     pub(crate) container_log_storage: LogStorageArg,
@@ -79,6 +83,11 @@ pub(crate) enum LogStorageArg {
 fn time(text: &str) -> Result<Duration, String> {
     let time = text.parse::<jiff::SignedDuration>().ok().and_then(|time| Duration::try_from(time).ok());
     time.ok_or_else(|| format!("{text:?} is not a duration such as 90s or 5m0s"))
+}
+
+/// The value of the annotation for autonomous nodes.
+fn autonomy(text: &str) -> Result<String, InvalidAutonomy> {
+    text.parse::<Autonomy>().map(|_| text.to_owned())
 }
 
 /// An amount of bytes: `10Mi`.

@@ -9,6 +9,7 @@ use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use serde_json::json;
 
 use crate::agents::{create, joining, node_ready, ready, until};
+use crate::cluster::restarts_of;
 use crate::machine::{Machine, first};
 
 /// An API client with the key of a node.
@@ -134,4 +135,28 @@ async fn a_lost_node_gets_no_requests_and_loses_its_pods() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     let taints = Api::<Node>::all(server.client().await).get("two").await.unwrap().spec.unwrap().taints;
     assert!(taints.unwrap().iter().any(|taint| taint.effect == "NoSchedule"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_pods_of_an_autonomous_node_outlast_its_absence() {
+    let server = first(&["--node-monitor-grace-period", "4s", "--node-status-update-frequency", "1s"]).await;
+    let client = server.client().await;
+    let mut agent = joining("site", &server);
+    let config = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&config, "autonomous: true\nnode-status-update-frequency: 1s\n").unwrap();
+    agent.add_arguments(&["--config", config.path().to_str().unwrap()]);
+    agent.spawn();
+    node_ready(&client, &agent, "True").await;
+    secret(&client, "web").await;
+    create(&client, &agent, on("site", "web")).await;
+    let before = ready(&client, &agent, "web").await;
+    agent.signal(rustix::process::Signal::STOP);
+    node_ready(&client, &agent, "Unknown").await;
+    // Longer than the pod's toleration.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    agent.signal(rustix::process::Signal::CONT);
+    node_ready(&client, &agent, "True").await;
+    let after = ready(&client, &agent, "web").await;
+    assert_eq!((&after.metadata.uid, restarts_of(&after)), (&before.metadata.uid, restarts_of(&before)));
+    assert_eq!(after.metadata.deletion_timestamp, None);
 }

@@ -1,7 +1,7 @@
 //! A rolling upgrade and the way back: servers and nodes of two versions in one cluster.
 //!
 //! The test runs with the present binary in place of the older one (whose behaviour it emulates),
-//! and with a real older binary, whose path is in `SAMPAN_PREVIOUS`.
+//! and with the released binary, whose path is in `SAMPAN_PREVIOUS`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,21 +17,19 @@ use crate::agents::{create, joining, node_ready, ready};
 use crate::cluster::{TEST_TIMEOUT, restarts_of};
 use crate::machine::{Build, Machine, leader, reads, three_of, write};
 
-/// The older version's level.
-const OLD: &str = "The cluster is at level 2 (0.3)";
 /// The level after the upgrade.
 const NEW: &str = "The cluster is at level 3 (0.4).";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_upgraded_machine_by_machine_and_the_way_back_ends_with_the_last() {
-    rolling(Build::Emulating("0.3")).await;
+    rolling(Build::Emulating("0.3"), "The cluster is at level 2 (0.3)").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous version's binary: SAMPAN_PREVIOUS=PATH"]
 async fn a_cluster_of_the_previous_version_is_upgraded_machine_by_machine() {
     let path = std::env::var_os("SAMPAN_PREVIOUS").expect("SAMPAN_PREVIOUS");
-    rolling(Build::Other(PathBuf::from(path))).await;
+    rolling(Build::Other(PathBuf::from(path)), NEW).await;
 }
 
 #[tokio::test]
@@ -159,7 +157,8 @@ async fn pod_of(agent: &Machine, servers: &[Machine; 3]) -> Pod {
     ready(&client, agent, &format!("on-{}", agent.name)).await
 }
 
-async fn rolling(old: Build) {
+/// `level` is that of a cluster with servers of the `old` build.
+async fn rolling(old: Build, level: &str) {
     let mut servers = three_of(old.clone()).await;
     // One node of each version from the beginning.
     let mut nodes =
@@ -168,7 +167,7 @@ async fn rolling(old: Build) {
 
     for (place, step) in [(2, "third"), (1, "second")] {
         replace(&mut servers, place, &Build::Present, step).await;
-        reaches(&servers[place], OLD).await;
+        reaches(&servers[place], level).await;
     }
     // Once with an older leader, once with a newer one.
     for step in ["one", "other"] {
@@ -182,7 +181,7 @@ async fn rolling(old: Build) {
     // One server returns to the old version while that is possible, and is upgraded again.
     replace(&mut servers, 2, &old, "back").await;
     replace(&mut servers, 2, &Build::Present, "again").await;
-    reaches(&servers[2], OLD).await;
+    reaches(&servers[2], level).await;
     for (agent, before) in nodes.iter().zip(&before) {
         let now = pod_of(agent, &servers).await;
         assert_eq!(
@@ -195,7 +194,11 @@ async fn rolling(old: Build) {
     for server in &servers {
         reaches(server, NEW).await;
     }
-    no_way_back(&mut servers, &old).await;
+    if level == NEW {
+        replace(&mut servers, 1, &old, "back-at-last").await;
+    } else {
+        no_way_back(&mut servers, &old).await;
+    }
     // Nodes may be upgraded at any time.
     for (agent, before) in nodes.iter().zip(&before) {
         let now = pod_of(agent, &servers).await;

@@ -338,6 +338,11 @@ impl ContainerRuntime for FakeRuntime {
         })
     }
 
+    async fn stops_promptly(&self, id: &ContainerId) -> bool {
+        let state = self.state.lock();
+        state.containers.get(id).is_some_and(|container| container.config.command != ["stubborn"])
+    }
+
     fn runs_on(&self, _: &SandboxId) -> bool {
         self.keeps_running.load(Ordering::SeqCst)
     }

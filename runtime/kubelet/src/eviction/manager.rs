@@ -85,7 +85,7 @@ async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage) -> bool {
             candidates.push(candidate(manager, slot, shortage.signal).await);
         }
     }
-    let Some(chosen) = rank::first(candidates) else {
+    let Some(chosen) = rank::first(candidates, rank::least_gain(shortage)) else {
         tracing::debug!(?shortage, "no pod can be evicted");
         return false;
     };
@@ -107,7 +107,7 @@ async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage) -> bool {
 /// A pod's usage of the scarce resource.
 async fn candidate(manager: &Manager, slot: Arc<Slot>, signal: Signal) -> Candidate<Arc<Slot>> {
     let pod = slot.pod();
-    let (mut containers, mut beside) = (Vec::new(), 0);
+    let (mut containers, mut beside, mut kept) = (Vec::new(), 0, 0);
     let mut add = |name: &str, used: u64, resource: &str| {
         let container = spec::container(&pod, name).map(|(_, container)| container);
         let requested = container.and_then(|container| resources::request(container, resource));
@@ -128,6 +128,7 @@ async fn candidate(manager: &Manager, slot: Arc<Slot>, signal: Signal) -> Candid
             add(name, used, resource);
         }
         beside = if inodes { held.beside().inodes } else { held.beside().bytes };
+        kept = if inodes { held.logs.inodes } else { held.logs.bytes };
     }
-    Candidate { priority: spec::priority(&pod), pod: slot, beside, containers }
+    Candidate { priority: spec::priority(&pod), pod: slot, beside, kept, containers }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Candidate<T> {
     pub(crate) priority: i32,
     /// The usage of its volumes.
     pub(crate) beside: u64,
+    /// The part of its usage that stays after an eviction: its logs.
+    pub(crate) kept: u64,
     /// The usage of its containers.
     pub(crate) containers: Vec<ContainerUse>,
 }
@@ -40,9 +42,22 @@ impl<T> Candidate<T> {
     }
 }
 
-/// The pod to evict first. A pod that uses nothing is left out: its eviction would free nothing.
-pub(crate) fn first<T>(candidates: Vec<Candidate<T>>) -> Option<Candidate<T>> {
-    let using = candidates.into_iter().filter(|candidate| candidate.used() > 0);
+/// The least that an eviction must free. Otherwise a disk that another program fills would cost all pods, and the
+/// node would admit no others in their place.
+pub(crate) fn least_gain(shortage: &Shortage) -> u64 {
+    let most = match shortage.signal {
+        Signal::MemoryAvailable | Signal::PidAvailable => 1,
+        Signal::NodefsAvailable | Signal::ImagefsAvailable => 16 << 20,
+        Signal::NodefsInodesFree | Signal::ImagefsInodesFree => 1000,
+    };
+    (shortage.limit / 10).clamp(1, most)
+}
+
+/// The pod to evict first, of those whose eviction frees at least `least_gain`.
+pub(crate) fn first<T>(candidates: Vec<Candidate<T>>, least_gain: u64) -> Option<Candidate<T>> {
+    let using = candidates
+        .into_iter()
+        .filter(|candidate| candidate.used().saturating_sub(candidate.kept) >= least_gain);
     using.max_by_key(|candidate| eviction_rank(candidate.used(), candidate.requested(), candidate.priority))
 }
 
@@ -90,6 +105,7 @@ mod tests {
             pod: name,
             priority,
             beside: 0,
+            kept: 0,
             containers: vec![ContainerUse { name: "c".into(), used, requested }],
         };
         let mut all = vec![
@@ -101,11 +117,26 @@ mod tests {
             pod("modest but larger", 0, 80, 100),
         ];
         let mut order = Vec::new();
-        while let Some(next) = first(all.clone()) {
+        while let Some(next) = first(all.clone(), 1) {
             order.push(next.pod);
             all.retain(|candidate| candidate.pod != next.pod);
         }
         assert_eq!(order, ["larger", "large", "important", "modest but larger", "modest"]);
+    }
+
+    #[test]
+    fn a_pod_whose_eviction_frees_next_to_nothing_stays() {
+        let disk =
+            |limit| Shortage { signal: Signal::NodefsAvailable, limit, free: 0, grace: Duration::ZERO };
+        let evicted = |limit, logs: u64, volumes| {
+            let containers = vec![ContainerUse { name: "c".into(), used: logs, requested: 0 }];
+            let pod = Candidate { pod: (), priority: 0, beside: volumes, kept: logs, containers };
+            first(vec![pod], least_gain(&disk(limit))).is_some()
+        };
+        assert!(!evicted(2 << 30, 50 << 20, 4096), "logs stay after an eviction");
+        assert!(!evicted(2 << 30, 0, 1 << 20));
+        assert!(evicted(2 << 30, 0, 16 << 20));
+        assert!(evicted(10 << 20, 0, 1 << 20), "on a small disk, that helps");
     }
 
     #[test]

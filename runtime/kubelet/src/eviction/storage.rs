@@ -25,6 +25,8 @@ const EVICTION_GRACE: Duration = Duration::from_secs(1);
 pub(crate) struct Held {
     /// Logs and writable files, by container.
     pub(crate) containers: BTreeMap<String, Taken>,
+    /// The logs among these.
+    pub(crate) logs: Taken,
     /// emptyDir volumes, by volume.
     pub(crate) volumes: BTreeMap<String, Taken>,
     /// emptyDir volumes in memory.
@@ -47,9 +49,8 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> Held {
     let (pod, mounted) = (slot.pod(), slot.volumes());
     let runtime = &manager.context().config.runtime;
     let logs = manager.context().paths.pod_logs(&pod);
-    let mut containers: HashMap<String, Vec<PathBuf>> = spec::containers(&pod)
-        .map(|(_, container)| (container.name.clone(), vec![logs.join(&container.name)]))
-        .collect();
+    let mut containers: HashMap<String, Vec<PathBuf>> =
+        spec::containers(&pod).map(|(_, container)| (container.name.clone(), Vec::new())).collect();
     let mut measured = HashMap::new();
     for (name, record) in slot.running() {
         if let Some((bytes, inodes)) = runtime.own_files_usage(&record.id).await {
@@ -71,8 +72,10 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> Held {
     let walk = move || {
         let mut held = Held::default();
         for (name, directories) in containers {
-            let taken = directories.iter().map(|path| usage::taken(path)).chain(measured.remove(&name));
-            held.containers.insert(name, taken.sum());
+            let log = usage::taken(&logs.join(&name));
+            held.logs = [held.logs, log].into_iter().sum();
+            let files = directories.iter().map(|path| usage::taken(path)).chain(measured.remove(&name));
+            held.containers.insert(name, files.chain([log]).sum());
         }
         for (name, in_memory, path) in volumes {
             let of = if in_memory { &mut held.in_memory } else { &mut held.volumes };
@@ -148,6 +151,7 @@ mod tests {
         .unwrap();
         let taken = |name: &str, bytes| (name.to_owned(), Taken { bytes, inodes: 1 });
         let held = |a, b, v| Held {
+            logs: Taken::default(),
             containers: BTreeMap::from([taken("a", a), taken("b", b)]),
             volumes: BTreeMap::from([taken("v", v)]),
             in_memory: BTreeMap::from([taken("m", 1 << 20)]),

@@ -16,6 +16,8 @@ use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 use wasmtime_wasi_http::{Error, WasiBody};
 
+use crate::requests::InProgress;
+
 /// How long a guest may go on after its client has left: one that notices a failed write ends by itself.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -53,13 +55,20 @@ impl Exchange {
 }
 
 /// The client's side of an exchange. Dropping it before the exchange is complete means that the client has left.
-#[derive(Default)]
-pub(super) struct Client(pub Arc<Exchange>);
+pub(super) struct Client {
+    pub exchange: Arc<Exchange>,
+    _in_progress: InProgress,
+}
 
 impl Client {
+    /// The client of a request that has just arrived.
+    pub(super) fn new(in_progress: InProgress) -> Self {
+        Self { exchange: Arc::default(), _in_progress: in_progress }
+    }
+
     /// Hands this side over to the response's body.
     pub(super) fn receive(self, response: Response<WasiBody>, is_head: bool) -> Response<WasiBody> {
-        self.0.is_answered.store(true, Relaxed);
+        self.exchange.is_answered.store(true, Relaxed);
         let status = response.status();
         let has_no_body = is_head || status == StatusCode::NO_CONTENT || status == StatusCode::NOT_MODIFIED;
         let length =
@@ -71,10 +80,10 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        if !self.0.is_complete.load(Relaxed) {
-            self.0.left.get_or_init(Instant::now);
+        if !self.exchange.is_complete.load(Relaxed) {
+            self.exchange.left.get_or_init(Instant::now);
         }
-        self.0.instance.wake();
+        self.exchange.instance.wake();
     }
 }
 
@@ -113,7 +122,10 @@ impl Body for Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        self.client.0.is_complete.store(self.remaining == Some(0) || self.body.is_end_stream(), Relaxed);
+        self.client
+            .exchange
+            .is_complete
+            .store(self.remaining == Some(0) || self.body.is_end_stream(), Relaxed);
     }
 }
 
@@ -137,8 +149,8 @@ mod tests {
             let body = StreamBody::new(frames.chain(futures::stream::pending())).boxed_unsync();
             let mut response = Response::builder().status(status).body(body).unwrap();
             response.headers_mut().extend(length.map(|length: u64| (CONTENT_LENGTH, length.into())));
-            let client = Client::default();
-            let exchange = client.0.clone();
+            let client = Client::new(InProgress::default());
+            let exchange = client.exchange.clone();
             client.receive(response, is_head).frame().await.unwrap().unwrap();
             assert_eq!(exchange.end().is_some(), has_left, "{status} {length:?} {is_head}");
         }

@@ -88,15 +88,16 @@ impl Pool {
     ) -> Result<Response<WasiBody>, Failure> {
         let (reply, mut answer) = oneshot::channel();
         let deadline = Instant::now() + self.settings.request_timeout;
-        let (client, is_head) = (Client::default(), request.method() == Method::HEAD);
+        let (client, is_head) =
+            (Client::new(self.container.requests.begin()), request.method() == Method::HEAD);
         let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
-        let job = Job { request, reply, deadline, exchange: client.0.clone(), is_probe };
+        let job = Job { request, reply, deadline, exchange: client.exchange.clone(), is_probe };
         if is_serial(self.component.program.fastest()) {
             self.submit_serial(job)?;
         } else {
             self.submit(job)?;
         }
-        let has_instance = || client.0.has_instance.load(Relaxed);
+        let has_instance = || client.exchange.has_instance.load(Relaxed);
         let answer = match tokio::time::timeout_at(deadline, &mut answer).await {
             Ok(answer) => answer,
             Err(_) if has_instance() => answer.await,
@@ -109,7 +110,7 @@ impl Pool {
             Ok(Err(error)) if error.is::<ExpirationError>() => Err(Failure::TimedOut),
             _ if Instant::now() >= deadline => Err(Failure::TimedOut),
             Ok(Err(error)) => {
-                client.0.is_complete.store(true, Relaxed);
+                client.exchange.is_complete.store(true, Relaxed);
                 self.container.log.line(&format!("error: request failed: {error:#}"));
                 Err(Failure::Failed)
             }
