@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
-use rustls::ClientConfig;
+use rustls::{CertificateError, ClientConfig};
 use sampan_util::error::chain;
 use tower::ServiceExt as _;
 
 use crate::proxy::{Proxies, Proxy, ProxyError};
+use crate::tls::Authorities;
 use crate::{BoxedStream, tls};
 
 /// The scheme of a URL.
@@ -100,39 +101,70 @@ impl Connector {
     /// Those of [`tls::handshake`] with the server; all others are of the kind `Other`.
     pub async fn connect(&self, origin: &Origin) -> io::Result<BoxedStream> {
         let proxy = if origin.scheme == Scheme::Https { self.proxies.of(origin) } else { Ok(None) };
-        let stream = match proxy.map_err(io::Error::other)? {
-            None => self.tcp(origin).await?,
-            Some(proxy) => self.tunnel(proxy, origin).await.map_err(|error| {
-                io::Error::other(format!("the proxy {}: {}", proxy.origin, chain(&error)))
-            })?,
+        let Some(proxy) = proxy.map_err(io::Error::other)? else {
+            return secure(&self.tls, origin, tcp(origin, self.timeout).await?).await;
         };
-        self.secure(origin, stream).await
+        let stream = tunnel(proxy, origin, &self.tls, self.timeout).await?;
+        secure(&self.tls, origin, stream).await.inspect_err(|error| {
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+            if matches!(cause, Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))) {
+                tracing::warn!(
+                    server = %origin,
+                    proxy = %proxy.origin,
+                    "the server's certificate has an unknown issuer; if the proxy intercepts TLS, trust its CA or exempt the server"
+                );
+            }
+        })
     }
+}
 
-    async fn tunnel(&self, proxy: &Proxy, origin: &Origin) -> Result<BoxedStream, ProxyError> {
-        let stream = self.tcp(&proxy.origin).await?;
-        let mut stream = self.secure(&proxy.origin, stream).await?;
-        proxy.tunnel(&mut stream, origin).await?;
-        Ok(stream)
+impl Proxy {
+    /// Opens a tunnel to `server`, without TLS inside it. A proxy with TLS is verified by the machine's CAs.
+    ///
+    /// # Errors
+    /// When the proxy refuses, or there is no tunnel within `limit`. The message names the proxy.
+    pub async fn connect(&self, server: &Origin, limit: Duration) -> io::Result<BoxedStream> {
+        let has_tls = self.origin.scheme == Scheme::Https;
+        let authorities = if has_tls { Authorities::of_machine() } else { Authorities::default() };
+        let tls = Arc::new(tls::client_config(authorities.into(), None).map_err(io::Error::other)?);
+        let opened = tokio::time::timeout(limit, Box::pin(tunnel(self, server, &tls, limit))).await;
+        opened.unwrap_or_else(|_| {
+            let seconds = limit.as_secs();
+            Err(io::Error::other(format!("the proxy {}: no tunnel within {seconds} s", self.origin)))
+        })
     }
+}
 
-    async fn tcp(&self, origin: &Origin) -> io::Result<BoxedStream> {
-        let url: Uri = origin.to_string().parse().map_err(io::Error::other)?;
-        // It tries IPv6 and IPv4 side by side.
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(self.timeout));
-        let stream = tcp.oneshot(url).await.map_err(|error| io::Error::other(chain(&error)))?;
-        Ok(Box::new(stream.into_inner()))
-    }
+async fn tunnel(
+    proxy: &Proxy,
+    server: &Origin,
+    tls: &Arc<ClientConfig>,
+    timeout: Duration,
+) -> io::Result<BoxedStream> {
+    let opened = async {
+        let mut stream = secure(tls, &proxy.origin, tcp(&proxy.origin, timeout).await?).await?;
+        proxy.tunnel(&mut stream, server).await?;
+        Ok::<_, ProxyError>(stream)
+    };
+    opened.await.map_err(|error| io::Error::other(format!("the proxy {}: {}", proxy.origin, chain(&error))))
+}
 
-    async fn secure(&self, origin: &Origin, stream: BoxedStream) -> io::Result<BoxedStream> {
-        if origin.scheme == Scheme::Http {
-            return Ok(stream);
-        }
-        Ok(Box::new(tls::handshake(self.tls.clone(), &origin.host, stream).await?))
+async fn tcp(origin: &Origin, timeout: Duration) -> io::Result<BoxedStream> {
+    let url: Uri = origin.to_string().parse().map_err(io::Error::other)?;
+    // It tries IPv6 and IPv4 side by side.
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(timeout));
+    let stream = tcp.oneshot(url).await.map_err(|error| io::Error::other(chain(&error)))?;
+    Ok(Box::new(stream.into_inner()))
+}
+
+async fn secure(tls: &Arc<ClientConfig>, origin: &Origin, stream: BoxedStream) -> io::Result<BoxedStream> {
+    if origin.scheme == Scheme::Http {
+        return Ok(stream);
     }
+    Ok(Box::new(tls::handshake(Arc::clone(tls), &origin.host, stream).await?))
 }
 
 /// Lets hyper's pooling client use these connections.
@@ -151,7 +183,6 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
-    use crate::tls::Authorities;
 
     #[test]
     fn the_host_header_has_no_default_port() {
@@ -211,6 +242,7 @@ mod tests {
             proxy-authorization: Basic bWU6YT1iK2M=\r\n\r\n";
         assert_eq!(head, expected);
         let error = connector.connect(&origin).await.err().unwrap().to_string();
-        assert_eq!(error, format!("the proxy http://{address}: CONNECT returned 407"));
+        let advice = "the proxy's user name or password is missing or wrong";
+        assert_eq!(error, format!("the proxy http://{address}: CONNECT returned 407 ({advice})"));
     }
 }

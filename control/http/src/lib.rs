@@ -7,6 +7,7 @@
 
 pub mod client;
 pub mod connect;
+pub mod fallback;
 mod preface;
 pub mod proxy;
 pub mod server;

@@ -24,7 +24,7 @@ pub enum ProxyError {
     #[error("invalid {0}: expected http://[USER:PASSWORD@]HOST[:PORT], or the same with https")]
     Invalid(&'static str),
     /// The proxy responded with this status.
-    #[error("CONNECT returned {0}")]
+    #[error("CONNECT returned {}{}", .0, advice(*.0))]
     Refused(u16),
     /// Its response cannot be read.
     #[error("the response to CONNECT is not valid HTTP")]
@@ -32,6 +32,16 @@ pub enum ProxyError {
     /// The connection failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+/// What a status in the response to `CONNECT` means for the user.
+fn advice(status: u16) -> &'static str {
+    match status {
+        401 | 407 => " (the proxy's user name or password is missing or wrong)",
+        403 | 405 => " (the proxy does not allow this host or port)",
+        500..600 => " (the proxy cannot reach the server)",
+        _ => "",
+    }
 }
 
 /// A proxy.
@@ -125,17 +135,32 @@ impl Origin {
 
 impl Proxy {
     fn parse(text: &str) -> Option<Self> {
-        let url = if text.contains("://") { Url::parse(text) } else { Url::parse(&format!("http://{text}")) };
-        let url = url.ok()?;
+        let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let (scheme, rest) =
+            text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)).unwrap_or(("http", text));
+        // A URL parser ends the authority at a `/`, `?` or `#` in the password, and takes what precedes it for the host
+        // and port, which appear in messages.
+        let (credentials, address) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let url = Url::parse(&format!("{scheme}://{address}")).ok()?;
         let origin = Origin::of(&url.origin().ascii_serialization().parse().ok()?)?;
-        if url.username().is_empty() {
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        if user.is_empty() {
             return Some(Self { origin, authorization: None });
         }
-        let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let pair: Vec<u8> = percent_decode_str(&pair).collect();
+        let pair: Vec<u8> = percent_decode_str(&format!("{user}:{password}")).collect();
         let mut authorization = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair))).ok()?;
         authorization.set_sensitive(true);
         Some(Self { origin, authorization: Some(authorization) })
+    }
+
+    /// Names this proxy as the likely cause of a certificate that cannot be verified.
+    #[must_use]
+    pub fn interception(&self) -> String {
+        format!(
+            "the proxy {} probably intercepts TLS (TLS inspection): it must pass connections to this server through \
+             unchanged",
+            self.origin
+        )
     }
 
     /// Turns a connection to this proxy into one to `server`.
@@ -217,6 +242,26 @@ mod tests {
             assert_eq!(route(&variables, &format!("https://{host}/")), "http://proxy:3128", "{host}");
         }
         assert_eq!(route(&[("HTTPS_PROXY", "proxy:1"), ("NO_PROXY", "*")], "https://ghcr.io/"), "direct");
+    }
+
+    #[test]
+    fn a_password_may_have_any_character() {
+        for (written, meant) in [
+            ("12/ab", "12/ab"),
+            ("p@ss:w#r?d", "p@ss:w#r?d"),
+            ("a b\\'\"$ü", "a b\\'\"$ü"),
+            ("x://y", "x://y"),
+            ("100%", "100%"),
+            ("%40%2F%25", "@/%"),
+        ] {
+            for scheme in ["http://", ""] {
+                let proxy = Proxy::parse(&format!("{scheme}me:{written}@proxy:3128/")).unwrap();
+                assert_eq!(proxy.origin.to_string(), "http://proxy:3128", "{written}");
+                let expected = format!("Basic {}", STANDARD.encode(format!("me:{meant}")));
+                assert_eq!(proxy.authorization.as_ref().unwrap().to_str().unwrap(), expected);
+                assert!(!format!("{proxy:?}").contains("Basic"));
+            }
+        }
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! notice a peer that is back only after as long as the peer was away. So new handshakes begin beside
 //! those under way, which may still succeed where the round trip is long.
 
+mod proxied;
+
 use std::collections::{HashSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use rustls::pki_types::ServerName;
+use sampan_http::BoxedStream;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -29,6 +32,8 @@ use crate::mux::{self, Side};
 use crate::quic;
 use crate::tls::{ALPN, client_tls_config};
 use crate::verify::{self, Expected, Verdict};
+
+pub use proxied::ProxyRoute;
 
 /// Between attempts at one address and the next.
 const STAGGER: Duration = Duration::from_millis(150);
@@ -79,6 +84,17 @@ pub(crate) async fn connect(
     if target.addresses.is_empty() {
         return Err(TransportError::Settings("no address to connect to".to_owned()));
     }
+    match core.config.proxy.as_deref().filter(|_| target.allow_tcp && target.role == Role::Server) {
+        Some(route) => Box::pin(route.connect(core, endpoint, target)).await,
+        None => directly(core, endpoint, target).await,
+    }
+}
+
+async fn directly(
+    core: &Arc<Core>,
+    endpoint: &quinn::Endpoint,
+    target: &Target,
+) -> Result<Connection, TransportError> {
     let lookups: FuturesUnordered<_> = target.addresses.iter().map(|name| resolve(name)).collect();
     let expected = Expected { role: target.role, key: target.key };
     let again = match core.config.identity.own().role {
@@ -246,10 +262,24 @@ async fn dial_tcp(
     let unreachable = |error: std::io::Error| TransportError::Unreachable(format!("{name}: TCP: {error}"));
     let socket = TcpStream::connect(address).await.map_err(unreachable)?;
     socket.set_nodelay(true).map_err(unreachable)?;
+    establish(core, name, address, expected, Box::new(socket), None).await
+}
+
+/// Performs the TLS handshake and the hello on a stream. `host` is sent as the server's name (SNI).
+async fn establish(
+    core: &Core,
+    name: &str,
+    address: SocketAddr,
+    expected: Expected,
+    socket: BoxedStream,
+    host: Option<ServerName<'static>>,
+) -> Result<Connection, TransportError> {
     let verdict = Verdict::default();
-    let connector =
-        TlsConnector::from(Arc::new(client_tls_config(&core.config.identity, expected, &verdict)?));
-    let server = ServerName::try_from(NO_NAME).map_err(|e| TransportError::Settings(e.to_string()))?;
+    let mut config = client_tls_config(&core.config.identity, expected, &verdict)?;
+    config.enable_sni = host.is_some();
+    let connector = TlsConnector::from(Arc::new(config));
+    let server = host.map_or_else(|| ServerName::try_from(NO_NAME), Ok);
+    let server = server.map_err(|e| TransportError::Settings(e.to_string()))?;
     let mut stream = connector
         .connect(server, socket)
         .await

@@ -15,7 +15,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use sampan_api::status::Status;
-use sampan_pki::Identity;
+use sampan_http::BoxedStream;
+use sampan_http::client::Http1;
+use sampan_http::connect::{Origin, Scheme};
+use sampan_http::fallback::{Failures, direct_first};
+use sampan_http::proxy::{Proxies, Proxy};
+use sampan_pki::{Identity, MachineRole};
+use sampan_util::error::chain;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
@@ -43,12 +49,16 @@ pub(crate) enum Proof<'a> {
     AuthorityAndName(&'a str),
 }
 
+/// A connection, and the proxy through which it leads.
+type Opened<'a> = (Http1, Option<&'a Proxy>);
+
 /// A server's address with the way to speak to it.
 pub(crate) struct Https {
     url: String,
     host: String,
     port: u16,
     tls: Arc<ClientConfig>,
+    proxies: Proxies,
 }
 
 impl Https {
@@ -69,7 +79,16 @@ impl Https {
             Some(port) => port.as_u16(),
         };
         let tls = Arc::new(tls(proof, identity)?);
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), host, port, tls })
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), host, port, tls, proxies: Proxies::default() })
+    }
+
+    /// Lets a machine with these roles fall back to the proxy of its environment. A server never does: it must reach the
+    /// others directly.
+    pub(crate) fn for_roles(mut self, roles: &[MachineRole]) -> Self {
+        if !roles.contains(&MachineRole::Server) {
+            self.proxies = Proxies::from_environment();
+        }
+        self
     }
 
     /// A request with a JSON body, or none; the answer, which is JSON.
@@ -103,9 +122,7 @@ impl Https {
             .header(http::header::CONTENT_TYPE, "application/json")
             .body(sampan_http::body(Full::new(body)))
             .map_err(|error| self.unreachable(error))?;
-        let mut sender = timeout(CONNECT, self.connect())
-            .await
-            .map_err(|_| self.unreachable(format!("no connection within {} s", CONNECT.as_secs())))??;
+        let (mut sender, proxy) = Box::pin(self.connect()).await?;
         let response = timeout(ANSWER, sender.send_request(request))
             .await
             .map_err(|_| self.unreachable(format!("no response within {} s", ANSWER.as_secs())))?
@@ -117,12 +134,61 @@ impl Https {
         let bytes = self.read(response).await?;
         let message = match serde_json::from_slice::<Status>(&bytes) {
             Ok(status) if !status.message.is_empty() => status.message,
-            _ => return Err(self.answered(format!("HTTP status {code}"))),
+            _ => {
+                // A proxy that cannot verify the server responds with an error page of its own.
+                let cause = proxy.map(|proxy| format!("; if the address is right, {}", proxy.interception()));
+                return Err(self.answered(format!("HTTP status {code}{}", cause.unwrap_or_default())));
+            }
         };
         Err(JoinError::Refused { code, message })
     }
 
-    async fn connect(&self) -> Result<sampan_http::client::Http1, JoinError> {
+    /// Opens a connection; returns the proxy too, if it leads through one.
+    async fn connect(&self) -> Result<Opened<'_>, JoinError> {
+        let server = Origin { scheme: Scheme::Https, host: self.host.to_ascii_lowercase(), port: self.port };
+        if matches!(self.proxies.of(&server), Ok(None)) {
+            return self.directly().await;
+        }
+        let opened = direct_first(|| Box::pin(self.directly()), Box::pin(self.through_proxy(&server))).await;
+        opened.map_err(|Failures { direct, proxied }| match (direct, proxied) {
+            (JoinError::Unreachable { source: direct, .. }, JoinError::Unreachable { source, .. }) => {
+                self.unreachable(format!("{}; without the proxy: {}", chain(&*source), chain(&*direct)))
+            }
+            (JoinError::Unreachable { .. }, error) | (error, _) => error,
+        })
+    }
+
+    async fn through_proxy(&self, server: &Origin) -> Result<Opened<'_>, JoinError> {
+        let proxy = self.proxies.of(server).map_err(|error| self.unreachable(error))?;
+        let proxy = proxy.ok_or_else(|| self.unreachable("it has no proxy"))?;
+        let stream = proxy.connect(server, CONNECT).await.map_err(|error| self.unreachable(error))?;
+        let why = match timeout(CONNECT, self.secure(stream)).await {
+            Ok(Ok(sender)) => return Ok((sender, Some(proxy))),
+            Ok(Err(JoinError::NotProven { server, source })) => {
+                let source = format!("{} ({source})", proxy.interception()).into();
+                return Err(JoinError::NotProven { server, source });
+            }
+            Ok(Err(JoinError::Unreachable { source, .. })) => chain(&*source),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => "timed out".to_owned(),
+        };
+        Err(self.unreachable(format!(
+            "the TLS handshake failed: {why}; unless the server is down, {}",
+            proxy.interception()
+        )))
+    }
+
+    async fn directly(&self) -> Result<Opened<'_>, JoinError> {
+        let opened = timeout(CONNECT, async {
+            let stream = self.tcp().await?;
+            self.secure(stream).await
+        })
+        .await;
+        let late = |_| self.unreachable(format!("no connection within {} s", CONNECT.as_secs()));
+        Ok((opened.map_err(late)??, None))
+    }
+
+    async fn tcp(&self) -> Result<BoxedStream, JoinError> {
         let addresses: Vec<SocketAddr> = match tokio::net::lookup_host((self.host.as_str(), self.port)).await
         {
             Ok(addresses) => addresses.collect(),
@@ -135,6 +201,10 @@ impl Https {
         };
         let stream =
             TcpStream::connect(addresses.as_slice()).await.map_err(|error| self.unreachable(error))?;
+        Ok(Box::new(stream))
+    }
+
+    async fn secure(&self, stream: BoxedStream) -> Result<Http1, JoinError> {
         // A name that TLS cannot send to a server (an underscore) need not be sent.
         let name = ServerName::try_from(self.host.clone())
             .or_else(|_| ServerName::try_from("kubernetes".to_owned()))
