@@ -6,6 +6,9 @@ use sampan_pki::PkiError;
 
 use crate::TokenError;
 
+/// The beginning of the server's response to a machine whose request was denied.
+pub(crate) const DENIED: &str = "an administrator has denied this machine's request to join";
+
 /// An error of a machine that joins, or of an administrator's command.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
@@ -106,6 +109,12 @@ pub enum JoinError {
 }
 
 impl JoinError {
+    /// Whether an administrator has denied this machine's request. It keeps its key, or it would ask again as another
+    /// machine.
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Refused { code: 403, message } if message.starts_with(DENIED))
+    }
+
     /// Whether trying again may help: the server did not answer, or was not able to.
     pub fn may_pass(&self) -> bool {
         match self {

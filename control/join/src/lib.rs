@@ -5,8 +5,9 @@
 //! server's side: routes below `/sampan/v1/`, to be mounted by the API server, and the work that
 //! goes with them. [`AdminClient`] asks the same routes as an administrator.
 //!
-//! In the store, below `/sampan/`: `tokens/<id>` (a salted hash), `identities/<role>/<name>` (a key),
-//! `removed/<key>`, and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
+//! In the store, below `/sampan/`: `tokens/<id>` (a salted hash), `restricted-tokens/<id>` (the same with
+//! [`TokenOptions`]), `join-requests/<id>/<key>`, `identities/<role>/<name>` (a key), `node-labels/<name>`,
+//! `label-enforcers/<key>`, `removed/<key>`, and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
 
 mod client;
 mod error;
@@ -21,8 +22,8 @@ mod wire;
 #[cfg(feature = "testing")]
 pub use client::update_addresses;
 pub use client::{
-    AdminClient, Enrollment, Joined, RenewFrom, Renewal, Renewer, Snapshot, enroll, join_members, joined,
-    joined_name, measure_skew, prepare_server, removal, renew,
+    AdminClient, Enrollment, Joined, RenewFrom, Renewal, Renewer, Snapshot, UniqueName, enroll, enroll_as,
+    join_members, joined, joined_name, measure_skew, prepare_server, removal, renew,
 };
 pub use error::JoinError;
 pub use key::{KEY_FILE, KeyId, KeyIdError, MachineKey};
@@ -31,4 +32,7 @@ pub use rotation::{Holder, Observed, Phase, Step, plan};
 pub use sampan_pki::MachineRole;
 pub use server::{FIRST_TOKEN_TTL, JoinConfig, JoinService, SEALED_PREFIX, SealingKeys};
 pub use token::{JoinToken, TokenError, TokenRole};
-pub use wire::{CreatedToken, NODE_INDEX, NewToken, RemovedNode, RoleCertificate, RotationStatus, TokenInfo};
+pub use wire::{
+    CreatedToken, Decision, JoinRequest, NODE_INDEX, NewToken, RemovedNode, RoleCertificate, RotationStatus,
+    TokenInfo, TokenOptions,
+};

@@ -1,6 +1,7 @@
 //! What goes over the wire, as JSON. Fields may be added; what a reader does not know it skips.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use sampan_pki::{MachineRole, Succession};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,10 @@ pub(crate) struct EnrollRequest {
     pub token: String,
     /// The machine's name.
     pub name: String,
+    /// Names with an ID, the preferred one first. The server chooses one if `name` is among them, or the token asks for
+    /// it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unique_names: Vec<String>,
     /// The roles that it is to have.
     pub roles: Vec<MachineRole>,
     /// `host:port` each, where it is reached.
@@ -74,6 +79,9 @@ pub struct RoleCertificate {
 /// The answer to both.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
+    /// The machine's name; older servers do not send it.
+    #[serde(default)]
+    pub name: Option<String>,
     /// A certificate per role.
     pub certificates: Vec<RoleCertificate>,
     /// How long they live, in seconds.
@@ -117,7 +125,72 @@ pub struct NewToken {
     pub description: String,
 }
 
-/// The answer to it: the only time that the token is shown.
+/// What a token demands of the machines that join with it, and what it gives them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// An option of a newer version may be a restriction, and must not be skipped.
+#[serde(default, deny_unknown_fields)]
+pub struct TokenOptions {
+    /// How many machines may join; any number if `None`.
+    pub max_uses: Option<u32>,
+    /// Whether each machine waits for an administrator's approval.
+    pub approval: bool,
+    /// Whether nodes append an ID to their names.
+    pub node_id: bool,
+    /// Labels that the nodes get, and cannot change.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl TokenOptions {
+    /// Whether no option is set.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// `POST /sampan/v1/restricted-tokens`. It has a route of its own because older servers skip unknown fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NewRestrictedToken {
+    /// Role, life and description.
+    pub token: NewToken,
+    /// The options.
+    pub options: TokenOptions,
+}
+
+/// `PUT /sampan/v1/join-requests/MACHINE`: an administrator's decision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Decision {
+    /// The machine joins at its next attempt.
+    Approved,
+    /// The machine's key is refused.
+    Denied,
+}
+
+/// `GET /sampan/v1/join-requests`: a machine that needs approval to join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// The name that it will have.
+    pub name: String,
+    /// Its key.
+    pub key: KeyId,
+    /// The address from which its first request came, which may be that of a NAT or proxy.
+    pub address: Option<IpAddr>,
+    /// The id of its token.
+    pub token: String,
+    /// When it first asked, in seconds since 1970.
+    pub since: i64,
+    /// `None` while it waits.
+    pub decision: Option<Decision>,
+}
+
+impl JoinRequest {
+    /// The beginning of the key, as it is shown to users.
+    pub fn short_key(&self) -> String {
+        self.key.to_string().chars().take(16).collect()
+    }
+}
+
+/// The answer to a new token: the only time that the token is shown.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct CreatedToken {
     /// The token, whole.
@@ -146,6 +219,15 @@ pub struct TokenInfo {
     pub created: i64,
     /// When it ends, in seconds since 1970; never where there is none.
     pub expires: Option<i64>,
+    /// Its options.
+    #[serde(default, skip_serializing_if = "TokenOptions::is_default")]
+    pub options: TokenOptions,
+    /// How many machines have joined with it; counted only for tokens with options.
+    #[serde(default)]
+    pub uses: Option<u32>,
+    /// How many machines wait for approval.
+    #[serde(default)]
+    pub waiting: usize,
 }
 
 /// `PUT /sampan/v1/members/ID`.

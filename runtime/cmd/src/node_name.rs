@@ -2,10 +2,15 @@
 
 use std::path::Path;
 
+use sampan_join::UniqueName;
+
 use crate::error::{CommandError, Doing};
 
 /// The file in `tls/` with the name of the node of `sampan dev`. Other machines have theirs in their certificates.
 const FILE: &str = "node-name";
+/// The IDs of the installation and of the hardware.
+const ID_FILES: [&str; 3] =
+    ["etc/machine-id", "sys/class/dmi/id/product_uuid", "proc/device-tree/serial-number"];
 
 /// The given name if it is valid, else the name that the data directory's node has, else the machine's host name.
 pub(crate) fn choose(given: Option<&str>, data_dir: &Path) -> Result<String, CommandError> {
@@ -18,7 +23,24 @@ pub(crate) fn choose(given: Option<&str>, data_dir: &Path) -> Result<String, Com
     }
     let tls = data_dir.join("tls");
     let known = sampan_join::joined_name(&tls).or_else(|| stored(&tls));
-    Ok(known.unwrap_or_else(|| from_host(&rustix::system::uname().nodename().to_string_lossy())))
+    Ok(known.unwrap_or_else(host))
+}
+
+/// What an agent needs to append an ID to the given name, or to its host name.
+pub(crate) fn unique(given: Option<&str>, always: bool) -> UniqueName {
+    let machine_id = machine_id(Path::new("/"));
+    UniqueName { base: given.map_or_else(host, str::to_owned), machine_id, always }
+}
+
+/// The contents of the files that identify the machine with this root directory.
+fn machine_id(root: &Path) -> Vec<u8> {
+    let ids = ID_FILES.iter().filter_map(|file| std::fs::read(root.join(file)).ok());
+    // systemd writes this word into images that have not been booted.
+    ids.map(|id| id.trim_ascii().to_vec()).filter(|id| id != b"uninitialized").flatten().collect()
+}
+
+fn host() -> String {
+    from_host(&rustix::system::uname().nodename().to_string_lossy())
 }
 
 /// Stores the name of a node that joins no cluster, for its next start.
@@ -63,6 +85,16 @@ mod tests {
             ("häus", "h-us"),
         ] {
             assert_eq!(from_host(host), name, "{host}");
+        }
+    }
+
+    #[test]
+    fn an_image_that_was_not_booted_has_no_machine_id() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("etc")).unwrap();
+        for (text, id) in [("", ""), ("uninitialized\n", ""), ("0123\n", "0123")] {
+            std::fs::write(root.path().join("etc/machine-id"), text).unwrap();
+            assert_eq!(machine_id(root.path()), id.as_bytes());
         }
     }
 

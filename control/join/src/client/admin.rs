@@ -15,7 +15,10 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::io::StreamReader;
 
 use super::https::{Https, Proof};
-use crate::wire::{CreatedToken, NewToken, RemovedNode, RotationStatus, TokenInfo};
+use crate::wire::{
+    CreatedToken, Decision, JoinRequest, NewRestrictedToken, NewToken, RemovedNode, RotationStatus,
+    TokenInfo, TokenOptions,
+};
 use crate::{JoinError, Member, MemberState};
 
 const NO_BODY: Option<&()> = None;
@@ -69,6 +72,30 @@ impl AdminClient {
     /// Makes a join token.
     pub async fn create_token(&self, wanted: &NewToken) -> Result<CreatedToken, JoinError> {
         self.https.json(Method::POST, "/sampan/v1/tokens", Some(wanted)).await
+    }
+
+    /// Makes a join token with options. A server that does not know them refuses.
+    pub async fn create_token_with(
+        &self,
+        wanted: &NewToken,
+        options: &TokenOptions,
+    ) -> Result<CreatedToken, JoinError> {
+        if options.is_default() {
+            return self.create_token(wanted).await;
+        }
+        let wanted = NewRestrictedToken { token: wanted.clone(), options: options.clone() };
+        self.https.json(Method::POST, "/sampan/v1/restricted-tokens", Some(&wanted)).await.map_err(too_old)
+    }
+
+    /// The machines that have asked for approval and have not joined yet, the oldest request first.
+    pub async fn join_requests(&self) -> Result<Vec<JoinRequest>, JoinError> {
+        self.https.json(Method::GET, "/sampan/v1/join-requests", NO_BODY).await.map_err(too_old)
+    }
+
+    /// Approves or denies the request of a machine, given by its name or the beginning of its key.
+    pub async fn decide(&self, machine: &str, decision: Decision) -> Result<JoinRequest, JoinError> {
+        let path = format!("/sampan/v1/join-requests/{}", segment(machine)?);
+        self.https.json(Method::PUT, &path, Some(&decision)).await
     }
 
     /// The valid tokens.
@@ -139,6 +166,18 @@ impl AsyncRead for Snapshot {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
         self.reader.as_mut().poll_read(cx, buf)
+    }
+}
+
+/// Explains the error of a server that lacks a route.
+fn too_old(error: JoinError) -> JoinError {
+    match error {
+        JoinError::Refused { code: 404, .. } => JoinError::Refused {
+            code: 404,
+            message: "the running server does not support tokens with options; upgrade and restart it"
+                .to_owned(),
+        },
+        error => error,
     }
 }
 

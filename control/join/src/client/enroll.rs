@@ -5,14 +5,18 @@ use std::path::PathBuf;
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use sampan_pki::MachineRole;
+use sampan_util::hex;
+use sha2::{Digest, Sha256};
 
 use super::https::{Https, Proof};
 use super::layout::{self, Joined, joined};
 use super::trust;
 use crate::wire::{Addresses, Authority, EnrollRequest, Membership, RenewRequest, Time};
-use crate::{JoinError, JoinToken, MachineKey, Member, TokenRole, files, format_member_id};
+use crate::{JoinError, JoinToken, KeyId, MachineKey, Member, TokenRole, files, format_member_id};
 
 const NO_BODY: Option<&()> = None;
+/// The length of the ID in a unique name.
+const ID_BYTES: usize = 4;
 
 /// A machine that wants to join.
 #[derive(Clone, Debug)]
@@ -32,11 +36,49 @@ pub struct Enrollment {
     pub dir: PathBuf,
 }
 
+/// How a node makes its name unique among machines with the same host name.
+#[derive(Clone, Debug)]
+pub struct UniqueName {
+    /// The name to which an ID is appended.
+    pub base: String,
+    /// Bytes that identify the machine; empty if it has none. Clones may have the same: they get an ID from their key.
+    pub machine_id: Vec<u8>,
+    /// Whether the ID is appended even if the token does not ask for it.
+    pub always: bool,
+}
+
+impl UniqueName {
+    /// Whether `name` is `base` with an ID.
+    pub fn extends(base: &str, name: &str) -> bool {
+        let id = name.rsplit_once('-').and_then(|(_, id)| hex::decode(id));
+        id.is_some_and(|id| id.len() == ID_BYTES && with_id(base, &id) == name)
+    }
+
+    /// The names to ask for, the preferred one first.
+    fn names(&self, key: KeyId) -> Vec<String> {
+        // The machine's ID is confidential, so the name has only a hash of it.
+        let hash = Sha256::new().chain_update("sampan node name").chain_update(&self.machine_id).finalize();
+        let of_machine = (!self.machine_id.is_empty()).then(|| with_id(&self.base, &hash));
+        of_machine.into_iter().chain([with_id(&self.base, &key.0)]).collect()
+    }
+}
+
+/// Appends the first bytes of an ID. The result fits into a label's value.
+fn with_id(base: &str, id: &[u8]) -> String {
+    let base: String = base.chars().take(63 - 1 - 2 * ID_BYTES).collect();
+    format!("{}-{}", base.trim_end_matches(['-', '.']), hex::encode(id.get(..ID_BYTES).unwrap_or(id)))
+}
+
 /// Joins. The directory appears whole, or not at all; a second attempt after a failure goes on with
 /// the same key.
 ///
 /// Errors: see [`JoinError`]; each is one clear line.
 pub async fn enroll(wanted: &Enrollment) -> Result<Joined, JoinError> {
+    Box::pin(enroll_as(wanted, None)).await
+}
+
+/// The same for a node that accepts a name with an ID; [`Joined::name`] is the name that it got.
+pub async fn enroll_as(wanted: &Enrollment, unique: Option<&UniqueName>) -> Result<Joined, JoinError> {
     let token: JoinToken = wanted.token.parse()?;
     if token.role == TokenRole::Agent && wanted.roles.contains(&MachineRole::Server) {
         return Err(JoinError::AgentToken);
@@ -44,7 +86,7 @@ pub async fn enroll(wanted: &Enrollment) -> Result<Joined, JoinError> {
     if joined(&wanted.dir)?.is_some() || has_entries(&wanted.dir)? {
         return Err(JoinError::AlreadyJoined(wanted.dir.clone()));
     }
-    let server = Https::new(&wanted.server, Proof::None, None)?;
+    let server = Https::new(&wanted.server, Proof::None, None)?.for_roles(&wanted.roles);
     let authority: Authority = server.json(Method::GET, "/sampan/v1/ca", NO_BODY).await?;
     let trusted = trust::by_fingerprint(&authority, &token.authority);
     if trusted.is_empty() {
@@ -53,19 +95,35 @@ pub async fn enroll(wanted: &Enrollment) -> Result<Joined, JoinError> {
     let staging = layout::staging(&wanted.dir);
     files::make_dir(&staging)?;
     let key = MachineKey::load_or_replace(&staging)?;
-    let request = EnrollRequest {
+    let unique_names = unique.map(|unique| unique.names(key.id())).unwrap_or_default();
+    let always = unique.is_some_and(|unique| unique.always);
+    let mut request = EnrollRequest {
         token: token.to_string(),
-        name: wanted.name.clone(),
+        name: unique_names.first().filter(|_| always).unwrap_or(&wanted.name).clone(),
+        unique_names,
         roles: wanted.roles.clone(),
         addresses: wanted.addresses.clone(),
         request: key.request()?,
     };
-    let server = Https::new(&wanted.server, Proof::Authority(&trusted), None)?;
-    let answer: Membership = server.json(Method::POST, "/sampan/v1/enroll", Some(&request)).await?;
+    let server = Https::new(&wanted.server, Proof::Authority(&trusted), None)?.for_roles(&wanted.roles);
+    let answer: Membership = loop {
+        let outcome = server.json(Method::POST, "/sampan/v1/enroll", Some(&request)).await;
+        let other = request.unique_names.last().filter(|last| always && **last != request.name).cloned();
+        match (outcome, other) {
+            // Older servers do not choose among the names.
+            (Err(JoinError::Refused { code: 409, message }), Some(other))
+                if message.contains("another machine's key") =>
+            {
+                request.name = other;
+            }
+            (outcome, _) => break outcome?,
+        }
+    };
     if wanted.roles.contains(&MachineRole::Server) && answer.shared.is_none() {
         return Err(server.answered("it lacks the keys that servers share".to_owned()));
     }
-    layout::settle(&wanted.dir, key, (&wanted.name, &wanted.roles), answer)
+    let name = answer.name.clone().filter(|name| request.unique_names.contains(name)).unwrap_or(request.name);
+    layout::settle(&wanted.dir, key, (&name, &wanted.roles), answer)
 }
 
 /// Whether there is a directory that is not empty, and so in use.
@@ -99,7 +157,7 @@ pub async fn removal(joined: &Joined, servers: &[String]) -> Option<String> {
     for server in servers {
         match renew_at(server, &joined.server_pem, &request).await {
             Err(JoinError::Refused { code: 403, message }) => return Some(message),
-            Err(error) if error.may_pass() || matches!(error, JoinError::NotProven { .. }) => {}
+            Err(error) if is_of_one_address(&error) => {}
             _ => return None,
         }
     }
@@ -117,10 +175,10 @@ fn renewal(joined: &Joined, addresses: &[String]) -> Result<RenewRequest, JoinEr
 }
 
 async fn renew_at(server: &str, known_pem: &str, request: &RenewRequest) -> Result<Membership, JoinError> {
-    let authority: Authority =
-        Https::new(server, Proof::None, None)?.json(Method::GET, "/sampan/v1/ca", NO_BODY).await?;
+    let unverified = Https::new(server, Proof::None, None)?.for_roles(&request.roles);
+    let authority: Authority = unverified.json(Method::GET, "/sampan/v1/ca", NO_BODY).await?;
     let trusted = trust::by_known(known_pem, &authority.successions);
-    let server = Https::new(server, Proof::Authority(&trusted), None)?;
+    let server = Https::new(server, Proof::Authority(&trusted), None)?.for_roles(&request.roles);
     server.json(Method::POST, "/sampan/v1/renew", Some(request)).await
 }
 
@@ -130,7 +188,8 @@ pub(crate) async fn fetch_authority(joined: &Joined, servers: &[String]) -> Resu
     let path = format!("/sampan/v1/ca?holds={}", joined.generation);
     let mut last = None;
     for server in servers {
-        let https = Https::new(server, Proof::Authority(&joined.server_pem), identity.as_ref())?;
+        let https = Https::new(server, Proof::Authority(&joined.server_pem), identity.as_ref())?
+            .for_roles(&joined.roles);
         if let Some(outcome) = decide(https.json(Method::GET, &path, NO_BODY).await, &mut last) {
             return outcome;
         }
@@ -142,12 +201,17 @@ pub(crate) async fn fetch_authority(joined: &Joined, servers: &[String]) -> Resu
 /// tries the next one.
 fn decide<T>(outcome: Result<T, JoinError>, last: &mut Option<JoinError>) -> Option<Result<T, JoinError>> {
     match outcome {
-        Err(error) if error.may_pass() || matches!(error, JoinError::NotProven { .. }) => {
+        Err(error) if is_of_one_address(&error) => {
             *last = Some(error);
             None
         }
         outcome => Some(outcome),
     }
+}
+
+/// Whether another address may give another result.
+fn is_of_one_address(error: &JoinError) -> bool {
+    error.may_pass() || matches!(error, JoinError::NotProven { .. } | JoinError::Answer { .. })
 }
 
 /// The error where there is no server to ask.
@@ -211,4 +275,25 @@ pub async fn measure_skew(server: &str, server_pem: &str) -> Result<SignedDurati
     let there = Timestamp::from_millisecond(time.unix_millis)
         .map_err(|_| server.answered("invalid timestamp".to_owned()))?;
     Ok(Timestamp::now().duration_since(there).saturating_sub(half))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unique_name_has_the_machines_id_or_else_the_keys() {
+        let names = |base: &str, machine_id: &[u8], key| {
+            UniqueName { base: base.into(), machine_id: machine_id.into(), always: true }
+                .names(KeyId([key; 32]))
+        };
+        assert_eq!(names("gw", b"", 1), ["gw-01010101"]);
+        let (one, clone, other) = (names("gw", b"a", 1), names("gw", b"a", 2), names("gw", b"b", 1));
+        assert!(one[0] == clone[0] && one[1] != clone[1] && one[0] != other[0]);
+        let long = format!("{}.{}", "a".repeat(53), "b".repeat(20));
+        let name = names(&long, b"", 1).remove(0);
+        assert_eq!(name, format!("{}-01010101", "a".repeat(53)));
+        assert!(UniqueName::extends(&long, &name) && UniqueName::extends("gw", &one[0]));
+        assert!(!UniqueName::extends("g", &one[0]) && !UniqueName::extends("gw", "gw-01"));
+    }
 }

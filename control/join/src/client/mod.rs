@@ -10,7 +10,7 @@ mod trust;
 pub use admin::{AdminClient, Snapshot};
 #[cfg(feature = "testing")]
 pub use enroll::update_addresses;
-pub use enroll::{Enrollment, enroll, join_members, measure_skew, removal, renew};
+pub use enroll::{Enrollment, UniqueName, enroll, enroll_as, join_members, measure_skew, removal, renew};
 pub use layout::{Joined, joined, joined_name, prepare_server};
 pub use renewer::{RenewFrom, Renewal, Renewer};
 

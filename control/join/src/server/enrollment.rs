@@ -1,38 +1,60 @@
 //! Enrolment by token, and renewal by key: a machine's request is checked, its names are recorded, and
 //! certificates over its key are issued.
 
+use std::net::IpAddr;
+
 use sampan_api::names::is_dns1123_subdomain;
 use sampan_api::status::Status;
 use sampan_pki::{MachineRole, PkiError};
 
+use super::admission::Candidate;
 use super::identities::{Applicant, Proof};
+use super::tokens::Peeked;
 use super::{Inner, authorities, members};
 use crate::token::JoinToken;
 use crate::wire::{EnrollRequest, Membership, RenewRequest, RoleCertificate, Shared};
 use crate::{KeyId, key};
 
-/// A machine with a token becomes part of the cluster.
-pub(super) async fn enroll(inner: &Inner, wanted: EnrollRequest) -> Result<Membership, Status> {
+/// The most names that a machine may offer.
+const MAX_UNIQUE_NAMES: usize = 4;
+
+/// A machine with a token becomes part of the cluster. `address` is where its request came from.
+pub(super) async fn enroll(
+    inner: &Inner,
+    wanted: EnrollRequest,
+    address: Option<IpAddr>,
+) -> Result<Membership, Status> {
     let token: JoinToken =
         wanted.token.parse().map_err(|error: crate::TokenError| Status::bad_request(error.to_string()))?;
     let now = inner.now();
-    if !inner.tokens.is_known(&token).await? {
-        inner.strangers.take()?;
-    }
-    let unchanged = inner.tokens.check(&token, &wanted.roles, now).await?;
-    let key = check(&wanted.name, &wanted.roles, &wanted.addresses, &wanted.request)?;
-    let machine = Applicant {
-        name: &wanted.name,
-        roles: &wanted.roles,
-        key,
-        addresses: &wanted.addresses,
-        // The answer carries them.
-        holds: inner.config.pki.authorities().generation,
+    let peeked = inner.tokens.peek(&token, &wanted.roles, now).await?;
+    let is_usable = matches!(peeked, Peeked::Usable(_));
+    let options = match peeked {
+        Peeked::Usable(options) => options,
+        Peeked::Unusable => inner.tokens.check(&token, &wanted.roles, now).await?.options().clone(),
+        Peeked::Unknown => {
+            inner.strangers.take()?;
+            inner.tokens.check(&token, &wanted.roles, now).await?.options().clone()
+        }
     };
-    let certificates = issue(inner, &machine, &wanted.request)?;
+    let key = check(&wanted.name, &wanted.roles, &wanted.addresses, &wanted.request)?;
+    if wanted.unique_names.len() > MAX_UNIQUE_NAMES {
+        return Err(Status::bad_request(format!("a machine may offer at most {MAX_UNIQUE_NAMES} names")));
+    }
+    wanted.unique_names.iter().try_for_each(|name| check_name(name))?;
+    let candidate = Candidate { request: &wanted, token: &token, key, address };
+    if options.approval && is_usable {
+        candidate.check_not_waiting(inner, &options).await?;
+    }
     let shared = wanted.roles.contains(&MachineRole::Server).then(|| shared(inner)).transpose()?;
-    inner.identities.admit(&machine, Proof::Token(unchanged), now).await?;
-    tracing::info!(name = wanted.name, roles = ?wanted.roles, token = token.id, key = %key, "a machine enrolled");
+    // Each use of a token with options changes its record: concurrent attempts would only fail and repeat.
+    let turn = if options.is_default() { None } else { Some(inner.token_turn.lock().await) };
+    let name = Box::pin(candidate.admit(inner, now)).await?;
+    drop(turn);
+    tracing::info!(name, roles = ?wanted.roles, token = token.id, key = %key, "a machine enrolled");
+    let machine =
+        Applicant { name: &name, roles: &wanted.roles, key, addresses: &wanted.addresses, holds: 0 };
+    let certificates = issue(inner, &machine, &wanted.request)?;
     membership(inner, &machine, certificates, shared).await
 }
 
@@ -59,11 +81,7 @@ pub(super) async fn renew(inner: &Inner, wanted: RenewRequest) -> Result<Members
 
 /// Checks that a request is well formed; returns the key that it proves.
 fn check(name: &str, roles: &[MachineRole], addresses: &[String], request: &str) -> Result<KeyId, Status> {
-    if let Some(problem) = is_dns1123_subdomain(name).first() {
-        return Err(Status::bad_request(format!(
-            "invalid machine name {name:?}: {problem}; choose another --node-name"
-        )));
-    }
+    check_name(name)?;
     match roles {
         [_] => {}
         [first, second] if first != second => {}
@@ -72,6 +90,15 @@ fn check(name: &str, roles: &[MachineRole], addresses: &[String], request: &str)
     members::check_addresses(addresses)?;
     key::proven(request)
         .ok_or_else(|| Status::bad_request("the certificate request is not signed with an ECDSA P-256 key"))
+}
+
+fn check_name(name: &str) -> Result<(), Status> {
+    match is_dns1123_subdomain(name).first() {
+        None => Ok(()),
+        Some(problem) => Err(Status::bad_request(format!(
+            "invalid machine name {name:?}: {problem}; choose another --node-name"
+        ))),
+    }
 }
 
 /// Whether a machine shows, for each role, a certificate of ours over its key and with its name.
@@ -116,6 +143,7 @@ async fn membership(
         settings.insert(crate::NODE_INDEX.to_owned(), index.to_string());
     }
     Ok(Membership {
+        name: Some(machine.name.to_owned()),
         certificates,
         life_seconds: inner.config.pki.life().as_secs(),
         authority: authorities::public(inner),

@@ -61,11 +61,9 @@ pub(crate) struct Applicant<'a> {
 }
 
 /// What the machine proves beside its key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Proof {
-    /// A token, which must still be as it was read.
-    Token(Compare),
-    /// Nothing more is needed: it is this server itself, or it showed certificates of ours.
+    /// Nothing more is needed: it is this server itself, or it showed a token or certificates of ours.
     Key,
     /// Nothing: the name must be its already.
     Known,
@@ -79,11 +77,11 @@ pub(crate) enum Refusal {
     )]
     Removed { name: String, at: Timestamp },
     #[error(
-        "the node name {0:?} belongs to another machine's key; delete that Node first ('kubectl delete node {0}'), or choose another --node-name"
+        "the node name {0:?} belongs to another machine's key; delete that Node first ('kubectl delete node {0}'), or choose another --node-name; agents with the same host name need --with-node-id"
     )]
     NodeTaken(String),
     #[error(
-        "the node name {0:?} was given to another machine's key a moment ago; choose another --node-name"
+        "the node name {0:?} was given to another machine's key a moment ago; choose another --node-name; agents with the same host name need --with-node-id"
     )]
     NodeJustTaken(String),
     #[error(
@@ -148,7 +146,7 @@ impl Identities {
     ) -> Result<(), Status> {
         for _ in 0..ATTEMPTS {
             let observed = self.observe(machine).await?;
-            let (compares, changes) = plan(machine, &proof, &observed, now)?;
+            let (compares, changes) = plan(machine, proof, &observed, now)?;
             if changes.is_empty() || self.records.change(compares, changes).await? {
                 return Ok(());
             }
@@ -156,7 +154,8 @@ impl Identities {
         Err(Status::unavailable("failed to store the machine's names; try again"))
     }
 
-    async fn observe(&self, machine: &Applicant<'_>) -> Result<Vec<Record>, Status> {
+    /// The records on which [`plan`] decides.
+    pub(crate) async fn observe(&self, machine: &Applicant<'_>) -> Result<Vec<Record>, Status> {
         let mut keys = vec![format!("{REMOVED}{}", machine.key), format!("{NODES}{}", machine.name)];
         keys.extend(machine.roles.iter().map(|role| key(*role, machine.name)));
         self.records.read(&keys).await
@@ -203,6 +202,7 @@ impl Identities {
             let mut changes = vec![records::put(&format!("{REMOVED}{owner}"), &removed)?];
             if record.get::<Identity>()?.is_some_and(|found| found.key == owner) {
                 changes.push(records::delete(&record.key));
+                changes.extend((role == MachineRole::Node).then(|| super::labels::delete(name)));
             }
             if self.records.change(vec![record.unchanged()], changes).await? {
                 return Ok(());
@@ -257,9 +257,9 @@ impl Identities {
 }
 
 /// The changes that give a machine its names, and what they rest on; none where it has them.
-fn plan(
+pub(crate) fn plan(
     machine: &Applicant<'_>,
-    proof: &Proof,
+    proof: Proof,
     observed: &[Record],
     now: Timestamp,
 ) -> Result<(Vec<Compare>, Vec<Op>), Status> {
@@ -282,11 +282,18 @@ fn plan(
             changes.push(records::put(&record.key, &next)?);
         }
     }
-    let mut compares: Vec<Compare> = observed.iter().map(Record::unchanged).collect();
-    if let Proof::Token(compare) = proof {
-        compares.push(compare.clone());
+    Ok((observed.iter().map(Record::unchanged).collect(), changes))
+}
+
+/// Whether a key already has all the names that were observed.
+pub(crate) fn owns_all(key: KeyId, observed: &[Record]) -> Result<bool, Status> {
+    let [_, _, owners @ ..] = observed else { return Ok(false) };
+    for record in owners {
+        if record.get::<Identity>()?.is_none_or(|owner| owner.key != key) {
+            return Ok(false);
+        }
     }
-    Ok((compares, changes))
+    Ok(true)
 }
 
 fn key(role: MachineRole, name: &str) -> String {

@@ -4,9 +4,12 @@
 //! tokens swept and authorities the same on all servers. State is in the store, so that any server
 //! answers.
 
+mod admission;
+mod approvals;
 mod authorities;
 mod enrollment;
 mod identities;
+mod labels;
 mod limiter;
 mod members;
 mod ranges;
@@ -27,10 +30,11 @@ use sampan_api::status::Status;
 use sampan_apiserver::Revocations;
 use sampan_pki::{Moment, Pki, Time};
 use sampan_store::Storage;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::Joined;
-use crate::wire::{CreatedToken, NewToken, RotationStatus};
+use crate::wire::{CreatedToken, NewToken, RotationStatus, TokenInfo, TokenOptions};
 use crate::{JoinError, Membership, TokenRole};
 use crate::{KeyId, MachineRole};
 use identities::Identities;
@@ -75,6 +79,8 @@ pub struct JoinConfig {
     pub step_every: Duration,
     /// How often expired tokens are deleted.
     pub sweep_every: Duration,
+    /// How many machines may wait for approval with one token.
+    pub max_waiting: usize,
 }
 
 impl JoinConfig {
@@ -99,6 +105,7 @@ impl JoinConfig {
             node_timeout: SignedDuration::from_hours(7 * 24),
             step_every: Duration::from_secs(60),
             sweep_every: Duration::from_secs(3600),
+            max_waiting: 1000,
         }
     }
 }
@@ -117,6 +124,10 @@ pub(crate) struct Inner {
     records: Records,
     revoked: Arc<Revoked>,
     strangers: Limiter,
+    /// Held while a machine is admitted with a token that has options.
+    token_turn: Mutex<()>,
+    /// Held while a part of the pod address range is allocated: concurrent allocations would all choose the same.
+    range_turn: Mutex<()>,
 }
 
 /// The server's side of joining. Cheap to clone.
@@ -135,6 +146,8 @@ impl JoinService {
             revoked: Revoked::new(records.clone()),
             records,
             strangers: Limiter::new(),
+            token_turn: Mutex::default(),
+            range_turn: Mutex::default(),
             config,
         };
         Self { inner: Arc::new(inner) }
@@ -180,6 +193,7 @@ impl JoinService {
             addresses,
             holds: self.inner.config.pki.authorities().generation,
         };
+        labels::record_enforcer(&self.inner, joined.key.id()).await.map_err(refused)?;
         self.inner.take_over(joined.key.id(), &joined.name).await.map_err(refused)?;
         self.inner.identities.admit(&machine, identities::Proof::Key, self.inner.now()).await.map_err(refused)
     }
@@ -191,7 +205,7 @@ impl JoinService {
 
     /// Makes a token.
     pub async fn create_token(&self, wanted: &NewToken) -> Result<CreatedToken, JoinError> {
-        self.inner.create_token(wanted).await.map_err(refused)
+        self.inner.create_token(wanted, &TokenOptions::default()).await.map_err(refused)
     }
 
     /// The first tokens of a new cluster, one for servers and one for agents; made once, `None` ever after.
@@ -241,16 +255,31 @@ impl Inner {
     }
 
     async fn node_index(&self, name: &str) -> Result<u32, Status> {
+        let _turn = self.range_turn.lock().await;
         ranges::claim(&self.records, name, self.config.node_parts, self.now()).await
     }
 
-    async fn create_token(&self, wanted: &NewToken) -> Result<CreatedToken, Status> {
+    async fn create_token(&self, wanted: &NewToken, options: &TokenOptions) -> Result<CreatedToken, Status> {
+        if !options.labels.is_empty() {
+            labels::check_enforced(self).await?;
+        }
         let authorities = self.config.pki.authorities();
         let authority = authorities
             .signing_server()
             .and_then(|root| sampan_pki::fingerprint(&root.certificate_pem))
             .map_err(|error| Status::internal(error.to_string()))?;
-        self.tokens.create(&authority, wanted, self.now()).await
+        self.tokens.create(&authority, wanted, options, self.now()).await
+    }
+
+    async fn list_tokens(&self) -> Result<Vec<TokenInfo>, Status> {
+        let mut tokens = self.tokens.list(self.now()).await?;
+        for token in &mut tokens {
+            if token.options.approval {
+                let requests = approvals::of_token(self, &token.id).await?;
+                token.waiting = requests.iter().filter(|request| request.decision.is_none()).count();
+            }
+        }
+        Ok(tokens)
     }
 
     /// The most likely time.

@@ -105,9 +105,13 @@ impl Records {
 
     /// Writes a record that must not exist yet; returns whether it was written.
     pub(crate) async fn create(&self, key: &str, value: &(impl Serialize + Sync)) -> Result<bool, Status> {
-        let absent = Compare::ModRevision { key: key.to_owned().into(), revision: Revision(0) };
-        self.change(vec![absent], vec![put(key, value)?]).await
+        self.change(vec![absent(key)], vec![put(key, value)?]).await
     }
+}
+
+/// The condition that a record does not exist.
+pub(crate) fn absent(key: &str) -> Compare {
+    Compare::ModRevision { key: key.to_owned().into(), revision: Revision(0) }
 }
 
 /// The step that writes a record.

@@ -1,12 +1,13 @@
 //! The routes with their requests and answers. The API server's authorizer decides who may call them,
 //! except for what a server may do to itself (see `members`).
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Extension, Path, State};
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response, StatusCode};
 use jiff::Timestamp;
@@ -15,8 +16,8 @@ use sampan_apiserver::{Body, UserInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Inner, authorities, enrollment, members, records, snapshot};
-use crate::wire::Time;
+use super::{Inner, approvals, authorities, enrollment, members, records, snapshot};
+use crate::wire::{Decision, NewRestrictedToken, Time, TokenOptions};
 
 /// The largest request.
 const MAX_BODY: usize = 256 << 10;
@@ -34,6 +35,9 @@ pub(super) fn router(inner: Arc<Inner>) -> Router {
         .route("/sampan/v1/renew", post(renew))
         .route("/sampan/v1/tokens", get(list_tokens).post(create_token))
         .route("/sampan/v1/tokens/{id}", delete(revoke_token))
+        .route("/sampan/v1/restricted-tokens", post(create_restricted_token))
+        .route("/sampan/v1/join-requests", get(list_join_requests))
+        .route("/sampan/v1/join-requests/{machine}", put(decide))
         .route("/sampan/v1/members", get(list_members).post(add_member))
         .route("/sampan/v1/members/{member}", delete(remove_member).put(update_member))
         .route("/sampan/v1/members/{member}/promote", post(promote_member))
@@ -66,7 +70,8 @@ async fn time() -> Response<Body> {
 }
 
 async fn enroll(State(inner): Shared, request: Request<Body>) -> Response<Body> {
-    let work = async { enrollment::enroll(&inner, read(request).await?).await };
+    let address = request.extensions().get::<SocketAddr>().map(|remote| remote.ip().to_canonical());
+    let work = async { enrollment::enroll(&inner, read(request).await?, address).await };
     answer(StatusCode::CREATED, work.await)
 }
 
@@ -76,12 +81,32 @@ async fn renew(State(inner): Shared, request: Request<Body>) -> Response<Body> {
 }
 
 async fn list_tokens(State(inner): Shared) -> Response<Body> {
-    answer(StatusCode::OK, inner.tokens.list(inner.now()).await)
+    answer(StatusCode::OK, inner.list_tokens().await)
 }
 
 async fn create_token(State(inner): Shared, request: Request<Body>) -> Response<Body> {
-    let work = async { inner.create_token(&read(request).await?).await };
+    let work = async { inner.create_token(&read(request).await?, &TokenOptions::default()).await };
     answer(StatusCode::CREATED, work.await)
+}
+
+async fn create_restricted_token(State(inner): Shared, request: Request<Body>) -> Response<Body> {
+    let work = async {
+        let NewRestrictedToken { token, options } = read(request).await?;
+        inner.create_token(&token, &options).await
+    };
+    answer(StatusCode::CREATED, work.await)
+}
+
+async fn list_join_requests(State(inner): Shared) -> Response<Body> {
+    answer(StatusCode::OK, approvals::list(&inner).await)
+}
+
+async fn decide(State(inner): Shared, Path(machine): Path<String>, request: Request<Body>) -> Response<Body> {
+    let work = async {
+        let decision: Decision = read(request).await?;
+        approvals::decide(&inner, &machine, decision).await
+    };
+    answer(StatusCode::OK, work.await)
 }
 
 async fn revoke_token(State(inner): Shared, Path(id): Path<String>) -> Response<Body> {

@@ -1,16 +1,23 @@
 //! Tokens at rest: a salted hash each, what may join with it, and until when.
+//!
+//! Tokens with options are stored under another prefix, where older servers, which would ignore the options, do not find
+//! them.
 
 use jiff::{SignedDuration, Timestamp};
+use sampan_api::names::{is_label_value, is_qualified_name};
 use sampan_api::status::Status;
 use sampan_pki::MachineRole;
-use sampan_store::Compare;
+use sampan_store::{Compare, Op};
 use serde::{Deserialize, Serialize};
 
-use super::records::{self, Records};
+use super::approvals;
+use super::records::{self, Record, Records};
 use crate::token::{JoinToken, SealedSecret, TokenRole};
-use crate::wire::{CreatedToken, NewToken, TokenInfo};
+use crate::wire::{CreatedToken, NewToken, TokenInfo, TokenOptions};
 
 const PREFIX: &str = "/sampan/tokens/";
+const RESTRICTED: &str = "/sampan/restricted-tokens/";
+const MAX_LABELS: usize = 32;
 const DEFAULT_TTL: u64 = 24 * 3600;
 /// A century: a longer life is "for ever", which is 0.
 const MAX_TTL: u64 = 100 * 365 * 24 * 3600;
@@ -26,6 +33,53 @@ struct Stored {
     description: String,
     created: i64,
     expires: Option<i64>,
+    #[serde(default, skip_serializing_if = "TokenOptions::is_default")]
+    options: TokenOptions,
+    /// How many machines have joined; counted only for tokens with options.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    uses: Option<u32>,
+}
+
+/// A token that is valid for a machine, as it was read.
+#[derive(Debug)]
+pub(crate) struct Valid {
+    record: Record,
+    stored: Stored,
+}
+
+impl Valid {
+    pub(crate) fn options(&self) -> &TokenOptions {
+        &self.stored.options
+    }
+
+    /// The condition for a change that depends on the token.
+    pub(crate) fn unchanged(&self) -> Compare {
+        self.record.unchanged()
+    }
+
+    /// Fails if no further machine may join.
+    pub(crate) fn check_uses(&self) -> Result<(), Refusal> {
+        self.stored.check_uses()
+    }
+
+    /// The step that counts one use, if they are counted.
+    pub(crate) fn count_use(&self) -> Result<Option<Op>, Status> {
+        let counted = |uses: u32| Stored { uses: Some(uses.saturating_add(1)), ..self.stored.clone() };
+        self.stored.uses.map(|uses| records::put(&self.record.key, &counted(uses))).transpose()
+    }
+
+    /// The step that writes the token again, so that concurrent changes which depend on it fail.
+    pub(crate) fn touch(&self) -> Result<Op, Status> {
+        records::put(&self.record.key, &self.stored)
+    }
+}
+
+/// What this server knows about a token without asking the others.
+pub(crate) enum Peeked {
+    Unknown,
+    /// It has expired, is used up, or is for other roles.
+    Unusable,
+    Usable(TokenOptions),
 }
 
 impl Stored {
@@ -36,6 +90,16 @@ impl Stored {
             description: self.description.clone(),
             created: self.created,
             expires: self.expires,
+            options: self.options.clone(),
+            uses: self.uses,
+            waiting: 0,
+        }
+    }
+
+    fn check_uses(&self) -> Result<(), Refusal> {
+        match self.options.max_uses {
+            Some(most) if self.uses.unwrap_or(0) >= most => Err(Refusal::UsedUp(most)),
+            _ => Ok(()),
         }
     }
 }
@@ -51,6 +115,10 @@ pub(crate) enum Refusal {
     Expired(Timestamp),
     #[error("the token is for agents; a server joins with one of 'sampan token create --role server'")]
     AgentsOnly,
+    #[error(
+        "the token is used up: it has reached its limit of uses ({0}); 'sampan token create' on a server makes a new one"
+    )]
+    UsedUp(u32),
 }
 
 impl From<Refusal> for Status {
@@ -83,6 +151,25 @@ fn judge(
     Ok(())
 }
 
+/// Checks the options of a new token.
+fn validate(role: TokenRole, options: &TokenOptions) -> Result<(), String> {
+    if options.max_uses == Some(0) {
+        return Err("a token's limit of uses must be at least 1".to_owned());
+    }
+    if role == TokenRole::Server && (options.approval || options.node_id) {
+        return Err("--require-approval and --with-node-id are only for agents' tokens".to_owned());
+    }
+    if options.labels.len() > MAX_LABELS {
+        return Err(format!("a token may have at most {MAX_LABELS} labels"));
+    }
+    for (key, value) in &options.labels {
+        if let Some(problem) = is_qualified_name(key).into_iter().chain(is_label_value(value)).next() {
+            return Err(format!("invalid label {:?}: {problem}", format!("{key}={value}")));
+        }
+    }
+    Ok(())
+}
+
 /// Keeps tokens.
 pub(crate) struct Tokens {
     records: Records,
@@ -98,8 +185,10 @@ impl Tokens {
         &self,
         authority: &str,
         wanted: &NewToken,
+        options: &TokenOptions,
         now: Timestamp,
     ) -> Result<CreatedToken, Status> {
+        validate(wanted.role, options).map_err(Status::bad_request)?;
         let ttl = wanted.ttl_seconds.unwrap_or(DEFAULT_TTL);
         if ttl > MAX_TTL {
             return Err(Status::bad_request(
@@ -120,9 +209,14 @@ impl Tokens {
                 description: wanted.description.clone(),
                 created: now.as_second(),
                 expires: (ttl > 0).then(|| now.as_second().saturating_add_unsigned(ttl)),
+                options: options.clone(),
+                uses: (!options.is_default()).then_some(0),
             };
             // Another token may have the same id: then again.
-            if self.records.create(&key(&token.id), &stored).await? {
+            let [plain, restricted] = keys(&token.id);
+            let free = vec![records::absent(&plain), records::absent(&restricted)];
+            let key = if options.is_default() { plain } else { restricted };
+            if self.records.change(free, vec![records::put(&key, &stored)?]).await? {
                 return Ok(CreatedToken { token: token.to_string(), info: stored.info(&token.id) });
             }
         }
@@ -130,7 +224,7 @@ impl Tokens {
 
     /// All valid tokens.
     pub(crate) async fn list(&self, now: Timestamp) -> Result<Vec<TokenInfo>, Status> {
-        let all = self.records.list::<Stored>(PREFIX).await?;
+        let all = self.all().await?;
         let holds = |stored: &Stored| stored.expires.is_none_or(|end| now.as_second() < end);
         Ok(all.iter().filter(|(_, stored)| holds(stored)).map(|(id, stored)| stored.info(id)).collect())
     }
@@ -148,55 +242,79 @@ impl Tokens {
             return Err(missing());
         }
         loop {
-            let record = self.records.read_one(&key(id)).await?;
+            let record = self.read(id).await?.ok_or_else(missing)?;
             let stored: Stored = record.get()?.ok_or_else(missing)?;
-            if self.records.change(vec![record.unchanged()], vec![records::delete(&record.key)]).await? {
+            if self.delete(id, &record).await? {
                 return Ok(stored.info(id));
             }
         }
     }
 
-    /// Whether this server knows a token by its id. A token with a wrong secret is refused here.
-    pub(crate) async fn is_known(&self, shown: &JoinToken) -> Result<bool, Status> {
-        match self.records.peek::<Stored>(&key(&shown.id)).await? {
-            Some(stored) if !stored.secret.opens(shown) => Err(Refusal::Unknown.into()),
-            found => Ok(found.is_some()),
+    /// Looks a token up in this server's copy of the store. A token with a wrong secret is refused here.
+    pub(crate) async fn peek(
+        &self,
+        shown: &JoinToken,
+        roles: &[MachineRole],
+        now: Timestamp,
+    ) -> Result<Peeked, Status> {
+        for key in keys(&shown.id) {
+            let Some(stored) = self.records.peek::<Stored>(&key).await? else { continue };
+            return match judge(Some(&stored), shown, roles, now).and_then(|()| stored.check_uses()) {
+                Ok(()) => Ok(Peeked::Usable(stored.options)),
+                Err(Refusal::Unknown) => Err(Refusal::Unknown.into()),
+                Err(_) => Ok(Peeked::Unusable),
+            };
         }
+        Ok(Peeked::Unknown)
     }
 
-    /// Checks whether a token is valid for these roles; returns the condition for a change that depends
-    /// on it.
+    /// Checks whether a token is valid for these roles. It may be used up: a machine that has joined with it can ask
+    /// again.
     pub(crate) async fn check(
         &self,
         shown: &JoinToken,
         roles: &[MachineRole],
         now: Timestamp,
-    ) -> Result<Compare, Status> {
-        let record = self.records.read_one(&key(&shown.id)).await?;
-        let stored: Option<Stored> = record.get()?;
-        judge(stored.as_ref(), shown, roles, now)?;
-        Ok(record.unchanged())
+    ) -> Result<Valid, Status> {
+        let record = self.read(&shown.id).await?.ok_or(Refusal::Unknown)?;
+        let stored: Stored = record.get()?.ok_or(Refusal::Unknown)?;
+        judge(Some(&stored), shown, roles, now)?;
+        Ok(Valid { record, stored })
     }
 
     /// Deletes tokens that expired a day ago or earlier; returns how many.
     pub(crate) async fn sweep(&self, now: Timestamp) -> Result<usize, Status> {
         let mut swept = 0;
-        for (id, stored) in self.records.list::<Stored>(PREFIX).await? {
+        for (id, stored) in self.all().await? {
             let old =
                 stored.expires.is_some_and(|end| now.as_second() >= end.saturating_add(REMEMBERED.as_secs()));
-            if old {
-                let record = self.records.read_one(&key(&id)).await?;
-                let expired =
-                    self.records.change(vec![record.unchanged()], vec![records::delete(&record.key)]).await?;
-                swept += usize::from(expired && record.exists());
+            if old && let Some(record) = self.read(&id).await? {
+                swept += usize::from(self.delete(&id, &record).await?);
             }
         }
         Ok(swept)
     }
+
+    async fn all(&self) -> Result<Vec<(String, Stored)>, Status> {
+        let mut all = self.records.list::<Stored>(PREFIX).await?;
+        all.extend(self.records.list::<Stored>(RESTRICTED).await?);
+        Ok(all)
+    }
+
+    async fn read(&self, id: &str) -> Result<Option<Record>, Status> {
+        Ok(self.records.read(&keys(id)).await?.into_iter().find(Record::exists))
+    }
+
+    /// Deletes a token with its requests for approval, unless it has changed; returns whether it had not.
+    async fn delete(&self, id: &str, record: &Record) -> Result<bool, Status> {
+        let changes = vec![records::delete(&record.key), approvals::delete_all(id)];
+        self.records.change(vec![record.unchanged()], changes).await
+    }
 }
 
-fn key(id: &str) -> String {
-    format!("{PREFIX}{id}")
+/// Where a token without options is stored, and where one with options.
+fn keys(id: &str) -> [String; 2] {
+    [format!("{PREFIX}{id}"), format!("{RESTRICTED}{id}")]
 }
 
 #[cfg(test)]
@@ -221,7 +339,10 @@ mod tests {
     async fn a_token_holds_for_its_roles_until_its_end() {
         let storage = Arc::new(MemoryStore::new());
         let tokens = Tokens::new(Records::new(storage.clone()));
-        let made = tokens.create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), at(1000)).await.unwrap();
+        let made = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), &TokenOptions::default(), at(1000))
+            .await
+            .unwrap();
         let token: JoinToken = made.token.parse().unwrap();
         assert_eq!(made.info.expires, Some(1060));
         let (node, server) = ([MachineRole::Node], [MachineRole::Server, MachineRole::Node]);
@@ -241,8 +362,14 @@ mod tests {
     #[tokio::test]
     async fn a_wrong_secret_learns_nothing() {
         let tokens = Tokens::new(Records::new(Arc::new(MemoryStore::new())));
-        let made = tokens.create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), at(1000)).await.unwrap();
-        let other = tokens.create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), at(1000)).await.unwrap();
+        let made = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), &TokenOptions::default(), at(1000))
+            .await
+            .unwrap();
+        let other = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), &TokenOptions::default(), at(1000))
+            .await
+            .unwrap();
         let (head, _) = made.token.rsplit_once('.').unwrap();
         let (_, secret) = other.token.rsplit_once('.').unwrap();
         let mixed: JoinToken = format!("{head}.{secret}").parse().unwrap();
@@ -255,9 +382,18 @@ mod tests {
     #[tokio::test]
     async fn tokens_are_listed_revoked_and_swept() {
         let tokens = Tokens::new(Records::new(Arc::new(MemoryStore::new())));
-        let short = tokens.create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), at(1000)).await.unwrap();
-        let day = tokens.create(AUTHORITY, &wanted(TokenRole::Server, None), at(1000)).await.unwrap();
-        let ever = tokens.create(AUTHORITY, &wanted(TokenRole::Server, Some(0)), at(1000)).await.unwrap();
+        let short = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Agent, Some(60)), &TokenOptions::default(), at(1000))
+            .await
+            .unwrap();
+        let day = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Server, None), &TokenOptions::default(), at(1000))
+            .await
+            .unwrap();
+        let ever = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Server, Some(0)), &TokenOptions::default(), at(1000))
+            .await
+            .unwrap();
         assert_eq!(day.info.expires, Some(1000 + 24 * 3600));
         assert_eq!(ever.info.expires, None);
         assert_eq!(tokens.list(at(1000)).await.unwrap().len(), 3);
@@ -272,7 +408,10 @@ mod tests {
         let token: JoinToken = day.token.parse().unwrap();
         let refusal = tokens.check(&token, &[MachineRole::Node], at(1000)).await.unwrap_err();
         assert_eq!(refusal.message, Refusal::Unknown.to_string());
-        let refusal = tokens.create(AUTHORITY, &wanted(TokenRole::Agent, Some(u64::MAX)), at(0)).await.err();
+        let refusal = tokens
+            .create(AUTHORITY, &wanted(TokenRole::Agent, Some(u64::MAX)), &TokenOptions::default(), at(0))
+            .await
+            .err();
         assert_eq!(refusal.unwrap().code, 400);
     }
 }

@@ -147,6 +147,20 @@ impl Cluster {
         format!("https://{}", self.address)
     }
 
+    /// Starts another server on the same store; returns its URL.
+    pub(crate) async fn second_server(&self) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (storage, pki) = (self.storage.clone(), Arc::clone(&self.pki));
+        let join =
+            JoinConfig::new(storage.clone(), Arc::clone(&pki), self.members.clone(), "the-cluster", "s2");
+        let mut config = sampan_apiserver::Config::new(storage, pki, address.to_string());
+        config.extension = Some(JoinService::new(join).router());
+        let (api, shutdown) = (ApiServer::new(config).await.unwrap(), self.stop.clone());
+        tokio::spawn(async move { api.serve(listener, shutdown).await.unwrap() });
+        format!("https://{address}")
+    }
+
     pub(crate) fn admin(&self) -> AdminClient {
         AdminClient::from_kubeconfig(&self.pki.admin_kubeconfig(&self.url())).unwrap()
     }

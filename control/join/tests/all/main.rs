@@ -11,5 +11,6 @@ mod administration;
 mod enrollment;
 mod harness;
 mod members;
+mod production;
 mod renewal;
 mod rotation;

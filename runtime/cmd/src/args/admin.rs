@@ -27,6 +27,18 @@ pub(crate) enum TokenCommand {
         /// A description for 'sampan token list'
         #[arg(long, value_name = "TEXT", default_value = "")]
         description: String,
+        /// How many machines may join with the token [default: any number]
+        #[arg(long, alias = "uses", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+        max_uses: Option<u32>,
+        /// Let each agent wait until 'sampan node approve' admits it
+        #[arg(long, alias = "approval")]
+        require_approval: bool,
+        /// Let each agent append an ID of its machine to its node name
+        #[arg(long)]
+        with_node_id: bool,
+        /// Label for the nodes that join with the token; they cannot change or remove it
+        #[arg(long, alias = "label", value_name = "KEY=VALUE", value_delimiter = ',')]
+        node_label: Vec<String>,
     },
     /// List the tokens, without their secrets.
     List,
@@ -84,6 +96,23 @@ pub(crate) struct NodeAdminArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum NodeCommand {
+    /// List the machines that wait for approval.
+    Pending,
+    /// Let waiting machines join.
+    Approve {
+        /// Names or keys, as 'sampan node pending' shows them.
+        #[arg(required_unless_present = "all")]
+        machines: Vec<String>,
+        /// Approve all machines that wait now
+        #[arg(long, conflicts_with = "machines")]
+        all: bool,
+    },
+    /// Refuse waiting machines.
+    Deny {
+        /// Names or keys, as 'sampan node pending' shows them.
+        #[arg(required = true)]
+        machines: Vec<String>,
+    },
     /// Remove a node's machine permanently: its key is refused immediately and cannot join again.
     Remove {
         /// The node's name.

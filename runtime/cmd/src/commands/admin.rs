@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use jiff::Timestamp;
-use sampan_join::{AdminClient, JoinError, MemberState, NewToken, RotationStatus, TokenInfo, TokenRole};
+use sampan_join::{
+    AdminClient, Decision, JoinError, JoinRequest, MemberState, NewToken, RotationStatus, TokenInfo,
+    TokenOptions, TokenRole,
+};
 use sampan_store::Level;
 
 use crate::args::{
@@ -41,13 +44,25 @@ fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, Comma
 pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
     let (client, _) = client(args.data.data_dir)?;
     let text = match args.command {
-        TokenCommand::Create { ttl, role, description } => {
+        TokenCommand::Create {
+            ttl,
+            role,
+            description,
+            max_uses,
+            require_approval,
+            with_node_id,
+            node_label,
+        } => {
             let role = match role {
                 crate::args::TokenRole::Agent => TokenRole::Agent,
                 crate::args::TokenRole::Server => TokenRole::Server,
             };
             let wanted = NewToken { role, ttl_seconds: Some(ttl.as_secs()), description };
-            format!("{}\n", block(client.create_token(&wanted))?.token)
+            let labels = node_label.iter().map(|text| text.split_once('=').unwrap_or((text.as_str(), "")));
+            let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            let options =
+                TokenOptions { max_uses, approval: require_approval, node_id: with_node_id, labels };
+            format!("{}\n", block(client.create_token_with(&wanted, &options))?.token)
         }
         TokenCommand::List => tokens(&block(client.tokens())?, Timestamp::now()),
         TokenCommand::Revoke { ids } => {
@@ -65,7 +80,12 @@ pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
 }
 
 fn tokens(tokens: &[TokenInfo], now: Timestamp) -> String {
-    let mut text = format!("{:<12} {:<8} {:<22} {}\n", "ID", "ROLE", "EXPIRES", "DESCRIPTION");
+    let width =
+        tokens.iter().map(|token| option_list(&token.options).len()).fold("OPTIONS".len(), usize::max);
+    let mut text = format!(
+        "{:<12} {:<8} {:<22} {:<10} {:<8} {:<width$} DESCRIPTION\n",
+        "ID", "ROLE", "EXPIRES", "USES", "WAITING", "OPTIONS"
+    );
     for token in tokens {
         let expires = match token.expires.map(Timestamp::from_second) {
             None => "never".to_owned(),
@@ -77,10 +97,30 @@ fn tokens(tokens: &[TokenInfo], now: Timestamp) -> String {
             TokenRole::Agent => "agent",
             TokenRole::Server => "server",
         };
-        let line = format!("{:<12} {:<8} {:<22} {}", token.id, role, expires, token.description);
+        let uses = match (token.uses, token.options.max_uses) {
+            (Some(uses), Some(most)) => format!("{uses}/{most}"),
+            (Some(uses), None) => uses.to_string(),
+            (None, _) => "-".to_owned(),
+        };
+        let waiting = if token.options.approval { token.waiting.to_string() } else { "-".to_owned() };
+        let line = format!(
+            "{:<12} {role:<8} {expires:<22} {uses:<10} {waiting:<8} {:<width$} {}",
+            token.id,
+            option_list(&token.options),
+            token.description
+        );
         let _ = writeln!(text, "{}", line.trim_end());
     }
     text
+}
+
+/// A token's flags and labels as one column.
+fn option_list(options: &TokenOptions) -> String {
+    let flags = [(options.approval, "require-approval"), (options.node_id, "with-node-id")];
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name.to_owned());
+    let all: Vec<String> =
+        flags.chain(options.labels.iter().map(|(key, value)| format!("{key}={value}"))).collect();
+    if all.is_empty() { "-".to_owned() } else { all.join(",") }
 }
 
 pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
@@ -102,13 +142,67 @@ pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
 
 pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
     let (client, _) = client(args.data.data_dir)?;
-    let NodeCommand::Remove { node } = args.command;
-    let removed = block(client.remove_node(&node))?;
-    super::print(&format!(
-        "{} is removed; it cannot rejoin with the same key ('kubectl delete node {}' deletes its pods, too)\n",
-        removed.name, removed.name
-    ));
+    match args.command {
+        NodeCommand::Pending => super::print(&pending(&block(client.join_requests())?)),
+        NodeCommand::Approve { all: true, .. } => {
+            let waiting =
+                block(client.join_requests())?.into_iter().filter(|request| request.decision.is_none());
+            let keys: Vec<String> = waiting.map(|request| request.key.to_string()).collect();
+            if keys.is_empty() {
+                super::print("no machine waits for approval\n");
+            }
+            decide(&client, &keys, Decision::Approved)?;
+        }
+        NodeCommand::Approve { machines, .. } => decide(&client, &machines, Decision::Approved)?,
+        NodeCommand::Deny { machines } => decide(&client, &machines, Decision::Denied)?,
+        NodeCommand::Remove { node } => {
+            let removed = block(client.remove_node(&node))?;
+            super::print(&format!(
+                "{} is removed; it cannot rejoin with the same key ('kubectl delete node {}' deletes its pods, too)\n",
+                removed.name, removed.name
+            ));
+        }
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn decide(client: &AdminClient, machines: &[String], decision: Decision) -> Result<(), CommandError> {
+    for machine in machines {
+        let decided = block(client.decide(machine, decision))?;
+        super::print(&format!(
+            "{} (key {}) is {}\n",
+            decided.name,
+            decided.short_key(),
+            request_state(&decided)
+        ));
+    }
+    Ok(())
+}
+
+fn request_state(request: &JoinRequest) -> &'static str {
+    match request.decision {
+        None => "waiting",
+        Some(Decision::Approved) => "approved",
+        Some(Decision::Denied) => "denied",
+    }
+}
+
+fn pending(requests: &[JoinRequest]) -> String {
+    let mut text =
+        format!("{:<28} {:<18} {:<18} {:<8} {:<22} STATE\n", "NAME", "KEY", "ADDRESS", "TOKEN", "SINCE");
+    for request in requests {
+        let address = request.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+        let since = Timestamp::from_second(request.since).unwrap_or_default().to_string();
+        let _ = writeln!(
+            text,
+            "{:<28} {:<18} {address:<18} {:<8} {since:<22} {}",
+            request.name,
+            request.short_key(),
+            request.token,
+            request_state(request)
+        );
+    }
+    text
 }
 
 fn members(members: &[MemberState]) -> String {

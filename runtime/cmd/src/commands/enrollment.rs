@@ -1,17 +1,24 @@
 //! How an agent joins its cluster: once, with a token; after it was removed, again with a new token.
 
-use std::path::Path;
-use std::time::Duration;
+pub(super) mod server_urls;
 
-use sampan_join::{Enrollment, JoinError, JoinToken, Joined, enroll, joined, renew};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use sampan_join::{Enrollment, JoinError, JoinToken, Joined, UniqueName, enroll_as, joined, renew};
 use sampan_pki::MachineRole;
+use sampan_util::backoff::jitter;
 
 use crate::error::{CommandError, Doing};
 use crate::machine;
 use crate::settings::{AgentSettings, Join};
 
-/// The pause between two attempts to join.
+/// The shortest pause between two attempts to join.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// The longest one.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The time after which an unchanged reason for waiting is logged again.
+const LOG_AGAIN: Duration = Duration::from_secs(600);
 /// The file in the machine's directory with the id of the token with which it joined.
 const TOKEN_FILE: &str = "joined-with";
 
@@ -39,7 +46,7 @@ fn as_node(known: Joined, settings: &AgentSettings) -> Result<Joined, CommandErr
             settings.node.data_dir.display()
         )));
     }
-    if known.name != settings.node.name {
+    if known.name != settings.node.name && !UniqueName::extends(&settings.node.name, &known.name) {
         return Err(CommandError::new(format!(
             "this machine joined its cluster as {:?} and cannot be renamed; start it with --node-name {}",
             known.name, known.name
@@ -66,7 +73,7 @@ async fn with_settings(mut known: Joined, settings: &AgentSettings) -> Result<Jo
     let lost = format!("{} is missing or damaged", known.dir.join("cluster.json").display());
     let stored = sampan_agent::stored_addresses(&settings.node.data_dir.join("agent"));
     let mut servers: Vec<String> = stored.iter().map(|address| format!("https://{address}")).collect();
-    servers.extend(settings.join.iter().map(|join| join.url.clone()));
+    servers.extend(server_urls::remember(settings));
     if servers.is_empty() {
         return Err(CommandError::new(format!("{lost}; name a server with --server, which sends it again")));
     }
@@ -93,7 +100,7 @@ async fn first_time(settings: &AgentSettings, join: &Join, tls: &Path) -> Result
     let token = join.token.clone().ok_or_else(|| {
         CommandError::new("this machine has not joined yet: give it a token with --token; 'sampan token create --role agent' on a server creates one")
     })?;
-    let wanted = Enrollment {
+    let mut wanted = Enrollment {
         server: join.url.clone(),
         token,
         name: settings.node.name.clone(),
@@ -101,24 +108,60 @@ async fn first_time(settings: &AgentSettings, join: &Join, tls: &Path) -> Result
         addresses: Vec::new(),
         dir: tls.to_owned(),
     };
+    let (mut urls, begun) = (server_urls::candidates(&join.url), Instant::now());
+    let mut logged = (String::new(), begun);
     loop {
-        let outcome = enroll(&wanted).await;
-        machine::tidy_after(&outcome, data_dir);
+        let outcome = attempt(&mut wanted, &mut urls, &settings.unique_name).await;
+        if !outcome.as_ref().is_err_and(JoinError::is_denial) {
+            machine::tidy_after(&outcome, data_dir);
+        }
         match outcome {
             Err(error) if error.may_pass() => {
-                // A gateway may start long before its servers.
+                // A gateway may start long before its servers, or before it is approved.
                 let why = sampan_util::error::chain(&error);
-                tracing::warn!(why, "cannot join yet; retrying");
                 settings.node.supervisor.waiting(&format!("cannot join yet: {why}"));
-                tokio::time::sleep(ASK_AGAIN).await;
+                if why != logged.0 || logged.1.elapsed() >= LOG_AGAIN {
+                    tracing::warn!(why, "cannot join yet; retrying");
+                    logged = (why, Instant::now());
+                }
+                // Each attempt costs traffic, and many devices may have started together.
+                let pause = (begun.elapsed() / 10).clamp(ASK_AGAIN, LONGEST_PAUSE);
+                tokio::time::sleep(pause / 2 + jitter(pause / 2)).await;
             }
             outcome => {
                 let joined = outcome.doing(|| format!("cannot join {}", join.url))?;
                 note_token(tls, &wanted.token)?;
+                server_urls::store(data_dir, &urls);
                 return Ok(joined);
             }
         }
     }
+}
+
+/// Tries to join at each URL. The first at which a server responds becomes the only one.
+async fn attempt(
+    wanted: &mut Enrollment,
+    urls: &mut Vec<String>,
+    unique: &UniqueName,
+) -> Result<Joined, JoinError> {
+    let mut failures = Vec::new();
+    for url in urls.clone() {
+        wanted.server.clone_from(&url);
+        match Box::pin(enroll_as(wanted, Some(unique))).await {
+            Err(
+                error @ (JoinError::Unreachable { .. }
+                | JoinError::NotProven { .. }
+                | JoinError::Answer { .. }),
+            ) if urls.len() > 1 => {
+                failures.push(sampan_util::error::chain(&error));
+            }
+            outcome => {
+                *urls = vec![url];
+                return outcome;
+            }
+        }
+    }
+    Err(JoinError::Unreachable { server: "the server".to_owned(), source: failures.join("; ").into() })
 }
 
 /// Stores the id of the token with which the machine joined: after the machine was removed, it cannot join again with
