@@ -39,7 +39,7 @@ pub mod stored;
 mod warnings;
 mod webhook;
 
-pub use admission::IsWasm;
+pub use admission::{ASSIGNED_LABELS, IsWasm};
 pub use auth::{
     Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, UserInfo, revoked,
 };

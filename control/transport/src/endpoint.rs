@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use crate::certificate::Checked;
 use crate::clock::{Clock, PeerTime};
 use crate::connection::{Connection, Link};
-use crate::dial::{self, Target};
+use crate::dial::{self, ProxyRoute, Target};
 use crate::error::TransportError;
 use crate::hello::{Agreed, ProtocolRange, Terms};
 use crate::identity::Identity;
@@ -38,6 +38,8 @@ pub struct EndpointConfig {
     pub listen: SocketAddr,
     /// This machine's identity.
     pub identity: Identity,
+    /// The HTTP proxy through which servers are reached if direct connections fail.
+    pub proxy: Option<Arc<ProxyRoute>>,
     /// Kept by the machine: with it, a restarted process informs old peers at once that it does not know
     /// their connections.
     pub reset_key: [u8; 64],
@@ -67,6 +69,7 @@ impl EndpointConfig {
             identity,
             reset_key,
             clock,
+            proxy: None,
             build: env!("CARGO_PKG_VERSION").to_owned(),
             keep_alive: Duration::from_secs(2),
             idle_timeout: Duration::from_secs(6),

@@ -31,7 +31,7 @@ pub use clock::{
     BUILT, Clock, Moment, PeerTime, PeerTimes, SKEW_TOLERANCE, Skew, SystemClock, Validity, validity,
 };
 pub use connection::Connection;
-pub use dial::Target;
+pub use dial::{ProxyRoute, Target};
 pub use endpoint::{Endpoint, EndpointConfig};
 pub use error::{RefusalCode, TransportError};
 pub use floor::FloorFile;

@@ -299,15 +299,19 @@ pub(crate) struct AgentSettings {
     pub(crate) node: NodeSettings,
     /// `None` if the machine has joined and needs no URL.
     pub(crate) join: Option<Join>,
+    /// How the node's name is made unique when it joins.
+    pub(crate) unique_name: sampan_join::UniqueName,
     /// The loopback port of the API with this node's own pods.
     pub(crate) local_port: u16,
 }
 
 impl AgentSettings {
     pub(crate) fn new(args: AgentArgs) -> Result<Self, CommandError> {
+        let unique_name = node_name::unique(args.node.node_name.as_deref(), args.with_node_id);
         Ok(Self {
             node: NodeSettings::new(Mode::Agent, args.node)?,
             join: Join::new(args.join)?,
+            unique_name,
             local_port: args.local_listen_port,
         })
     }

@@ -3,6 +3,7 @@
 //! A file a plugin. All of them may change the object first (`admit`), then all of them may refuse
 //! it (`validate`); the registry calls both, with the stored shape of the object.
 
+mod assigned_labels;
 mod certificate_request;
 mod change;
 mod claim_resize;
@@ -48,6 +49,7 @@ use policies::{ParamRights, Policies};
 use sampan_kinds::service_range::ServiceRanges;
 use webhooks::Webhooks;
 
+pub use assigned_labels::ASSIGNED_LABELS;
 pub use shared_processes::IsWasm;
 pub(crate) use write::{Author, Manager, Write};
 
@@ -184,6 +186,7 @@ impl Admission {
                 Box::new(storage_protection::StorageProtection),
                 Box::new(claim_resize::ClaimResize::new(objects.clone())),
                 Box::new(node_restriction::NodeRestriction::new(objects.clone())),
+                Box::new(assigned_labels::AssignedLabels(Arc::clone(storage))),
                 Box::new(certificate_request::CertificateRequest::new(Arc::clone(roles))),
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
                 Box::new(shared_processes::SharedProcesses(is_wasm)),

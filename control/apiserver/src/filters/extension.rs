@@ -4,7 +4,7 @@
 //! Bodies are streamed both ways: the router limits what it reads, and how long that may take.
 
 use axum::Router;
-use http::{Method, Request, Response, Uri, Version};
+use http::{Extensions, Method, Request, Response, Uri, Version};
 use sampan_api::status::Status;
 use tower::ServiceExt;
 
@@ -22,7 +22,7 @@ pub(super) fn is_below(path: &str) -> bool {
 pub(super) async fn serve(
     mut call: Call,
     router: Router,
-    (method, uri, version): (Method, Uri, Version),
+    (method, uri, version, extensions): (Method, Uri, Version, Extensions),
     body: Body,
 ) -> Result<(Response<Body>, Remarks), Status> {
     let impersonated = super::admit(&mut call).await?;
@@ -31,6 +31,8 @@ pub(super) async fn serve(
     *request.uri_mut() = uri;
     *request.version_mut() = version;
     *request.headers_mut() = call.headers;
+    // They have the client's `SocketAddr`, if the request came over the network.
+    *request.extensions_mut() = extensions;
     request.extensions_mut().insert(call.user);
     let Ok(response) = router.oneshot(request).await;
     Ok((response, Remarks { impersonated, ..Remarks::default() }))

@@ -131,7 +131,7 @@ async fn chain(
     };
     let answered = match extended {
         Some(router) => {
-            let head = (parts.method, parts.uri, parts.version);
+            let head = (parts.method, parts.uri, parts.version, parts.extensions);
             extension::serve(call, router, head, body).await
         }
         None => {

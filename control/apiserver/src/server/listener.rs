@@ -126,7 +126,11 @@ async fn connection(
     let revoked = revoked(Arc::clone(&state), caller.clone());
     let service: Service = Box::new(move |request| {
         certificate.count_request();
-        let responding = filters::handle(Arc::clone(&state), caller.clone(), request.map(Body::new));
+        let mut request = request.map(Body::new);
+        if request.uri().path().starts_with(auth::EXTENSION_ROOT) {
+            request.extensions_mut().insert(remote);
+        }
+        let responding = filters::handle(Arc::clone(&state), caller.clone(), request);
         Box::pin(responding.map(|response| response.map(sampan_http::body)))
     });
     let stream = Box::new(Batched::new(stream, http2));

@@ -239,6 +239,9 @@ pub(crate) struct AgentArgs {
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     pub(crate) join: JoinArgs,
+    /// Append an ID of this machine to the node name when it joins, for devices with the same host name
+    #[arg(long)]
+    pub(crate) with_node_id: bool,
     /// Loopback port of a read-only API with this node's own pods, for the data directory's
     /// kubeconfig.yaml; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 6444)]

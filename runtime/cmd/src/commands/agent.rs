@@ -15,7 +15,7 @@ use sampan_pki::MachineRole;
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
 use tokio::sync::watch;
 
-use super::enrollment::{forget_removed, join};
+use super::enrollment::{forget_removed, join, server_urls};
 use crate::cluster_facts::ClusterFacts;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
@@ -49,7 +49,10 @@ async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
             joined = join(settings) => joined?,
             () = stop.asked() => return Ok(ExitCode::SUCCESS),
         };
-        match run_as(settings, joined, &mut stop).await? {
+        // The name may have got an ID.
+        let mut named = Box::new(settings.clone());
+        named.node.name.clone_from(&joined.name);
+        match run_as(&named, joined, &mut stop).await? {
             Ended::Stopped(code) => return Ok(code),
             Ended::Removed(why) => forget_removed(settings, &why)?,
         }
@@ -149,6 +152,8 @@ struct Machine {
     /// The servers' addresses, `https://HOST:PORT` each, as received when this machine joined or last renewed its
     /// certificate.
     servers: Arc<RwLock<Vec<String>>>,
+    /// The URLs of `--server`, from this start or an earlier one.
+    given: Vec<String>,
 }
 
 impl Machine {
@@ -168,17 +173,16 @@ impl Machine {
             Arc::clone(&clock) as Arc<dyn Clock>,
         );
         config.protocols = settings.node.protocols();
+        let given = server_urls::remember(settings);
+        config.proxy = Some(server_urls::proxy_route(&given));
         let endpoint = Endpoint::bind(config).doing(|| format!("failed to bind UDP socket {any}"))?;
-        let mut servers: Vec<String> =
-            addresses(joined).map(|address| format!("https://{address}")).collect();
-        servers.extend(settings.join.iter().map(|join| join.url.clone()));
-        Ok(Self { identity, endpoint, clock, servers: Arc::new(RwLock::new(servers)) })
+        let servers: Vec<String> = addresses(joined).map(|address| format!("https://{address}")).collect();
+        Ok(Self { identity, endpoint, clock, servers: Arc::new(RwLock::new(servers)), given })
     }
 
     fn config(&self, settings: &AgentSettings, joined: &Joined) -> AgentConfig {
-        let mut servers: Vec<String> = addresses(joined).cloned().collect();
-        let given = settings.join.iter().filter_map(|join| join.url.strip_prefix("https://"));
-        servers.extend(given.map(with_port));
+        let mut servers = server_urls::addresses(&self.given);
+        servers.extend(addresses(joined).cloned());
         let mut config = AgentConfig::new(
             &settings.node.name,
             settings.node.data_dir.join("agent"),
@@ -196,9 +200,14 @@ impl Machine {
         let clock = Arc::clone(&self.clock);
         let now =
             move || Timestamp::try_from(clock.now().max(clock.floor())).unwrap_or_else(|_| Timestamp::now());
+        let given = self.given.clone();
+        let servers = move || {
+            let link = link.borrow();
+            server_urls::among(&given, &link, servers_to_ask(&link, &asked.read()))
+        };
         let renewer = Renewer::new(
             joined,
-            RenewFrom::Servers(Arc::new(move || servers_to_ask(&link.borrow(), &asked.read()))),
+            RenewFrom::Servers(Arc::new(servers)),
             Arc::new(Vec::new),
             Arc::new(now),
             move |renewal| {
@@ -221,6 +230,7 @@ impl Machine {
                 return std::future::pending().await;
             }
             let servers = servers_to_ask(&link.borrow(), &self.servers.read());
+            let servers = server_urls::among(&self.given, &link.borrow(), servers);
             if let Ok(Some(own)) = joined(&settings.node.data_dir.join("tls"))
                 && let Some(why) = sampan_join::removal(&own, &servers).await
             {
@@ -252,12 +262,6 @@ fn addresses(joined: &Joined) -> impl Iterator<Item = &String> {
     joined.servers.iter().flat_map(|server| &server.addresses)
 }
 
-/// A URL's host with its port.
-fn with_port(host: &str) -> String {
-    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    if has_port { host.to_owned() } else { format!("{host}:443") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -285,12 +289,5 @@ mod tests {
             servers_to_ask(&link, &before),
             ["https://192.0.2.1:6443", "https://10.0.0.7:6443", "https://old:6443"]
         );
-    }
-
-    #[test]
-    fn a_url_without_port_means_https() {
-        assert_eq!(with_port("host:6443"), "host:6443");
-        assert_eq!(with_port("host"), "host:443");
-        assert_eq!(with_port("[::1]:6443"), "[::1]:6443");
     }
 }

@@ -13,6 +13,7 @@ mod image;
 mod install;
 mod kubeconfig;
 mod new;
+mod proxy_variables;
 mod snapshot;
 
 use std::process::ExitCode;

@@ -43,6 +43,8 @@ mod outside;
 mod placement;
 mod pods;
 mod privileges;
+mod production;
+mod proxies;
 mod request;
 mod restart;
 mod scaling;

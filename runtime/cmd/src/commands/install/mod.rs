@@ -28,6 +28,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         options.run_as(name, args.role);
     }
     let machine = Machine::new(args.root)?;
+    options.variables.extend(super::proxy_variables::for_service(&machine.read(units::VARIABLES)));
     if machine.is_this() {
         // This includes the options of the configuration file, so that errors are reported before anything is
         // changed.
