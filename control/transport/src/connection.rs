@@ -194,6 +194,12 @@ impl Connection {
         matches!(self.0.link, Link::Quic(_))
     }
 
+    /// Whether this is the connection of a node with a metered link to a server, and both speak protocol 4.
+    #[must_use]
+    pub fn is_metered(&self) -> bool {
+        self.0.keep_alive.as_ref().is_some_and(|keep_alive| keep_alive.link == LinkKind::Metered)
+    }
+
     /// The time to the peer and back, as QUIC has measured it.
     #[must_use]
     pub fn rtt(&self) -> Option<Duration> {

@@ -19,7 +19,7 @@ use crate::frame::{self, FrameError};
 use crate::quic;
 
 /// The newest protocol that this build speaks.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
 /// The oldest protocol that this build speaks.
 pub const PROTOCOL_OLDEST: u32 = 1;
 

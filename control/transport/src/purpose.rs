@@ -24,6 +24,12 @@ pub enum Purpose {
     Control,
     /// Connections to pods of other nodes.
     Pod,
+    /// Kubernetes API requests of a node, compressed against earlier ones. Since protocol 4.
+    CompressedApi,
+    /// Images and compiled code that a node gets from a server. Since protocol 4.
+    Content,
+    /// While this stream is open, the server renews the node's lease. Since protocol 4.
+    Lease,
 }
 
 /// A number that is no purpose of this build.
@@ -33,7 +39,7 @@ pub struct UnknownPurpose(pub u16);
 
 impl Purpose {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::Raft,
         Self::RaftSnapshot,
         Self::Forward,
@@ -42,6 +48,9 @@ impl Purpose {
         Self::Relay,
         Self::Control,
         Self::Pod,
+        Self::CompressedApi,
+        Self::Content,
+        Self::Lease,
     ];
 
     /// The number on the wire. Numbers are never used again for something else.
@@ -56,6 +65,9 @@ impl Purpose {
             Self::Relay => 6,
             Self::Control => 7,
             Self::Pod => 8,
+            Self::CompressedApi => 9,
+            Self::Content => 10,
+            Self::Lease => 11,
         }
     }
 
@@ -66,7 +78,9 @@ impl Purpose {
             Self::Raft | Self::RaftSnapshot | Self::Forward | Self::Relay => {
                 opener == Role::Server && acceptor == Role::Server
             }
-            Self::Api => opener == Role::Node && acceptor == Role::Server,
+            Self::Api | Self::CompressedApi | Self::Content | Self::Lease => {
+                opener == Role::Node && acceptor == Role::Server
+            }
             Self::Node => opener == Role::Server && acceptor == Role::Node,
             // Between two nodes, these streams only carry requests that concern the pods of these nodes.
             Self::Control | Self::Pod => true,
@@ -93,6 +107,9 @@ impl fmt::Display for Purpose {
             Self::Relay => "relay",
             Self::Control => "control",
             Self::Pod => "pod",
+            Self::CompressedApi => "compressed-api",
+            Self::Content => "content",
+            Self::Lease => "lease",
         })
     }
 }
@@ -107,14 +124,24 @@ mod tests {
             assert_eq!(Purpose::try_from(purpose.number()), Ok(purpose));
         }
         assert_eq!(Purpose::try_from(0), Err(UnknownPurpose(0)));
-        assert_eq!(Purpose::try_from(9), Err(UnknownPurpose(9)));
+        assert_eq!(Purpose::try_from(12), Err(UnknownPurpose(12)));
     }
 
     #[test]
     fn a_node_opens_api_streams_and_nothing_of_the_servers() {
         use Role::{Node, Server};
         let of_a_node: Vec<_> = Purpose::ALL.into_iter().filter(|p| p.permitted(Node, Server)).collect();
-        assert_eq!(of_a_node, [Purpose::Api, Purpose::Control, Purpose::Pod]);
+        assert_eq!(
+            of_a_node,
+            [
+                Purpose::Api,
+                Purpose::Control,
+                Purpose::Pod,
+                Purpose::CompressedApi,
+                Purpose::Content,
+                Purpose::Lease
+            ]
+        );
         let between: Vec<_> = Purpose::ALL.into_iter().filter(|p| p.permitted(Node, Node)).collect();
         assert_eq!(between, [Purpose::Control, Purpose::Pod]);
         assert!(Purpose::Node.permitted(Server, Node));

@@ -41,6 +41,8 @@ pub struct AgentConfig {
     pub mirror_limit: usize,
     /// The connection's timing.
     pub timing: Timing,
+    /// Whether traffic to the servers costs money. By default as the endpoint is configured.
+    pub metered: bool,
 }
 
 impl AgentConfig {
@@ -51,6 +53,7 @@ impl AgentConfig {
         endpoint: Endpoint,
         servers: Vec<String>,
     ) -> Self {
+        let metered = endpoint.is_metered();
         Self {
             node_name: node_name.into(),
             directory: directory.into(),
@@ -59,7 +62,8 @@ impl AgentConfig {
             local_port: Some(0),
             first_wait: Duration::from_secs(3),
             mirror_limit: 32 << 20,
-            timing: Timing::default(),
+            timing: if metered { Timing::METERED } else { Timing::default() },
+            metered,
         }
     }
 }

@@ -218,6 +218,10 @@ fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reach
     let router = reached.clone();
     config.certificate_expiry = Some(Arc::new(move || router.certificate_expiry()));
     config.periods.lease = settings.heartbeat;
+    config.metered = settings.metered;
+    config.lease_delegate = Some(reached.lease_delegate());
+    let router = reached.clone();
+    config.link_traffic = Some(Arc::new(move || router.traffic().map(|bytes| (bytes.sent, bytes.received))));
     config.shutdown_grace = settings.pods.shutdown_grace;
     config.shutdown_grace_critical = settings.pods.shutdown_grace_critical;
     config.devices.clone_from(&settings.pods.devices);

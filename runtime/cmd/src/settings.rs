@@ -71,6 +71,10 @@ pub(crate) struct NodeSettings {
     pub(crate) stand_ins: bool,
     /// How often the node renews its lease.
     pub(crate) heartbeat: Duration,
+    /// Whether traffic to the servers costs money.
+    pub(crate) metered: bool,
+    /// The level of `--emulated-version`.
+    emulated: Option<Level>,
     pub(crate) log_level: String,
     /// The newest level of the cluster that this machine may use.
     pub(crate) level: Level,
@@ -80,9 +84,9 @@ pub(crate) struct NodeSettings {
 }
 
 impl NodeSettings {
-    /// The protocol versions for connections to other machines: they have the levels' numbers.
+    /// The protocol versions for connections to other machines; an emulated version has that of its level.
     pub(crate) fn protocols(&self) -> ProtocolRange {
-        ProtocolRange::upto(self.level.number().into())
+        self.emulated.map_or_else(ProtocolRange::default, |level| ProtocolRange::upto(level.number().into()))
     }
 }
 
@@ -115,6 +119,8 @@ impl NodeSettings {
             keeps_pods: mode != Mode::Dev,
             stand_ins: args.stand_ins,
             heartbeat: args.node_status_update_frequency,
+            metered: false,
+            emulated: args.emulated_version,
             log_level: args.log_level.unwrap_or_else(|| level.to_owned()),
             level: args.emulated_version.unwrap_or(Level::NEWEST),
         })
@@ -301,12 +307,19 @@ pub(crate) struct AgentSettings {
     pub(crate) join: Option<Join>,
     /// The loopback port of the API with this node's own pods.
     pub(crate) local_port: u16,
+    /// The interval of keep-alives on a metered link; `None`: it adapts to the NAT.
+    pub(crate) keep_alive: Option<Duration>,
 }
 
 impl AgentSettings {
     pub(crate) fn new(args: AgentArgs) -> Result<Self, CommandError> {
+        let metered = args.is_metered();
+        if args.link_keep_alive.is_some() && !metered {
+            return Err(CommandError::new("--link-keep-alive needs --link metered"));
+        }
         Ok(Self {
-            node: NodeSettings::new(Mode::Agent, args.node)?,
+            keep_alive: args.link_keep_alive,
+            node: NodeSettings { metered, ..NodeSettings::new(Mode::Agent, args.node)? },
             join: Join::new(args.join)?,
             local_port: args.local_listen_port,
         })

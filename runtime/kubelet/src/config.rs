@@ -98,6 +98,13 @@ pub type ClockSkew = Arc<dyn Fn() -> SignedDuration + Send + Sync>;
 /// When the node's client certificate expires, if it has one.
 pub type CertificateExpiry = Arc<dyn Fn() -> Option<std::time::SystemTime> + Send + Sync>;
 
+/// Called once in each period of the lease, with that period, as a sign that the kubelet works. Returns whether a server
+/// renews the lease for the node; otherwise the kubelet does.
+pub type LeaseDelegate = Arc<dyn Fn(Duration) -> bool + Send + Sync>;
+
+/// The bytes that the node has sent to servers and received from them, if it has connections to servers.
+pub type LinkTraffic = Arc<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
+
 /// The configuration of the node agent.
 #[derive(Clone)]
 pub struct Config {
@@ -115,6 +122,8 @@ pub struct Config {
     pub storage_dir: PathBuf,
     /// Where containers' logs are kept.
     pub log_storage: LogStorage,
+    /// Whether traffic to the servers costs money: the node then has the label `sampan.dev/link=metered`.
+    pub metered: bool,
     /// The client of the API server.
     pub client: kube::Client,
     /// Whether `client` can reach the API server, if that can change: when the connection is restored, failed
@@ -168,6 +177,10 @@ pub struct Config {
     pub server_certificate: Option<Arc<dyn rustls::server::ResolvesServerCert>>,
     /// The expiry of the node's client certificate, for metrics.
     pub certificate_expiry: Option<CertificateExpiry>,
+    /// Lets a server renew the node's lease.
+    pub lease_delegate: Option<LeaseDelegate>,
+    /// The traffic of the node's link, for metrics.
+    pub link_traffic: Option<LinkTraffic>,
     /// The time limit for all pods together to end when the node stops.
     pub shutdown_grace: Duration,
     /// The part of that time that is reserved for critical pods; they end last.
@@ -209,6 +222,7 @@ impl Config {
             log_storage: LogStorage::default(),
             data_dir,
             client,
+            metered: false,
             link: None,
             clock_skew: None,
             ingress: sampan_ingress::Counts::default(),
@@ -232,6 +246,8 @@ impl Config {
             server_port: None,
             server_certificate: None,
             certificate_expiry: None,
+            lease_delegate: None,
+            link_traffic: None,
             shutdown_grace: Duration::from_secs(30),
             shutdown_grace_critical: Duration::from_secs(10),
             version: format!("v1.35.0+sampan.{}", env!("CARGO_PKG_VERSION")),

@@ -243,4 +243,30 @@ pub(crate) struct AgentArgs {
     /// kubeconfig.yaml; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 6444)]
     pub(crate) local_listen_port: u16,
+    /// Kind of link to the servers; a metered one saves traffic, and a dead node is noticed later
+    #[arg(long, env = "SAMPAN_LINK", value_name = "KIND", value_enum, default_value_t = LinkArg::Unmetered)]
+    pub(crate) link: LinkArg,
+    /// Interval of keep-alives on a metered link, from 5s to 30m [default: adapts to the NAT]
+    #[arg(long, env = "SAMPAN_LINK_KEEP_ALIVE", value_name = "DURATION", value_parser = keep_alive)]
+    pub(crate) link_keep_alive: Option<Duration>,
+}
+
+/// The values of `--link`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum LinkArg {
+    Unmetered,
+    Metered,
+}
+
+impl AgentArgs {
+    pub(crate) fn is_metered(&self) -> bool {
+        self.link == LinkArg::Metered
+    }
+}
+
+fn keep_alive(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(5)..=sampan_transport::LONGEST_KEEP_ALIVE;
+    Some(interval(text)?)
+        .filter(|given| allowed.contains(given))
+        .ok_or_else(|| "expected 5s to 30m".to_owned())
 }

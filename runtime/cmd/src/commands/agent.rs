@@ -168,6 +168,9 @@ impl Machine {
             Arc::clone(&clock) as Arc<dyn Clock>,
         );
         config.protocols = settings.node.protocols();
+        if settings.node.metered {
+            config.set_metered(settings.keep_alive);
+        }
         let endpoint = Endpoint::bind(config).doing(|| format!("failed to bind UDP socket {any}"))?;
         let mut servers: Vec<String> =
             addresses(joined).map(|address| format!("https://{address}")).collect();

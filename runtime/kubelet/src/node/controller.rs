@@ -85,13 +85,14 @@ impl NodeController {
             let holds = |held: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>| {
                 wanted.iter().all(|(key, value)| held.and_then(|held| held.get(key)) == Some(value))
             };
-            // The machine had a runtime for Linux containers, but has none any more.
+            // The machine had a runtime for Linux containers, but has none any more; or its link was metered.
             let outdated = |label: &&str| {
                 known.metadata.labels.iter().any(|held| held.contains_key(*label))
                     && !labels.contains_key(*label)
             };
-            let outdated = Some(LINUX_LABEL).filter(outdated);
-            let is_same = outdated.is_none()
+            let outdated: Vec<&str> =
+                [LINUX_LABEL, describe::LINK_LABEL].into_iter().filter(outdated).collect();
+            let is_same = outdated.is_empty()
                 && holds(known.metadata.labels.as_ref(), &labels)
                 && holds(known.metadata.annotations.as_ref(), &annotations);
             let range = known.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref());
@@ -108,8 +109,8 @@ impl NodeController {
             }
             let mut metadata = json!({ "labels": labels, "annotations": annotations });
             let written = metadata.pointer_mut("/labels").and_then(Value::as_object_mut);
-            if let Some((label, written)) = outdated.zip(written) {
-                written.insert(label.to_owned(), Value::Null);
+            if let Some(written) = written {
+                written.extend(outdated.into_iter().map(|label| (label.to_owned(), Value::Null)));
             }
             let patch = match range {
                 Some(_) => json!({ "metadata": metadata }),

@@ -105,9 +105,15 @@ pub fn labels(config: &Config) -> BTreeMap<String, String> {
     if config.images.has_linux() {
         labels.insert(LINUX_LABEL.to_owned(), "true".to_owned());
     }
+    if config.metered {
+        labels.insert(LINK_LABEL.to_owned(), "metered".to_owned());
+    }
     labels.extend(config.node_labels.clone());
     labels
 }
+
+/// The label of a node with a metered link.
+pub const LINK_LABEL: &str = "sampan.dev/link";
 
 /// The node's runtime handlers.
 pub fn runtime_handlers(config: &Config) -> Vec<NodeRuntimeHandler> {
