@@ -17,18 +17,29 @@ export function podState(pod: Json): string {
 export const isReady = (object: Json) =>
   (object.status?.conditions ?? []).some((condition: Json) => condition.type === "Ready" && condition.status === "True");
 
+/** The traffic of each node's link, which the server that renews its lease records there. */
+function traffic(leases: Json[]): Map<string, string> {
+  const found = new Map<string, string>();
+  for (const { metadata } of leases) {
+    const [sent, received] = ["sent", "received"].map((direction) => metadata.annotations?.[`sampan.dev/link-${direction}-bytes`]);
+    if (sent && received) found.set(metadata.name, `${bytes(Number(sent))} sent, ${bytes(Number(received))} received`);
+  }
+  return found;
+}
+
 export function Overview({ all, namespace }: { all: Kind[]; namespace: string }) {
   const { value, error } = useCurrent(
     async (signal) => {
       const optional = (promise: Promise<Json>) => promise.catch(() => ({ items: [] }) as Json);
-      const [machines, running, warnings, used] = await Promise.all([
+      const [machines, running, warnings, used, leases] = await Promise.all([
         // Users with permissions for only one namespace cannot list nodes.
         optional(get(path(nodes), signal)),
         get(path(pods, namespace), signal),
         optional(get(`${path({ ...pods, plural: "events" }, namespace)}?fieldSelector=type%3DWarning&limit=500`, signal)),
         usage(nodes, "", signal),
+        optional(get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", signal)),
       ]);
-      return { machines: machines.items as Json[], pods: running.items as Json[], warnings: warnings.items as Json[], used };
+      return { machines: machines.items as Json[], pods: running.items as Json[], warnings: warnings.items as Json[], used, traffic: traffic(leases.items) };
     },
     [namespace],
   );
@@ -86,6 +97,11 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
                   {used && <Bar used={used.cpu} of={amount(room.cpu)} text={`CPU ${cores(used.cpu)} of ${cores(amount(room.cpu))}`} />}
                   {used && <Bar used={used.memory} of={amount(room.memory)} text={`Memory ${bytes(used.memory)} of ${bytes(amount(room.memory))}`} />}
                   <Bar used={count} of={amount(room.pods)} text={`${count} of ${room.pods} pods`} />
+                  {value.traffic.has(node.metadata.name) && (
+                    <div class="text-sm opacity-60">
+                      {node.metadata.labels?.["sampan.dev/link"] === "metered" ? "Metered link" : "Link"}: {value.traffic.get(node.metadata.name)}
+                    </div>
+                  )}
                 </div>
               );
             })}

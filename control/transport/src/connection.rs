@@ -12,13 +12,16 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::error::TransportError;
 use crate::identity::{PeerIdentity, Role};
+use crate::keep_alive::{KeepAlive, LinkKind};
 use crate::mux;
 use crate::purpose::Purpose;
 use crate::quic;
 use crate::stream::{RawRead, RawWrite, Stream};
+use crate::traffic::{Account, Traffic};
 
 /// How long the side that opens a stream may take to send its purpose.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,13 +32,48 @@ const UNNAMED: usize = 64;
 #[derive(Clone)]
 pub struct Connection(Arc<Shared>);
 
-struct Shared {
+pub(crate) struct Shared {
     peer: PeerIdentity,
     own: Role,
     protocol: u32,
     build: String,
     link: Link,
     unnamed: Mutex<FuturesUnordered<Naming>>,
+    keep_alive: Option<Arc<KeepAlive>>,
+    account: Arc<Account>,
+    /// The traffic that is in the account already.
+    recorded: parking_lot::Mutex<Traffic>,
+    /// Ends the task of QUIC's keep-alives, which would keep the connection open.
+    _keeping: Option<DropGuard>,
+}
+
+impl Shared {
+    fn traffic(&self) -> Traffic {
+        match &self.link {
+            Link::Quic(connection) => quic::traffic(connection),
+            Link::Tcp(handle) => handle.traffic(),
+        }
+    }
+
+    pub(crate) fn record_traffic(&self) {
+        let mut recorded = self.recorded.lock();
+        let now = self.traffic();
+        self.account.record(std::mem::replace(&mut *recorded, now), now);
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.record_traffic();
+    }
+}
+
+/// What an endpoint adds to a connection.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    /// Its keep-alives, unless QUIC or the multiplexer sends them.
+    pub(crate) keep_alive: Option<Arc<KeepAlive>>,
+    pub(crate) account: Arc<Account>,
 }
 
 /// A stream whose purpose has not arrived yet.
@@ -77,14 +115,66 @@ impl Link {
 }
 
 impl Connection {
-    pub(crate) fn new(link: Link, own: Role, peer: PeerIdentity, protocol: u32, build: String) -> Self {
+    pub(crate) fn new(
+        link: Link,
+        own: Role,
+        peer: PeerIdentity,
+        protocol: u32,
+        build: String,
+        upkeep: Upkeep,
+    ) -> Self {
         if let Link::Quic(connection) = &link
             && own == Role::Server
             && peer.role == Role::Server
         {
             quic::widen_between_servers(connection);
         }
-        Self(Arc::new(Shared { peer, own, protocol, build, link, unnamed: Mutex::default() }))
+        let Upkeep { keep_alive, account } = upkeep;
+        let mut keeping = None;
+        if let (Link::Quic(connection), Some(keep_alive)) = (&link, &keep_alive) {
+            let (dropped, run) =
+                (CancellationToken::new(), quic::run_keep_alive(connection.clone(), keep_alive.clone()));
+            sampan_util::spawn(dropped.clone().run_until_cancelled_owned(run));
+            keeping = Some(dropped.drop_guard());
+        }
+        let (unnamed, recorded) = (Mutex::default(), parking_lot::Mutex::default());
+        let shared = Arc::new(Shared {
+            peer,
+            own,
+            protocol,
+            build,
+            link,
+            unnamed,
+            keep_alive,
+            account,
+            recorded,
+            _keeping: keeping,
+        });
+        shared.account.register(Arc::downgrade(&shared));
+        Self(shared)
+    }
+
+    pub(crate) fn keep_alive(&self) -> Option<&KeepAlive> {
+        self.0.keep_alive.as_deref()
+    }
+
+    /// On a server: by how long the node's keep-alive is late. It is zero on connections that end after a few seconds of
+    /// silence anyway.
+    #[must_use]
+    pub fn overdue(&self) -> Duration {
+        self.keep_alive().filter(|_| self.is_metered()).map_or(Duration::ZERO, KeepAlive::overdue)
+    }
+
+    /// The traffic of this connection.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.0.traffic()
+    }
+
+    /// The traffic of all connections that the endpoint has had with this peer.
+    #[must_use]
+    pub fn peer_traffic(&self) -> Traffic {
+        self.0.account.total()
     }
 
     /// The machine at the other end.
@@ -271,11 +361,13 @@ mod tests {
         let (a, b) = tokio::io::duplex(64 * 1024);
         let timeouts = (Duration::from_secs(2), Duration::from_secs(6));
         let settings = Settings::new(timeouts.0, timeouts.1, 8);
-        let begin =
-            |io, side| mux::start(io, side, "127.0.0.1:1".parse().unwrap(), settings, &TaskTracker::new());
+        let begin = |io, side| {
+            mux::start(io, side, "127.0.0.1:1".parse().unwrap(), settings.clone(), &TaskTracker::new())
+        };
         let (opener, acceptor) = (begin(a, Side::Dialler), begin(b, Side::Acceptor));
         let peer = PeerIdentity { name: "a".to_owned(), role: Role::Node, key: KeyId([1; 32]) };
-        let accepting = Connection::new(Link::Tcp(acceptor), Role::Server, peer, 1, String::new());
+        let accepting =
+            Connection::new(Link::Tcp(acceptor), Role::Server, peer, 1, String::new(), Upkeep::default());
         let mut mute = opener.open().await.unwrap();
         mute.1.write_all(&[0]).await.unwrap();
         let given_up = timeout(Duration::from_millis(50), accepting.accept()).await;

@@ -15,14 +15,17 @@ use tokio_util::task::TaskTracker;
 
 use crate::certificate::Checked;
 use crate::clock::{Clock, PeerTime};
-use crate::connection::{Connection, Link};
+use crate::connection::{Connection, Link, Upkeep};
 use crate::dial::{self, Target};
 use crate::error::TransportError;
 use crate::hello::{Agreed, ProtocolRange, Terms};
-use crate::identity::Identity;
+use crate::identity::{Identity, Role};
 use crate::incoming;
-use crate::mux;
+use crate::keep_alive::{self, KeepAlive, LinkKind};
+use crate::mux::{self, Side};
+use crate::nat::{Intervals, Transport};
 use crate::quic;
+use crate::traffic::{Accounts, Traffic};
 
 /// The most handshakes at once; further connections are refused.
 const HANDSHAKES: usize = 512;
@@ -57,24 +60,42 @@ pub struct EndpointConfig {
     pub max_streams: u32,
     /// The protocols to offer: all that this build speaks, or what an older build spoke.
     pub protocols: ProtocolRange,
+    /// The kind of link that this machine announces to servers.
+    pub(crate) link: LinkKind,
+    /// The interval of keep-alives on a metered link, if it does not adapt.
+    metered_keep_alive: Option<Duration>,
 }
 
 impl EndpointConfig {
     /// The usual settings.
     pub fn new(listen: SocketAddr, identity: Identity, reset_key: [u8; 64], clock: Arc<dyn Clock>) -> Self {
+        // Servers elect leaders by what they hear, while nodes are many and may pay for their traffic.
+        let keep_alive = Duration::from_secs(if identity.own().role == Role::Server { 2 } else { 3 });
         Self {
             listen,
             identity,
             reset_key,
             clock,
             build: env!("CARGO_PKG_VERSION").to_owned(),
-            keep_alive: Duration::from_secs(2),
+            keep_alive,
             idle_timeout: Duration::from_secs(6),
             handshake_timeout: Duration::from_secs(5),
             initial_rtt: Duration::from_millis(50),
             max_streams: 128,
             protocols: ProtocolRange::default(),
+            link: LinkKind::Unmetered,
+            metered_keep_alive: None,
         }
+    }
+
+    /// Configures a node whose traffic to the servers costs money. Without `keep_alive`, which is at most
+    /// [`crate::LONGEST_KEEP_ALIVE`], the interval of keep-alives adapts to the NAT.
+    pub fn set_metered(&mut self, keep_alive: Option<Duration>) {
+        self.link = LinkKind::Metered;
+        self.metered_keep_alive = keep_alive.map(|interval| interval.min(keep_alive::LONGEST_KEEP_ALIVE));
+        // Each repetition of a handshake's first packet takes 1,200 bytes.
+        self.initial_rtt = Duration::from_millis(500);
+        self.handshake_timeout = Duration::from_secs(10);
     }
 }
 
@@ -90,17 +111,38 @@ pub(crate) struct Core {
     pub(crate) tasks: TaskTracker,
     /// TCP connections, to be closed with the endpoint.
     tcp: Mutex<Vec<Weak<mux::Shared>>>,
+    intervals: Arc<Intervals>,
+    accounts: Arc<Accounts>,
 }
 
 impl Core {
     pub(crate) fn terms(&self) -> Terms<'_> {
-        let EndpointConfig { protocols, build, clock, .. } = &self.config;
-        Terms { protocols: *protocols, build, clock: clock.as_ref() }
+        let EndpointConfig { protocols, build, clock, link, identity, .. } = &self.config;
+        Terms { protocols: *protocols, build, clock: clock.as_ref(), role: identity.own().role, link: *link }
     }
 
-    pub(crate) fn mux_settings(&self) -> mux::Settings {
+    /// Whether this machine saves traffic.
+    pub(crate) fn is_metered(&self) -> bool {
+        self.config.link != LinkKind::Unmetered
+    }
+
+    /// The keep-alives of a new connection, unless QUIC or the multiplexer sends them.
+    fn keep_alive(&self, agreed: &Agreed, transport: Transport) -> Option<Arc<KeepAlive>> {
+        let (side, link) = agreed.link?;
+        if (link, transport) == (LinkKind::Unmetered, Transport::Quic) {
+            return None;
+        }
+        self.intervals.reconnected(transport);
+        let EndpointConfig { keep_alive: interval, idle_timeout, .. } = self.config;
+        let settings = keep_alive::Settings { interval, idle_timeout, metered: Arc::clone(&self.intervals) };
+        Some(Arc::new(KeepAlive::new(link, side, transport, settings)))
+    }
+
+    pub(crate) fn mux_settings(&self, agreed: &Agreed) -> mux::Settings {
         let EndpointConfig { keep_alive, idle_timeout, max_streams, .. } = self.config;
-        mux::Settings::new(keep_alive, idle_timeout, max_streams)
+        let mut settings = mux::Settings::new(keep_alive, idle_timeout, max_streams);
+        settings.beneath = self.keep_alive(agreed, Transport::Tcp);
+        settings
     }
 
     pub(crate) fn remember(&self, handle: &mux::Handle) {
@@ -115,7 +157,12 @@ impl Core {
         let peer_time = PeerTime { key: peer.key, role: peer.role, time: agreed.time };
         let clock = Arc::clone(&self.config.clock);
         self.tasks.spawn_blocking(move || clock.observe(&peer_time));
-        Connection::new(link, self.config.identity.own().role, peer, agreed.protocol, agreed.build)
+        let keep_alive = match &link {
+            Link::Quic(_) => self.keep_alive(&agreed, Transport::Quic),
+            Link::Tcp(handle) => handle.keep_alive(),
+        };
+        let upkeep = Upkeep { keep_alive, account: self.accounts.of(&peer) };
+        Connection::new(link, self.config.identity.own().role, peer, agreed.protocol, agreed.build, upkeep)
     }
 }
 
@@ -136,9 +183,14 @@ impl Endpoint {
     /// # Errors
     /// When the socket cannot be opened, or a setting is invalid.
     pub fn bind(config: EndpointConfig) -> Result<Self, TransportError> {
-        let transport = quic::transport_config(&config)?;
-        let server = quic::server_config(&config, &transport)?;
-        let settings = quic::endpoint_config(&config.reset_key)?;
+        Self::bind_with(config, Arc::default())
+    }
+
+    fn bind_with(config: EndpointConfig, accounts: Arc<Accounts>) -> Result<Self, TransportError> {
+        let transport = quic::transport_config(&config, Side::Dialler)?;
+        let server = quic::server_config(&config, &quic::transport_config(&config, Side::Acceptor)?)?;
+        let settings = quic::endpoint_config(&config)?;
+        let intervals = Arc::new(Intervals::new(config.metered_keep_alive));
         let bad = |source| TransportError::Bind { address: config.listen, source };
         let socket = UdpSocket::bind(config.listen).map_err(bad)?;
         quic::widen_socket(&socket);
@@ -155,6 +207,8 @@ impl Endpoint {
             cancel: cancel.clone(),
             tasks: TaskTracker::new(),
             tcp: Mutex::default(),
+            intervals,
+            accounts,
         });
         core.tasks.spawn(incoming::listen(Arc::clone(&core), quic.clone()));
         let arrived = tokio::sync::Mutex::new(arrived);
@@ -177,6 +231,39 @@ impl Endpoint {
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.0.core.config.clock
+    }
+
+    /// Whether this machine's traffic to the servers costs money.
+    #[must_use]
+    pub fn is_metered(&self) -> bool {
+        self.0.core.is_metered()
+    }
+
+    /// The traffic with each peer of this role since the endpoint was opened, sorted by name.
+    #[must_use]
+    pub fn traffic(&self, role: Role) -> Vec<(String, Traffic)> {
+        self.0.core.accounts.totals(role)
+    }
+
+    /// Adapts the interval of a metered connection's keep-alives to the NAT, with probes to `server`. This takes some
+    /// minutes, and a handshake for each probe; the connection itself is not at risk.
+    pub async fn calibrate(&self, connection: &Connection, server: &Target) {
+        let transport = if connection.is_quic() { Transport::Quic } else { Transport::Tcp };
+        let server = Target { allow_tcp: !connection.is_quic(), ..server.clone() };
+        let survives = |silence| Box::pin(self.probe(&server, silence));
+        self.0.core.intervals.calibrate(transport, survives).await;
+    }
+
+    /// Whether the server reaches a new port of this machine after a silence; `None` if that could not be tested.
+    async fn probe(&self, server: &Target, silence: Duration) -> Option<bool> {
+        let mut config = self.0.core.config.clone();
+        config.listen.set_port(0);
+        (config.link, config.keep_alive, config.idle_timeout) = (LinkKind::Probe, silence, 2 * silence);
+        let endpoint = Self::bind_with(config, Arc::clone(&self.0.core.accounts)).ok()?;
+        let connection = endpoint.connect(server).await.ok()?;
+        let probe = connection.keep_alive().filter(|_| connection.is_quic() != server.allow_tcp)?;
+        connection.closed().await;
+        probe.probed()
     }
 
     /// Connects to the first of the target's addresses at which the right machine answers. May be

@@ -16,12 +16,18 @@ use crate::certificate::Checked;
 use crate::clock::{Clock, Validity, validity};
 use crate::error::{RefusalCode, TransportError};
 use crate::frame::{self, FrameError};
+use crate::identity::Role;
+use crate::keep_alive::LinkKind;
+use crate::mux::Side;
 use crate::quic;
 
 /// The newest protocol that this build speaks.
 pub const PROTOCOL: u32 = 4;
 /// The oldest protocol that this build speaks.
 pub const PROTOCOL_OLDEST: u32 = 1;
+
+/// The first protocol in which a node announces the kind of its link.
+pub(crate) const PROTOCOL_LINKS: u32 = 4;
 
 const LIMIT: usize = 4096;
 /// Later times than the end of the year 9999 are invalid.
@@ -73,6 +79,13 @@ struct Hello {
     build: String,
     /// The sender's clock, in seconds since 1970, right or wrong.
     time: u64,
+    #[serde(deserialize_with = "or_default")]
+    link: LinkKind,
+}
+
+/// Reads a last field that older builds do not send.
+fn or_default<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<LinkKind, D::Error> {
+    Ok(LinkKind::deserialize(deserializer).unwrap_or_default())
 }
 
 impl Hello {
@@ -92,16 +105,24 @@ pub(crate) struct Terms<'a> {
     pub(crate) protocols: ProtocolRange,
     pub(crate) build: &'a str,
     pub(crate) clock: &'a dyn Clock,
+    pub(crate) role: Role,
+    pub(crate) link: LinkKind,
 }
 
 impl Terms<'_> {
     fn hello(&self) -> Hello {
         let time = self.clock.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Hello { protocols: self.protocols, build: self.build.to_owned(), time }
+        Hello { protocols: self.protocols, build: self.build.to_owned(), time, link: self.link }
     }
 
     /// What both sides conclude from the other's hello.
-    fn judge(&self, address: &str, peer: &Checked, theirs: &Hello) -> Result<Agreed, TransportError> {
+    fn judge(
+        &self,
+        side: Side,
+        address: &str,
+        peer: &Checked,
+        theirs: &Hello,
+    ) -> Result<Agreed, TransportError> {
         let Some(protocol) = self.protocols.agree(theirs.protocols) else {
             return Err(TransportError::Protocol {
                 address: address.to_owned(),
@@ -109,8 +130,16 @@ impl Terms<'_> {
                 theirs: theirs.protocols,
             });
         };
+        let link = match (side, self.role, peer.identity.role) {
+            _ if protocol < PROTOCOL_LINKS => None,
+            (Side::Dialler, Role::Node, Role::Server) => Some((side, self.link)),
+            (Side::Acceptor, Role::Server, Role::Node) => Some((side, theirs.link)),
+            _ => None,
+        };
         match validity(peer.not_after, self.clock.moment(), theirs.time()) {
-            Validity::Valid => Ok(Agreed { protocol, build: theirs.build.clone(), time: theirs.time() }),
+            Validity::Valid => {
+                Ok(Agreed { protocol, build: theirs.build.clone(), time: theirs.time(), link })
+            }
             Validity::Expired => {
                 Err(TransportError::Expired { address: address.to_owned(), name: peer.identity.name.clone() })
             }
@@ -124,6 +153,8 @@ pub(crate) struct Agreed {
     pub(crate) protocol: u32,
     pub(crate) build: String,
     pub(crate) time: SystemTime,
+    /// This side and the kind of link, if a node dialled a server and both know such kinds.
+    pub(crate) link: Option<(Side, LinkKind)>,
 }
 
 /// The dialling side.
@@ -139,7 +170,7 @@ where
     let broken = |e: FrameError| broken(address, &e);
     frame::write(stream, &terms.hello(), LIMIT).await.map_err(broken)?;
     match frame::read(stream, LIMIT).await.map_err(broken)? {
-        Some(Answer::Welcome(theirs)) => terms.judge(address, peer, &theirs),
+        Some(Answer::Welcome(theirs)) => terms.judge(Side::Dialler, address, peer, &theirs),
         Some(Answer::Refused { code: RefusalCode::Protocol, hello, .. }) => Err(TransportError::Protocol {
             address: address.to_owned(),
             ours: terms.protocols,
@@ -165,7 +196,7 @@ where
     let broken = |e: FrameError| broken(address, &e);
     let theirs: Hello =
         frame::read(stream, LIMIT).await.map_err(broken)?.ok_or_else(|| broken(FrameError::Truncated))?;
-    let judged = terms.judge(address, peer, &theirs);
+    let judged = terms.judge(Side::Acceptor, address, peer, &theirs);
     let hello = terms.hello();
     let answer = match &judged {
         Ok(_) => Answer::Welcome(hello),
@@ -210,7 +241,7 @@ pub(crate) fn broken_io(address: &str, error: &io::Error) -> TransportError {
 mod tests {
     use super::*;
     use crate::clock::{PeerTime, Skew};
-    use crate::identity::{KeyId, PeerIdentity, Role};
+    use crate::identity::{KeyId, PeerIdentity};
 
     struct Fixed(SystemTime, SystemTime);
 
@@ -244,8 +275,10 @@ mod tests {
         let terms =
             |(protocols, clock, _): &(ProtocolRange, Fixed, Checked)| (*protocols, Fixed(clock.0, clock.1));
         let ((dp, dc), (ap, ac)) = (terms(&dialler), terms(&acceptor));
-        let dialling = Terms { protocols: dp, build: "new", clock: &dc };
-        let accepting = Terms { protocols: ap, build: "old", clock: &ac };
+        let dialling =
+            Terms { protocols: dp, build: "new", clock: &dc, role: Role::Server, link: LinkKind::Unmetered };
+        let accepting =
+            Terms { protocols: ap, build: "old", clock: &ac, role: Role::Server, link: LinkKind::Unmetered };
         tokio::join!(
             dial(&mut a, &dialling, "them", &acceptor.2),
             accept(&mut b, &accepting, "us", &dialler.2)
@@ -270,12 +303,29 @@ mod tests {
         assert_eq!(range(1, 2).to_string(), "1 to 2");
     }
 
+    #[test]
+    fn hellos_with_and_without_the_kind_of_link_are_read_by_both_builds() {
+        let old = (ProtocolRange::upto(3), "old".to_owned(), 7_u64);
+        let mut hello: Hello = postcard::from_bytes(&postcard::to_extend(&old, Vec::new()).unwrap()).unwrap();
+        assert_eq!((hello.time, hello.link), (7, LinkKind::Unmetered));
+        hello.link = LinkKind::Metered;
+        let new = postcard::to_extend(&hello, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes::<Hello>(&new).unwrap(), hello);
+        assert_eq!(postcard::from_bytes::<(ProtocolRange, String, u64)>(&new).unwrap(), old);
+    }
+
     #[tokio::test]
     async fn both_sides_learn_what_was_agreed() {
         let side = |now| (ProtocolRange { min: 1, max: 2 }, Fixed(at(now), at(0)), peer(100));
         let (dialled, accepted) = exchange(side(10), side(20)).await;
-        assert_eq!(dialled.unwrap(), Agreed { protocol: 2, build: "old".to_owned(), time: at(20) });
-        assert_eq!(accepted.unwrap(), Agreed { protocol: 2, build: "new".to_owned(), time: at(10) });
+        assert_eq!(
+            dialled.unwrap(),
+            Agreed { protocol: 2, build: "old".to_owned(), time: at(20), link: None }
+        );
+        assert_eq!(
+            accepted.unwrap(),
+            Agreed { protocol: 2, build: "new".to_owned(), time: at(10), link: None }
+        );
     }
 
     #[tokio::test]
@@ -312,7 +362,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_time_beyond_all_reason_does_no_harm() {
-        let hello = Hello { protocols: ProtocolRange::default(), build: String::new(), time: u64::MAX };
+        let hello = Hello {
+            protocols: ProtocolRange::default(),
+            build: String::new(),
+            time: u64::MAX,
+            link: LinkKind::Unmetered,
+        };
         assert_eq!(hello.time(), at(LAST));
     }
 }

@@ -13,6 +13,7 @@ use crate::connection::{Connection, Link};
 use crate::endpoint::Core;
 use crate::error::TransportError;
 use crate::hello;
+use crate::keep_alive::LinkKind;
 use crate::mux::{self, Side};
 use crate::quic;
 use crate::verify;
@@ -95,13 +96,18 @@ async fn within(
     address: SocketAddr,
     welcome: impl Future<Output = Result<Connection, TransportError>>,
 ) -> Result<Connection, TransportError> {
-    timeout(core.config.handshake_timeout, welcome).await.unwrap_or_else(|_| {
+    // A metered node waits twice as long.
+    timeout(2 * core.config.handshake_timeout, welcome).await.unwrap_or_else(|_| {
         Err(TransportError::Handshake { address: address.to_string(), reason: "timed out".to_owned() })
     })
 }
 
 async fn deliver(core: &Core, address: SocketAddr, arrived: Result<Connection, TransportError>) {
     match arrived {
+        Ok(connection) if connection.keep_alive().is_some_and(|own| own.link == LinkKind::Probe) => {
+            // Its keep-alives close it.
+            sampan_util::spawn(async move { connection.closed().await });
+        }
         Ok(connection) => {
             tracing::debug!(%address, peer = %connection.peer(), quic = connection.is_quic(), "connected");
             if let Err(unwanted) = core.arrivals.send(connection).await {
@@ -161,7 +167,7 @@ where
     let address = remote.to_string();
     match hello::accept(&mut stream, &core.terms(), &address, checked).await {
         Ok(agreed) => {
-            let handle = mux::start(stream, Side::Acceptor, remote, core.mux_settings(), &core.tasks);
+            let handle = mux::start(stream, Side::Acceptor, remote, core.mux_settings(&agreed), &core.tasks);
             core.remember(&handle);
             Ok(core.connected(Link::Tcp(handle), checked.clone(), agreed))
         }

@@ -1,15 +1,15 @@
 //! Many streams over one TLS connection on TCP, for machines that UDP does not reach.
 //!
 //! A driver task owns the multiplexer (yamux). The first stream, opened by the dialler, carries messages
-//! of the connection itself: keep-alives, and the reason when one side closes. Memory is bounded by the
-//! number of streams: each may hold one window (256 KiB) unread, and one that is read fast more.
+//! of the connection itself: the reason when one side closes, and keep-alives unless [`records`] has them.
+//! Memory is bounded by the number of streams: each may hold one window (256 KiB) unread, and one that is read fast more.
 
+mod records;
+mod socket;
 mod streams;
 
 use std::collections::VecDeque;
-use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
@@ -25,6 +25,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::frame;
+use crate::keep_alive::{Channel, KeepAlive, Observed};
+use crate::traffic::Traffic;
+use socket::{Listening, Socket};
 use streams::{Lease, Raw};
 pub(crate) use streams::{MuxRead, MuxWrite};
 
@@ -39,7 +42,7 @@ const LIMIT: usize = 16 * 1024;
 /// The number of the first stream that a dialler opens.
 const FIRST: u32 = 1;
 const CLOSED_HERE: &str = "closed on this side";
-const NO_ANSWER: &str = "the peer does not respond";
+pub(crate) const NO_ANSWER: &str = "the peer does not respond";
 const PEER_CLOSED: &str = "the peer closed it";
 /// How long it may take to tell the peer why the connection closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,8 +54,10 @@ pub(crate) enum Side {
     Acceptor,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// The keep-alives that replace those on the control stream.
+    pub(crate) beneath: Option<Arc<KeepAlive>>,
     keep_alive: Duration,
     idle_timeout: Duration,
     streams: usize,
@@ -61,7 +66,7 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn new(keep_alive: Duration, idle_timeout: Duration, max_streams: u32) -> Self {
         let streams = usize::try_from(max_streams.clamp(1, MAX_STREAMS)).unwrap_or(1);
-        Self { keep_alive, idle_timeout, streams }
+        Self { beneath: None, keep_alive, idle_timeout, streams }
     }
 }
 
@@ -99,6 +104,9 @@ struct State {
     begun: Instant,
     /// When bytes last came in, in milliseconds since `begun`.
     heard: AtomicU64,
+    /// How often bytes came in.
+    reads: AtomicU64,
+    traffic: Mutex<Traffic>,
     /// How many streams each side may have open.
     streams: AtomicUsize,
 }
@@ -136,6 +144,7 @@ pub(crate) struct Shared {
     may_open: Arc<Semaphore>,
     may_accept: Arc<Semaphore>,
     remote: SocketAddr,
+    keep_alive: Option<Arc<KeepAlive>>,
 }
 
 impl Shared {
@@ -151,7 +160,7 @@ impl Shared {
 #[derive(Clone)]
 pub(crate) struct Handle(Arc<Shared>);
 
-/// Starts to multiplex, in two tasks of `tasks`; `io` has been authenticated.
+/// Starts to multiplex, in tasks of `tasks`; `io` has been authenticated.
 pub(crate) fn start<S>(
     io: S,
     side: Side,
@@ -170,6 +179,8 @@ where
         linger: AtomicBool::new(false),
         begun: Instant::now(),
         heard: AtomicU64::new(0),
+        reads: AtomicU64::new(0),
+        traffic: Mutex::default(),
         streams: AtomicUsize::new(settings.streams),
     });
     let (opens, to_open) = mpsc::channel(settings.streams);
@@ -179,7 +190,12 @@ where
         Side::Dialler => yamux::Mode::Client,
         Side::Acceptor => yamux::Mode::Server,
     };
-    let io = Listening { io, state: Arc::clone(&state) };
+    let mut io: Box<dyn Socket> = Box::new(Listening { io, state: Arc::clone(&state) });
+    if let Some(keep_alive) = settings.beneath.clone() {
+        let (near, far) = tokio::io::duplex(records::PIPE);
+        let socket = std::mem::replace(&mut io, Box::new(near));
+        tasks.spawn(run_records(socket, far, keep_alive, Arc::clone(&state)));
+    }
     let driver = Driver {
         connection: yamux::Connection::new(io.compat(), yamux_config(), mode),
         to_open,
@@ -190,7 +206,7 @@ where
         state: Arc::clone(&state),
     };
     tasks.spawn(drive(driver));
-    tasks.spawn(run_control_stream(control, settings, Arc::clone(&state)));
+    tasks.spawn(run_control_stream(control, settings.clone(), Arc::clone(&state)));
     Handle(Arc::new(Shared {
         state,
         opens,
@@ -198,7 +214,32 @@ where
         may_open: Arc::new(Semaphore::new(settings.streams)),
         may_accept: Arc::new(Semaphore::new(settings.streams)),
         remote,
+        keep_alive: settings.beneath,
     }))
+}
+
+/// Runs the layer beneath the multiplexer, with its keep-alives.
+async fn run_records(
+    socket: Box<dyn Socket>,
+    multiplexer: tokio::io::DuplexStream,
+    keep_alive: Arc<KeepAlive>,
+    state: Arc<State>,
+) {
+    let observed = Arc::clone(&state);
+    let (channel, carrier) =
+        Channel::new(move || Observed { received: observed.reads.load(Ordering::Relaxed), remote: None });
+    let keeping = async {
+        if let Some(why) = state.over.run_until_cancelled(keep_alive.run(channel)).await {
+            state.end(why);
+        }
+        // The last records may never be sent.
+        state.done.cancelled().await;
+        tokio::time::sleep(2 * CLOSE_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = records::carry(socket, multiplexer, carrier) => {}
+        () = keeping => {}
+    }
 }
 
 impl Handle {
@@ -261,13 +302,21 @@ impl Handle {
         self.0.remote
     }
 
+    pub(crate) fn traffic(&self) -> Traffic {
+        *self.0.state.traffic.lock()
+    }
+
+    pub(crate) fn keep_alive(&self) -> Option<Arc<KeepAlive>> {
+        self.0.keep_alive.clone()
+    }
+
     pub(crate) fn downgrade(&self) -> Weak<Shared> {
         Arc::downgrade(&self.0)
     }
 }
 
 struct Driver<S> {
-    connection: yamux::Connection<Compat<Listening<S>>>,
+    connection: yamux::Connection<Compat<S>>,
     to_open: mpsc::Receiver<oneshot::Sender<yamux::Stream>>,
     opening: VecDeque<oneshot::Sender<yamux::Stream>>,
     arrivals: mpsc::Sender<yamux::Stream>,
@@ -381,7 +430,7 @@ async fn run_control_stream(
     let (read, mut write) = tokio::io::split(stream.compat());
     let why = tokio::select! {
         why = read_control(read) => Some(why),
-        why = send_keep_alives(&mut write, settings, &state) => Some(why),
+        why = send_keep_alives(&mut write, &settings, &state) => Some(why),
         _ = state.ended() => None,
     };
     match why {
@@ -412,7 +461,7 @@ async fn read_control(read: tokio::io::ReadHalf<Raw>) -> String {
 /// Sends keep-alives until the other side has been silent for too long.
 async fn send_keep_alives(
     write: &mut tokio::io::WriteHalf<Raw>,
-    settings: Settings,
+    settings: &Settings,
     state: &State,
 ) -> String {
     let mut tick = interval(settings.keep_alive);
@@ -423,43 +472,12 @@ async fn send_keep_alives(
             return NO_ANSWER.to_owned();
         }
         match timeout(settings.idle_timeout, frame::write(write, &ControlMessage::KeepAlive, LIMIT)).await {
+            // The first message opens the stream.
+            Ok(Ok(())) if settings.beneath.is_some() => return std::future::pending().await,
             Ok(Ok(())) => {}
             Ok(Err(error)) => return error.to_string(),
             Err(_) => return NO_ANSWER.to_owned(),
         }
-    }
-}
-
-/// Notes when something came in.
-struct Listening<S> {
-    io: S,
-    state: Arc<State>,
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Listening<S> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        let before = buf.filled().len();
-        let polled = Pin::new(&mut this.io).poll_read(cx, buf);
-        if buf.filled().len() > before {
-            let now = u64::try_from(this.state.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-            this.state.heard.store(now, Ordering::Relaxed);
-        }
-        polled
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Listening<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }
 

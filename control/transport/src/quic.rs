@@ -1,21 +1,27 @@
-//! The settings of QUIC, and what its errors mean.
+//! The settings of QUIC, its stream for keep-alives, and what its errors mean.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use hmac::{Hmac, Mac};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{ConnectionError, IdleTimeout, TransportConfig, VarInt};
+use quinn::{ConnectionError, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use quinn_proto::crypto::{CryptoError, HmacKey};
 use rustix::net::sockopt;
 use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use sha2::Sha256;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::endpoint::EndpointConfig;
 use crate::error::{RefusalCode, TransportError};
+use crate::hello::PROTOCOL_LINKS;
+use crate::identity::Role;
+use crate::keep_alive::{Carrier, Channel, KeepAlive, LinkKind, Observed, Signal};
+use crate::mux::Side;
 use crate::tls;
+use crate::traffic::Traffic;
 use crate::verify::{Expected, Verdict};
 
 /// How a connection ended, as QUIC's application codes: the text says the rest.
@@ -40,6 +46,12 @@ const DATAGRAMS: usize = 4 << 20;
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// Handshakes that wait to be looked at.
 const MAX_INCOMING: usize = 1024;
+/// The idle timeout where [`KeepAlive`] or the peer's shorter timeout ends a connection.
+const LONG_IDLE: Duration = Duration::from_secs(3600);
+/// How often a larger MTU is looked for; each attempt takes several full packets.
+const MTU_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The size of packets that every path carries. A metered endpoint accepts no larger ones, so its peers do not probe.
+const METERED_MTU: u16 = 1200;
 
 /// Signs and recognises stateless resets, so that the successor of a killed process can end its connections.
 struct ResetKey(Hmac<Sha256>);
@@ -67,7 +79,8 @@ fn derive(key: &[u8; 64], label: &[u8]) -> Result<[u8; 32], TransportError> {
 }
 
 /// Connection ids and resets follow from one key, so that they mean the same after a restart.
-pub(crate) fn endpoint_config(reset_key: &[u8; 64]) -> Result<quinn::EndpointConfig, TransportError> {
+pub(crate) fn endpoint_config(own: &EndpointConfig) -> Result<quinn::EndpointConfig, TransportError> {
+    let reset_key = &own.reset_key;
     let reset = derive(reset_key, b"sampan stateless reset")?;
     let reset = Hmac::new_from_slice(&reset).map_err(|e| TransportError::Settings(e.to_string()))?;
     let [a, b, c, d, e, f, g, h, ..] = derive(reset_key, b"sampan connection ids")?;
@@ -75,11 +88,30 @@ pub(crate) fn endpoint_config(reset_key: &[u8; 64]) -> Result<quinn::EndpointCon
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey(reset)));
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     config.min_reset_interval(RESET_INTERVAL);
+    if own.link != LinkKind::Unmetered {
+        config.max_udp_payload_size(METERED_MTU).map_err(|e| TransportError::Settings(e.to_string()))?;
+    }
     Ok(config)
 }
 
-pub(crate) fn transport_config(config: &EndpointConfig) -> Result<Arc<TransportConfig>, TransportError> {
-    let idle = IdleTimeout::try_from(config.idle_timeout)
+/// The settings for connections that this endpoint dials or accepts.
+///
+/// A connection has the shorter idle timeout of its two sides. So a server leaves timeout and keep-alives to those who
+/// dial it, and a metered node leaves them to its peer: to QUIC's if that is a node or an older server, else to
+/// [`KeepAlive`].
+pub(crate) fn transport_config(
+    config: &EndpointConfig,
+    side: Side,
+) -> Result<Arc<TransportConfig>, TransportError> {
+    let is_metered = config.link != LinkKind::Unmetered;
+    let is_passive = config.protocols.max >= PROTOCOL_LINKS
+        && match side {
+            Side::Dialler => is_metered,
+            Side::Acceptor => config.identity.own().role == Role::Server,
+        };
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.interval(MTU_INTERVAL);
+    let idle = IdleTimeout::try_from(if is_passive { LONG_IDLE } else { config.idle_timeout })
         .map_err(|_| TransportError::Settings("the idle timeout is too long".to_owned()))?;
     if config.keep_alive.is_zero() || config.keep_alive >= config.idle_timeout {
         return Err(TransportError::Settings(
@@ -89,10 +121,11 @@ pub(crate) fn transport_config(config: &EndpointConfig) -> Result<Arc<TransportC
     let mut transport = TransportConfig::default();
     transport
         .initial_rtt(config.initial_rtt)
-        .keep_alive_interval(Some(config.keep_alive))
+        .keep_alive_interval((!is_passive).then_some(config.keep_alive))
+        .mtu_discovery_config((!is_metered).then_some(discovery))
         .max_idle_timeout(Some(idle))
         .max_concurrent_bidi_streams(config.max_streams.into())
-        .max_concurrent_uni_streams(0_u32.into())
+        .max_concurrent_uni_streams(1_u32.into())
         .stream_receive_window(STREAM_WINDOW.into())
         .receive_window(NODE_WINDOW.into())
         .send_window(NODE_WINDOW.into())
@@ -148,6 +181,54 @@ pub(crate) fn widen_for_pods(connection: &quinn::Connection) {
     connection.set_receive_window(POD_WINDOW.into());
     connection.set_send_window(POD_WINDOW.into());
     connection.set_max_concurrent_bi_streams(POD_STREAMS.into());
+}
+
+/// The bytes of a connection's packets, with the headers of IP and UDP.
+pub(crate) fn traffic(connection: &quinn::Connection) -> Traffic {
+    let headers = if connection.remote_address().ip().to_canonical().is_ipv4() { 28 } else { 48 };
+    let stats = connection.stats();
+    Traffic {
+        sent: stats.udp_tx.bytes + stats.udp_tx.datagrams * headers,
+        received: stats.udp_rx.bytes + stats.udp_rx.datagrams * headers,
+    }
+}
+
+/// Runs keep-alives on one unidirectional stream in each direction, until the connection ends.
+pub(crate) async fn run_keep_alive(connection: quinn::Connection, keep_alive: Arc<KeepAlive>) {
+    let observed = connection.clone();
+    let (channel, Carrier { mut to_send, received }) = Channel::new(move || Observed {
+        received: observed.stats().udp_rx.datagrams,
+        remote: Some(observed.remote_address()),
+    });
+    let sending = async {
+        let mut stream = connection.open_uni().await.ok()?;
+        stream.set_priority(1).ok()?;
+        while let Some(signal) = to_send.recv().await {
+            stream.write_u16(signal.encode()).await.ok()?;
+        }
+        Some(())
+    };
+    let receiving = async {
+        let mut stream = connection.accept_uni().await.ok()?;
+        while let Ok(word) = stream.read_u16().await {
+            if let Some(signal) = Signal::decode(word) {
+                received.send(signal).await.ok()?;
+            }
+        }
+        Some(())
+    };
+    let carrying = async {
+        tokio::join!(sending, receiving);
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        why = keep_alive.run(channel) => {
+            tracing::debug!(remote = %connection.remote_address(), why, "closing a connection");
+            connection.close(CLOSED, why.as_bytes());
+        }
+        () = carrying => {}
+        _ = connection.closed() => {}
+    }
 }
 
 /// The certificates that the other side proved to have the key of.

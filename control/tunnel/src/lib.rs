@@ -7,7 +7,9 @@
 
 pub mod control;
 mod duplicates;
+pub mod lease;
 mod local;
+mod metrics;
 mod pods;
 mod relay;
 mod servers;
@@ -32,11 +34,14 @@ use duplicates::ConnectionHistory;
 use relay::NodeLocations;
 
 pub use local::LocalNode;
+pub use metrics::traffic_metrics;
 pub use servers::{ServerInfo, Servers, ServersView};
 
 /// A connection that a newer one of the same node has replaced is closed after this time, so that
 /// requests in flight on it can complete.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A metered node whose keep-alive is later than this is looked for on other servers.
+const UNRESPONSIVE: Duration = Duration::from_secs(15);
 
 /// A node that is connected to this server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,7 +213,13 @@ impl TunnelServer {
         let serving = async {
             loop {
                 match connection.accept().await {
+                    Ok((Purpose::Lease, stream)) => {
+                        sampan_util::spawn(lease::serve(stream, connection.clone(), service.clone()));
+                    }
                     Ok((Purpose::Pod, stream)) => {
+                        if connection.is_metered() {
+                            connection.carry_many();
+                        }
                         let (tunnels, connection) = (self.clone(), connection.clone());
                         sampan_util::spawn(async move {
                             tunnels.serve_pod_of(stream, connection, Some(id)).await
@@ -308,7 +319,13 @@ impl TunnelServer {
         if let Some(local) = self.shared.local.get().filter(|local| local.name() == node) {
             return Some(NodeRoute::Local(Arc::clone(local)));
         }
-        self.shared.nodes.lock().current(node).map(|entry| NodeRoute::Direct(entry.connection.clone()))
+        self.responsive(node).map(NodeRoute::Direct)
+    }
+
+    /// The node's main connection, unless the node seems to have left it.
+    fn responsive(&self, node: &str) -> Option<Connection> {
+        let connection = self.shared.nodes.lock().current(node).map(|entry| entry.connection.clone());
+        connection.filter(|connection| connection.overdue() < UNRESPONSIVE)
     }
 
     /// The other servers.
@@ -329,6 +346,13 @@ impl NodeConnector for TunnelServer {
     async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>, NodeError> {
         let direct = match self.route(node) {
             Some(NodeRoute::Local(node)) => return Ok(node.answer(request).await),
+            // It has no connection for pods, and asking for one would take a round trip.
+            Some(NodeRoute::Direct(connection)) if connection.is_metered() => {
+                if upgrade::wanted(request.headers()).is_some() {
+                    connection.carry_many();
+                }
+                connection.open(Purpose::Node).await.ok()
+            }
             _ if upgrade::wanted(request.headers()).is_some() => self.beside(node).await?,
             Some(NodeRoute::Direct(connection)) => connection.open(Purpose::Node).await.ok(),
             None => None,

@@ -10,6 +10,10 @@
 //! A server without a quorum counts as unreachable. If a server loses its quorum
 //! later, the node disconnects from it when a request has failed for that reason, or when the server reports that there
 //! is no leader.
+//!
+//! On a metered link the node stays with its server when another one leads, and dials less often.
+
+mod timing;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -34,41 +38,20 @@ use crate::quorum_check::{self, UnusableServer};
 use crate::router::NodeRouter;
 use crate::servers::{BetterConnection, Known};
 use sampan_util::backoff::{Backoff, jitter};
+pub use timing::Timing;
 
 /// How long to wait for one server before the next one is dialled too.
 const HEAD_START: Duration = Duration::from_secs(1);
+/// The same on a metered link, where each handshake counts and the round trip may be long.
+const METERED_HEAD_START: Duration = Duration::from_secs(4);
+/// The age of a metered connection at which its keep-alives are first adapted to the NAT, at the earliest.
+const CALIBRATE_AFTER: Duration = Duration::from_secs(1800);
+/// The time until that is repeated.
+const CALIBRATE_AGAIN: Duration = Duration::from_secs(86_400);
 /// How long there must be no connection to any server before a message tells the user what may help.
 const SAID_AFTER: Duration = Duration::from_secs(20);
 /// The time until that message is repeated.
 const SAID_AGAIN: Duration = Duration::from_secs(3600);
-
-/// The times of a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// The pause after all servers have failed for the first time; it doubles.
-    pub retry: Duration,
-    /// The longest pause.
-    pub retry_max: Duration,
-    /// A move to a new leader begins at a random moment within this time, so that not all nodes
-    /// move at the same moment.
-    pub move_spread: Duration,
-    /// The approximate time between attempts to replace TCP by QUIC.
-    pub quic_again: Duration,
-    /// How long open requests on an old connection may take after a move.
-    pub drain: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            retry: Duration::from_millis(250),
-            retry_max: Duration::from_secs(20),
-            move_spread: Duration::from_secs(2),
-            quic_again: Duration::from_secs(600),
-            drain: Duration::from_secs(10),
-        }
-    }
-}
 
 /// The configuration of a link.
 pub struct LinkConfig {
@@ -147,8 +130,11 @@ impl Link {
         );
         config.router.set_pod_route(lines.way());
         let link = Self { current, state, doubt: Arc::default(), lines };
+        let lease = config.router.lease.clone().run(link.current.subscribe(), link.doubt());
+        sampan_util::spawn(shutdown.clone().run_until_cancelled_owned(lease));
         let (news, heard) = mpsc::channel(16);
-        let keeper = LinkManager { config, known, link: link.clone(), news, heard, next_id: 0 };
+        let keeper =
+            LinkManager { config, known, link: link.clone(), news, heard, next_id: 0, quic_failures: 0 };
         Ok((link, sampan_util::spawn(keeper.run(shutdown))))
     }
 
@@ -193,6 +179,8 @@ struct LinkManager {
     news: mpsc::Sender<LinkEvent>,
     heard: mpsc::Receiver<LinkEvent>,
     next_id: u64,
+    /// The failed attempts to replace the current connection by one over QUIC.
+    quic_failures: u32,
 }
 
 impl LinkManager {
@@ -200,6 +188,7 @@ impl LinkManager {
         let timing = self.config.timing;
         let mut backoff = Backoff::new(timing.retry, timing.retry_max);
         let mut said = Instant::now() + SAID_AFTER;
+        let mut offline_since = Instant::now();
         loop {
             let tried = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -212,6 +201,7 @@ impl LinkManager {
                     if self.keep(connection, &shutdown).await {
                         return;
                     }
+                    offline_since = Instant::now();
                     // The next server is tried immediately, but not by all nodes at the same moment.
                     jitter(timing.retry)
                 }
@@ -227,7 +217,14 @@ impl LinkManager {
                         tracing::warn!(error = why, "no server can be used: {}", error.cure());
                     }
                     let pause = backoff.failed();
-                    if error.may_pass_soon() { pause.min(timing.retry_max / 4) } else { pause }
+                    if self.config.endpoint.is_metered() {
+                        let longest = timing::metered_pause(offline_since.elapsed());
+                        pause.max(longest / 2 + jitter(longest / 2))
+                    } else if error.may_pass_soon() {
+                        pause.min(timing.retry_max / 4)
+                    } else {
+                        pause
+                    }
                 }
             };
             tokio::select! {
@@ -242,6 +239,7 @@ impl LinkManager {
     async fn connect(&self) -> Result<Connection, UnusableServer> {
         let mut targets = self.known.order(|| getrandom::u32().unwrap_or(0)).into_iter();
         let mut dialling = FuturesUnordered::new();
+        let head_start = if self.config.endpoint.is_metered() { METERED_HEAD_START } else { HEAD_START };
         let mut last =
             UnusableServer::from(TransportError::Unreachable("any server: none is known".to_owned()));
         loop {
@@ -251,7 +249,7 @@ impl LinkManager {
                 dialling.push(dial(&self.config.endpoint, target));
             }
             let answered = if more {
-                tokio::time::timeout(HEAD_START, dialling.next()).await
+                tokio::time::timeout(head_start, dialling.next()).await
             } else {
                 Ok(dialling.next().await)
             };
@@ -316,7 +314,13 @@ impl LinkManager {
 
     /// A better connection than the current one, if there is one.
     fn better(&self, held: &Held) -> Option<(BetterConnection, Target)> {
-        self.known.better_than(held.connection.peer().key, held.connection.is_quic())
+        let (key, quic) = (held.connection.peer().key, held.connection.is_quic());
+        // Every server answers every request, and a move costs a handshake and new watches.
+        if held.connection.is_metered() {
+            self.known.over_quic(key).filter(|_| !quic)
+        } else {
+            self.known.better_than(key, quic)
+        }
     }
 
     /// Decides whether to move, now that the list of servers is known.
@@ -332,7 +336,10 @@ impl LinkManager {
         let timing = &self.config.timing;
         let pause = match why {
             BetterConnection::Leader => jitter(timing.move_spread),
-            BetterConnection::Quic => timing.quic_again / 2 + jitter(timing.quic_again / 2),
+            BetterConnection::Quic => {
+                let longest = timing.quic_pause(self.quic_failures);
+                longest / 2 + jitter(longest / 2)
+            }
         };
         Move::Waiting(why, Instant::now() + pause)
     }
@@ -358,7 +365,10 @@ impl LinkManager {
                     "failed to open a better connection to a server; keeping the current one"
                 );
                 let again = match why {
-                    BetterConnection::Quic => self.begin_move(why),
+                    BetterConnection::Quic => {
+                        self.quic_failures += 1;
+                        self.begin_move(why)
+                    }
                     BetterConnection::Leader => {
                         let pause = self.config.timing.retry_max;
                         Move::Waiting(why, Instant::now() + pause / 2 + jitter(pause / 2))
@@ -381,11 +391,18 @@ impl LinkManager {
     /// Makes a connection the current one.
     fn adopt(&mut self, connection: Connection) -> Held {
         self.next_id += 1;
+        self.quic_failures = 0;
         let id = self.next_id;
         let peer = connection.peer().clone();
         tracing::info!(
             server = %peer, remote = %connection.remote(), quic = connection.is_quic(), "connected"
         );
+        if connection.is_metered() {
+            // It carries the streams of pods as well.
+            connection.carry_many();
+            let server = self.known.at(peer.key, connection.remote());
+            sampan_util::spawn(calibrate(self.config.endpoint.clone(), connection.clone(), server));
+        }
         let connected = Connected {
             server: peer.name,
             key: peer.key,
@@ -498,6 +515,21 @@ async fn dial(endpoint: &Endpoint, target: Target) -> Result<Connection, Unusabl
         tracing::warn!(server = target.addresses.join(","), error, "a server cannot be used");
     }
     dialled
+}
+
+/// Adapts a metered connection's keep-alives to the NAT from time to time, until the connection ends.
+async fn calibrate(endpoint: Endpoint, connection: Connection, server: Target) {
+    let calibrating = async {
+        tokio::time::sleep(CALIBRATE_AFTER + jitter(CALIBRATE_AFTER)).await;
+        loop {
+            endpoint.calibrate(&connection, &server).await;
+            tokio::time::sleep(CALIBRATE_AGAIN).await;
+        }
+    };
+    tokio::select! {
+        () = calibrating => {}
+        _ = connection.closed() => {}
+    }
 }
 
 /// Asks whether the server of a connection still has a quorum.

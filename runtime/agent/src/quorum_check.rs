@@ -14,6 +14,10 @@ const QUESTION: &str = "/readyz/store";
 /// The time limit for the response. Servers end the request themselves after two seconds, those of older releases
 /// after seven.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The limit grows by this many round trips, in which lost packets are sent again.
+const ROUND_TRIPS: u32 = 8;
+/// The round trip that is assumed for a metered connection over TCP, which does not measure it.
+const METERED_RTT: Duration = Duration::from_secs(1);
 
 /// Why a server cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +82,8 @@ pub(crate) async fn answers(connection: &Connection) -> bool {
         let stream = connection.open(Purpose::Api).await.ok()?;
         Some(http1::send(stream, question()?).await.ok()?.status())
     };
-    is_good(tokio::time::timeout(QUORUM_TIMEOUT, asking).await.ok().flatten())
+    let rtt = connection.rtt().or(connection.is_metered().then_some(METERED_RTT)).unwrap_or_default();
+    is_good(tokio::time::timeout(QUORUM_TIMEOUT + rtt * ROUND_TRIPS, asking).await.ok().flatten())
 }
 
 /// The same for an API in this process.

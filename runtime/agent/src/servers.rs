@@ -127,8 +127,22 @@ impl Known {
         match self.view.leader.filter(|leader| *leader != key) {
             Some(leader) => find(leader).map(|target| (BetterConnection::Leader, target)),
             None if quic => None,
-            None => find(key).map(|target| (BetterConnection::Quic, Target { allow_tcp: false, ..target })),
+            None => self.over_quic(key),
         }
+    }
+
+    /// A connection over QUIC to the server with this key.
+    pub(crate) fn over_quic(&self, key: KeyId) -> Option<(BetterConnection, Target)> {
+        let server = self.view.servers.iter().find(|server| server.key == key)?;
+        Some((BetterConnection::Quic, Target { allow_tcp: false, ..target(server) }))
+    }
+
+    /// The server with this key: at the address of a connection to it, or else at those of the list.
+    pub(crate) fn at(&self, key: KeyId, remote: std::net::SocketAddr) -> Target {
+        let listed = self.view.servers.iter().filter(|server| server.key == key);
+        let mut addresses = vec![remote.to_string()];
+        addresses.extend(listed.flat_map(|server| server.addresses.clone()));
+        Target { addresses, role: Role::Server, key: Some(key), allow_tcp: true }
     }
 
     /// A server's name; its key if the name is unknown.

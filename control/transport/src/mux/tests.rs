@@ -1,5 +1,7 @@
 //! Streams over one connection of bytes, and what a peer may do wrong.
 
+use std::io;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;

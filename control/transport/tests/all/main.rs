@@ -5,6 +5,7 @@
 
 mod clocks;
 mod connecting;
+mod links;
 mod refusals;
 mod streams;
 mod support;

@@ -103,6 +103,12 @@ impl Packets {
         let (endpoint, target) = self.0.node.endpoint().zip(self.target(node)).ok_or_else(|| {
             StreamError::new(Kind::Unreachable, "the node advertises no address for direct connections")
         })?;
+        if target.role == Role::Server && endpoint.is_metered() {
+            return Err(StreamError::new(
+                Kind::Unreachable,
+                "a metered node has only one connection to the servers",
+            ));
+        }
         let connected = endpoint.connect(&target).await;
         let connection = connected.map_err(|error| StreamError::new(Kind::Unreachable, error.to_string()))?;
         connection.carry_many();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use sampan_transport::Stream;
+use sampan_transport::{Endpoint, Stream};
 use sampan_tunnel::streams::StreamError;
 use sampan_util::backoff::Backoff;
 use tokio::sync::mpsc;
@@ -19,6 +19,8 @@ use super::{Message, Packets};
 const LOOK: Duration = Duration::from_millis(300);
 /// A link without a response for this long is no longer used if there is another one.
 const SILENT: Duration = Duration::from_secs(1);
+/// Where probes cost money, both times are this many times as long.
+const METERED: u32 = 8;
 /// How long after the last packet the links are still checked: until then, packets count as being sent.
 const BUSY: Duration = Duration::from_secs(5);
 /// The task ends when no packet was sent or received for this long.
@@ -65,6 +67,8 @@ pub(super) struct Peer {
     asking: Option<Instant>,
     /// Whether the node responds on no link. Then probes go on without packets, until the task ends.
     is_lost: bool,
+    /// The checks of the links so far.
+    looks: u32,
 }
 
 impl Peer {
@@ -83,6 +87,7 @@ impl Peer {
             sent: Instant::now(),
             asking: None,
             is_lost: false,
+            looks: 0,
         }
     }
 
@@ -160,7 +165,13 @@ impl Peer {
 
     fn is_silent(&self, way: &Way) -> bool {
         let asked = self.asking.map_or(Duration::ZERO, |since| since.elapsed()).min(way.age());
-        way.silence().min(asked) > SILENT
+        way.silence().min(asked) > SILENT * self.slowdown()
+    }
+
+    /// The factor for the time between probes.
+    fn slowdown(&self) -> u32 {
+        let is_metered = self.packets.0.node.endpoint().is_some_and(Endpoint::is_metered);
+        if is_metered || self.ways.iter().any(Way::is_metered) { METERED } else { 1 }
     }
 
     fn send(&mut self, packets: Vec<Bytes>) {
@@ -185,8 +196,11 @@ impl Peer {
     fn look_after(&mut self) {
         self.ways.retain(|way| !way.has_ended());
         let asked = self.asking.get_or_insert_with(Instant::now).elapsed();
-        self.set_lost(asked > SILENT && self.ways.iter().all(|way| self.is_silent(way)));
-        self.ways.iter().for_each(Way::ask);
+        self.set_lost(asked > SILENT * self.slowdown() && self.ways.iter().all(|way| self.is_silent(way)));
+        if self.looks.is_multiple_of(self.slowdown()) {
+            self.ways.iter().for_each(Way::ask);
+        }
+        self.looks = self.looks.wrapping_add(1);
         self.make_ways();
     }
 

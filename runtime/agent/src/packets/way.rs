@@ -109,6 +109,11 @@ impl Way {
         self.datagrams.is_some()
     }
 
+    /// Whether the link uses the connection of a metered node to its server.
+    pub(super) fn is_metered(&self) -> bool {
+        self.datagrams.as_ref().is_some_and(Connection::is_metered)
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.ended.is_cancelled()
     }

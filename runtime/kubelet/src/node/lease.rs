@@ -16,14 +16,22 @@ const SECONDS: i32 = 40;
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Renews the lease of `node` every `period` until `shutdown`.
-pub async fn run(client: kube::Client, node: Node, period: Duration, shutdown: CancellationToken) {
+/// Renews the lease of `node` every `period` until `shutdown`, except while `is_delegated` returns that a server does.
+pub async fn run(
+    client: kube::Client,
+    node: Node,
+    period: Duration,
+    is_delegated: impl Fn() -> bool + Send,
+    shutdown: CancellationToken,
+) {
     let leases: Api<Lease> = Api::namespaced(client, NAMESPACE);
     let mut held = None;
     loop {
-        let pause = match renew(&leases, &node, held.take()).await {
+        let known = held.take();
+        let renewed = if is_delegated() { Ok(None) } else { renew(&leases, &node, known).await.map(Some) };
+        let pause = match renewed {
             Ok(lease) => {
-                held = Some(lease);
+                held = lease;
                 period
             }
             Err(error) => {
