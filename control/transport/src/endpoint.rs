@@ -69,7 +69,7 @@ pub struct EndpointConfig {
 impl EndpointConfig {
     /// The usual settings.
     pub fn new(listen: SocketAddr, identity: Identity, reset_key: [u8; 64], clock: Arc<dyn Clock>) -> Self {
-        // Servers elect leaders by what they hear, while nodes are many and may pay for their traffic.
+        // Keep-alives are most of an idle node's traffic.
         let keep_alive = Duration::from_secs(if identity.own().role == Role::Server { 2 } else { 3 });
         Self {
             listen,

@@ -192,18 +192,18 @@ impl KeepAlive {
 
     /// The node's side.
     async fn send(&self, channel: &mut Channel) -> &'static str {
-        let (mut unanswered, mut slack) = (None, Duration::ZERO);
+        let (mut unanswered, mut slack, mut was_idle) = (None::<Instant>, Duration::ZERO, false);
         loop {
             let (interval, retry, patience) = self.times();
             let (sent, before) = (Instant::now(), channel.received());
             let deadline = *unanswered.get_or_insert(sent) + patience + slack;
             channel.send(Signal::ping(interval + slack));
             // A NAT that has forgotten a TCP connection drops or resets the keep-alive.
-            let suspect = self.link == LinkKind::Metered && self.transport == Transport::Tcp;
+            let suspect = was_idle && self.link == LinkKind::Metered && self.transport == Transport::Tcp;
             let mut suspicion = Suspicion(suspect.then_some(&*self.settings.metered));
             let check = deadline.min(sent + retry.min(interval));
             while let Ok(signal) = timeout_at(check, channel.next()).await {
-                suspicion.0 = None;
+                suspicion.clear();
                 match (signal, self.link) {
                     (Signal::Moved, _) => self.settings.metered.forgotten(self.transport),
                     (_, LinkKind::Unmetered) => slack = (sent.elapsed() * ROUND_TRIPS).min(MAX_SLACK),
@@ -211,14 +211,15 @@ impl KeepAlive {
                 }
             }
             if channel.received() != before {
-                (unanswered, suspicion.0) = (None, None);
+                suspicion.clear();
+                (unanswered, was_idle) = (None, true);
                 let next = sent + self.times().0.min(interval);
                 while timeout_at(next, channel.next()).await.is_ok() {}
             } else if Instant::now() >= deadline {
                 return NO_ANSWER;
             } else if check < deadline {
                 // It may be an outage, from which the connection recovers.
-                suspicion.0 = None;
+                suspicion.clear();
             }
         }
     }
@@ -285,6 +286,12 @@ async fn respond_to_probe(channel: &mut Channel) -> &'static str {
 
 /// Shortens the interval if a TCP connection ends while its keep-alive has no response.
 struct Suspicion<'a>(Option<&'a Intervals>);
+
+impl Suspicion<'_> {
+    fn clear(&mut self) {
+        self.0 = None;
+    }
+}
 
 impl Drop for Suspicion<'_> {
     fn drop(&mut self) {

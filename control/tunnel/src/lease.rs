@@ -11,9 +11,9 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use sampan_apiserver::{Body, LocalService};
-use sampan_transport::{Connection, Purpose, Stream, frame};
+use sampan_transport::{Connection, Purpose, Stream, WriteHalf, frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 use tower::ServiceExt;
 
 /// The first protocol with these streams.
@@ -57,36 +57,39 @@ impl Delegation {
 pub(crate) async fn serve(mut stream: Stream, connection: Connection, api: LocalService) {
     let Ok(Some(period)) = frame::read::<Duration, _>(&mut stream, LIMIT).await else { return };
     let period = period.clamp(PERIODS.0, PERIODS.1);
-    let (mut read, mut write) = stream.split();
-    let renewing = async {
-        let mut renewed = Instant::now();
-        renew(&connection, &api).await?;
-        write.write_u8(0).await.ok()?;
-        write.flush().await.ok()?;
-        loop {
-            due(&connection, renewed + period).await;
-            renewed = Instant::now();
-            if renew(&connection, &api).await.is_none() {
-                return None::<()>;
-            }
-        }
-    };
+    let (mut read, write) = stream.split();
     tokio::select! {
-        _ = renewing => {}
+        _ = keep_renewing(write, period, &connection, &api) => {}
         _ = read.read_u8() => {}
     }
 }
 
-/// Waits until the time has come and the node is alive. An unmetered node must have sent something just before, so that
+/// Renews the lease in each period, until that fails.
+async fn keep_renewing(
+    mut write: WriteHalf,
+    period: Duration,
+    connection: &Connection,
+    api: &LocalService,
+) -> Option<()> {
+    renew(connection, api).await?;
+    write.write_u8(0).await.ok()?;
+    write.flush().await.ok()?;
+    loop {
+        due(connection, period).await;
+        renew(connection, api).await?;
+    }
+}
+
+/// Waits until the period has passed and the node is alive. An unmetered node must have sent something just before, so that
 /// its lease expires no later than if it renewed it itself.
-async fn due(connection: &Connection, at: Instant) {
+async fn due(connection: &Connection, period: Duration) {
     if connection.is_metered() {
-        sleep_until(at).await;
+        sleep(period).await;
         while connection.overdue() > TOLERANCE {
             sleep(POLL).await;
         }
     } else {
-        sleep_until(at.checked_sub(POLL).unwrap_or(at)).await;
+        sleep(period.saturating_sub(POLL)).await;
         let before = connection.traffic().received;
         while connection.traffic().received == before {
             sleep(POLL).await;

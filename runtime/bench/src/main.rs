@@ -12,6 +12,7 @@ mod flash;
 mod http_load;
 mod idle;
 mod inside;
+mod link;
 mod linux;
 mod log_flood;
 mod network;
@@ -59,6 +60,12 @@ struct Args {
     /// Services whose memory is measured
     #[arg(long, default_value_t = 5000)]
     services: usize,
+    /// Seconds during which the traffic of idle agents is counted
+    #[arg(long, default_value_t = 300)]
+    traffic_seconds: u64,
+    /// Agents that are connected to one server
+    #[arg(long, default_value_t = 1000)]
+    agents: usize,
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
@@ -141,6 +148,10 @@ enum Section {
     Machines,
     /// Ingress, services and the overlay beside nginx, nftables and vxlan; needs root, nginx, wrk, iperf3 and ping
     Network,
+    /// An agent's monthly traffic and that of a Job, on each kind of link; needs root and nftables
+    Traffic,
+    /// What the connections of many agents cost a server, and their return after its restart; needs root
+    Agents,
     /// Thousands of services (network namespaces; needs root)
     Services,
     /// The scheduler before 5,000 nodes that are only objects
@@ -221,6 +232,8 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Machines => application::nodes::run(&args.sampan).await,
         Section::Network => network::run(&args.sampan, args.rounds, args.load_seconds).await,
         Section::Services => network::services::run(&args.sampan, args.services).await,
+        Section::Traffic => link::traffic::run(&args.sampan, args.traffic_seconds).await,
+        Section::Agents => link::agents::run(&args.sampan, args.agents, args.idle_seconds).await,
         Section::Density => density::run(&args.sampan, &args.density).await,
         Section::Faults => {
             let (sampan, rounds, agent) = (args.sampan.clone(), args.faults, !args.no_agent);

@@ -43,6 +43,11 @@ impl Member {
         Ok(Self(Some(child)))
     }
 
+    /// CPU time used so far.
+    pub(crate) fn cpu(&self) -> Result<Duration, BenchError> {
+        crate::process::cpu(self.0.as_ref().map_or(0, Child::id))
+    }
+
     /// Resident memory in bytes, without the program's code.
     pub(crate) fn allocated(&self) -> Result<u64, BenchError> {
         crate::process::memory(self.0.as_ref().map_or(0, Child::id), "RssAnon:")

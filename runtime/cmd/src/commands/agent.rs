@@ -213,6 +213,7 @@ impl Machine {
                 }
             },
         );
+        let renewer = if self.endpoint.is_metered() { renewer.metered() } else { renewer };
         components.start("machine certificate", STOP_TIMEOUT, |shutdown| renewer.run(shutdown));
     }
 
