@@ -39,7 +39,7 @@ pub(crate) async fn run(sampan: &Path, seconds: u64) -> Result<(), BenchError> {
             process::run("ip", &["netns", "exec", &machine.namespace, "nft", rules])?;
         }
         let counters = format!(
-            "table ip count {{ chain i {{ type filter hook input priority 10; ip saddr {0} counter; }}; \
+            "table ip traffic {{ chain i {{ type filter hook input priority 10; ip saddr {0} counter; }}; \
              chain o {{ type filter hook output priority 10; ip daddr {0} counter; }}; }}",
             site.machine.address
         );
@@ -81,7 +81,7 @@ pub(crate) async fn run(sampan: &Path, seconds: u64) -> Result<(), BenchError> {
 /// The bytes that each machine has exchanged with the server.
 fn bytes(machines: &[Machine]) -> Result<Vec<u64>, BenchError> {
     let of = |machine: &Machine| -> Result<u64, BenchError> {
-        let table = process::run("ip", &["netns", "exec", &machine.namespace, "nft", "list table ip count"])?;
+        let table = process::run("ip", &["netns", "exec", &machine.namespace, "nft", "list table ip traffic"])?;
         let counts = table.split(" bytes ").skip(1);
         Ok(counts.filter_map(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).sum())
     };
