@@ -83,6 +83,8 @@ pub(crate) async fn connect(
     let expected = Expected { role: target.role, key: target.key };
     let again = match core.config.identity.own().role {
         Role::Server => SERVER_AGAIN,
+        // Each further handshake costs several full packets.
+        Role::Node if core.is_metered() => 2 * core.config.handshake_timeout,
         Role::Node => AGAIN,
     };
     race(lookups, target.allow_tcp, |attempt| {
@@ -262,7 +264,7 @@ async fn dial_tcp(
     let chain = session.peer_certificates().unwrap_or_default().to_vec();
     let checked = check_server(core, name, &chain)?;
     let agreed = hello::dial(&mut stream, &core.terms(), name, &checked).await?;
-    let handle = mux::start(stream, Side::Dialler, address, core.mux_settings(), &core.tasks);
+    let handle = mux::start(stream, Side::Dialler, address, core.mux_settings(&agreed), &core.tasks);
     core.remember(&handle);
     Ok(core.connected(Link::Tcp(handle), checked, agreed))
 }

@@ -129,8 +129,7 @@ impl TunnelServer {
                 outcome => return outcome,
             }
         }
-        let main = self.shared.nodes.lock().current(node).map(|entry| entry.connection.clone());
-        streams::ask(&main.ok_or_else(not_here)?, &StreamRequest::MakeLine).await?;
+        streams::ask(&self.responsive(node).ok_or_else(not_here)?, &StreamRequest::MakeLine).await?;
         streams::ask(&self.line(node).ok_or_else(not_here)?, ask).await
     }
 
@@ -152,6 +151,11 @@ impl TunnelServer {
     }
 
     fn line(&self, node: &str) -> Option<Connection> {
+        // A metered node has only one connection.
+        if let Some(main) = self.responsive(node).filter(Connection::is_metered) {
+            main.carry_many();
+            return Some(main);
+        }
         let line = self.shared.nodes.lock().lines.get(node).cloned();
         line.filter(|line| line.close_reason().is_none())
     }

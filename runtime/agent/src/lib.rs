@@ -13,6 +13,7 @@
 mod agent;
 pub mod api;
 mod error;
+mod lease;
 pub mod link;
 pub mod local_api;
 pub mod mirror;

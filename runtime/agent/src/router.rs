@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use axum::Router;
@@ -17,10 +17,11 @@ use sampan_network::overlay::{Machine, PacketLinks};
 use sampan_network::remote::{BoxedDatagrams, BoxedStream, RemotePods};
 use sampan_pki::Pki;
 use sampan_streaming::upgrade;
-use sampan_transport::{Connection, Endpoint, Role, Stream};
+use sampan_transport::{Connection, Endpoint, Role, Stream, Traffic};
 use sampan_tunnel::LocalNode;
 use tower::ServiceExt;
 
+use crate::lease::LeaseRenewal;
 use crate::packets::Packets;
 use crate::pods::datagrams::OverStream;
 use crate::pods::direct::Direct;
@@ -40,6 +41,7 @@ pub struct NodeRouter {
     endpoint: Arc<OnceLock<Endpoint>>,
     packets: Arc<OnceLock<Packets>>,
     direct: Direct,
+    pub(crate) lease: LeaseRenewal,
     certificate: Arc<ServingCertificate>,
 }
 
@@ -83,6 +85,19 @@ impl NodeRouter {
 
     pub(crate) fn endpoint(&self) -> Option<&Endpoint> {
         self.endpoint.get()
+    }
+
+    /// For the kubelet's configuration: it calls this in each period of its lease, and learns whether a server renews it.
+    pub fn lease_delegate(&self) -> Arc<dyn Fn(Duration) -> bool + Send + Sync> {
+        let lease = self.lease.clone();
+        Arc::new(move |period| lease.report(period))
+    }
+
+    /// The traffic with all servers, if this machine is an agent.
+    pub fn traffic(&self) -> Option<Traffic> {
+        let endpoint = self.endpoint.get().filter(|endpoint| endpoint.identity().own().role == Role::Node)?;
+        let servers = endpoint.traffic(Role::Server);
+        Some(servers.into_iter().fold(Traffic::default(), |sum, (_, traffic)| sum + traffic))
     }
 
     /// When the certificate expires with which this machine connects to others, if it has one.

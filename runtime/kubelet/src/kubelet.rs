@@ -206,7 +206,13 @@ impl Kubelet {
         let context = self.manager.context().clone();
         let config = &context.config;
         let (client, period) = (config.client.clone(), config.periods.lease);
-        sampan_util::spawn(lease::run(client, node.clone(), period, background.clone()));
+        let (manager, delegate) = (self.manager.clone(), config.lease_delegate.clone());
+        let is_delegated = move || {
+            // This blocks if the table of pods is deadlocked; then the lease expires.
+            drop(manager.all());
+            delegate.as_ref().is_some_and(|delegate| delegate(period))
+        };
+        sampan_util::spawn(lease::run(client, node.clone(), period, is_delegated, background.clone()));
         sampan_util::spawn(self.node_informer().run(background.clone()));
         if let Some(link) = config.link.clone() {
             let follow = follow_link(self.manager.clone(), link);

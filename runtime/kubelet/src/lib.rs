@@ -27,6 +27,8 @@ pub mod status;
 mod timers;
 pub mod volumes;
 
-pub use config::{Capacity, ClockSkew, Config, ImageCollection, LogStorage, Periods};
+pub use config::{
+    Capacity, ClockSkew, Config, ImageCollection, LeaseDelegate, LinkTraffic, LogStorage, Periods,
+};
 pub use kubelet::{Kubelet, KubeletError};
 pub use node::reserved::Reserved;

@@ -51,6 +51,8 @@ pub struct Renewer {
     addresses: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     install: Box<dyn Fn(Renewal) + Send + Sync>,
+    /// The longest time between two checks.
+    longest: Duration,
 }
 
 impl Renewer {
@@ -63,7 +65,13 @@ impl Renewer {
         clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
         install: impl Fn(Renewal) + Send + Sync + 'static,
     ) -> Self {
-        Self { joined, from, addresses, clock, install: Box::new(install) }
+        Self { joined, from, addresses, clock, install: Box::new(install), longest: LONGEST }
+    }
+
+    /// Checks less often, for a machine whose traffic costs money: each check takes a TLS handshake.
+    #[must_use]
+    pub fn metered(self) -> Self {
+        Self { longest: 6 * LONGEST, ..self }
     }
 
     /// Checks from time to time, until `shutdown`. Failed renewals are tried again; until then the
@@ -169,7 +177,7 @@ impl Renewer {
     }
 
     fn pause(&self) -> Duration {
-        let base = Duration::try_from(self.joined.life / 24).unwrap_or(LONGEST).clamp(SHORTEST, LONGEST);
+        let base = Duration::try_from(self.joined.life / 24).unwrap_or(LONGEST).clamp(SHORTEST, self.longest);
         let base = if self.joined.is_complete() { base } else { base.min(INCOMPLETE) };
         // So that machines which started together do not ask together.
         base.mul_f64(rand::rng().random_range(0.75..1.25))

@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn messages_commands_and_connections_have_one_number() {
         assert_eq!(WIRE_NEWEST, sampan_store::Level::NEWEST.number());
-        assert_eq!(u32::from(WIRE_NEWEST), sampan_transport::PROTOCOL);
+        // A protocol that only changes the connections of nodes has no level.
+        assert_eq!(version_for_protocol(sampan_transport::PROTOCOL), Some(WIRE_NEWEST));
         assert_eq!(WIRE_OLDEST, sampan_store::Level::OLDEST.number());
         assert_eq!(u32::from(WIRE_OLDEST), sampan_transport::PROTOCOL_OLDEST);
     }

@@ -51,6 +51,10 @@ impl Lines {
 
     /// The connection for pods to the server of `main`.
     pub(crate) async fn beside(&self, main: &Connection) -> Result<Connection, StreamError> {
+        // A second connection would cost a handshake and keep-alives.
+        if main.is_metered() {
+            return Ok(main.clone());
+        }
         let key = main.peer().key;
         let mut made = self.0.made.lock().await;
         made.retain(|_, connection| connection.close_reason().is_none());

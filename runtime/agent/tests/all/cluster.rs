@@ -266,6 +266,14 @@ pub fn node_endpoint(authority: &Authority, name: &str) -> Endpoint {
     endpoint(authority.credentials(Role::Node, name, &key), "127.0.0.1:0".parse().unwrap())
 }
 
+pub fn metered_endpoint(authority: &Authority, name: &str) -> Endpoint {
+    let credentials = authority.credentials(Role::Node, name, &KeyPair::generate().unwrap());
+    let (listen, identity) = ("127.0.0.1:0".parse().unwrap(), Identity::new(credentials).unwrap());
+    let mut config = EndpointConfig::new(listen, identity, [7; 64], Arc::new(TestClock(None)));
+    config.set_metered(None);
+    Endpoint::bind(config).unwrap()
+}
+
 /// A node's link with its directory and router.
 pub struct TestLink {
     pub link: Link,

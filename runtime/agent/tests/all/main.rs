@@ -13,6 +13,7 @@
 mod cluster;
 mod connections;
 mod kubelets;
+mod leases;
 mod local;
 mod offline;
 mod pods;

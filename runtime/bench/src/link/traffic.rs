@@ -81,7 +81,8 @@ pub(crate) async fn run(sampan: &Path, seconds: u64) -> Result<(), BenchError> {
 /// The bytes that each machine has exchanged with the server.
 fn bytes(machines: &[Machine]) -> Result<Vec<u64>, BenchError> {
     let of = |machine: &Machine| -> Result<u64, BenchError> {
-        let table = process::run("ip", &["netns", "exec", &machine.namespace, "nft", "list table ip traffic"])?;
+        let table =
+            process::run("ip", &["netns", "exec", &machine.namespace, "nft", "list table ip traffic"])?;
         let counts = table.split(" bytes ").skip(1);
         Ok(counts.filter_map(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).sum())
     };

@@ -71,6 +71,7 @@ impl ControlPlane {
         config.service_ranges = setup.facts.service_cidr.iter().collect();
         let store = Arc::clone(&setup.store);
         config.figures = Some(Arc::new(move || super::figures::text(&store)));
+        config.figures = config.figures.take().map(|figures| with_traffic(figures, setup));
         let (mut join, mut tunnels) = (None, None);
         match &setup.machines {
             None => config.nodes = Some(Arc::new(local.clone())),
@@ -184,6 +185,17 @@ fn nodes(components: &mut Components, setup: &ServerSetup, machines: &Machines) 
     components.start("view of the servers", STOP_TIMEOUT, |shutdown| group::follow(store, view, shutdown));
     let key = sampan_transport::KeyId(machines.key.0);
     TunnelServer::new(key, Arc::new(directory))
+}
+
+/// Renders metrics in Prometheus' text format.
+type Figures = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// Adds the traffic of each node to the metrics.
+fn with_traffic(figures: Figures, setup: &ServerSetup) -> Figures {
+    let Some(endpoint) = setup.machines.as_ref().map(|machines| machines.endpoint.clone()) else {
+        return figures;
+    };
+    Arc::new(move || figures() + &sampan_tunnel::traffic_metrics(&endpoint))
 }
 
 /// Renews this machine's certificate before it expires; the API server renews its own.

@@ -53,6 +53,12 @@ pub(super) async fn agent(State(manager): State<Arc<Manager>>) -> Response {
         text.family("kubelet_certificate_manager_client_ttl_seconds", "gauge", help);
         text.sample(&[], expiry.duration_since(SystemTime::now()).unwrap_or_default().as_secs());
     }
+    if let Some((sent, received)) = config.link_traffic.as_ref().and_then(|traffic| traffic()) {
+        text.family("sampan_link_sent_bytes_total", "counter", "Bytes of IP packets sent to servers");
+        text.sample(&[], sent);
+        text.family("sampan_link_received_bytes_total", "counter", "Bytes of IP packets from servers");
+        text.sample(&[], received);
+    }
     text.family("kubernetes_build_info", "gauge", "The version of the node. The value is always 1.");
     let mut numbers = config.version.trim_start_matches('v').split('.');
     let (major, minor) = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
