@@ -5,6 +5,7 @@
 
 mod clocks;
 mod connecting;
+mod links;
 mod proxies;
 mod refusals;
 mod streams;

@@ -175,6 +175,9 @@ impl Machine {
         config.protocols = settings.node.protocols();
         let given = server_urls::remember(settings);
         config.proxy = Some(server_urls::proxy_route(&given));
+        if settings.node.metered {
+            config.set_metered(settings.keep_alive);
+        }
         let endpoint = Endpoint::bind(config).doing(|| format!("failed to bind UDP socket {any}"))?;
         let servers: Vec<String> = addresses(joined).map(|address| format!("https://{address}")).collect();
         Ok(Self { identity, endpoint, clock, servers: Arc::new(RwLock::new(servers)), given })
@@ -219,6 +222,7 @@ impl Machine {
                 }
             },
         );
+        let renewer = if self.endpoint.is_metered() { renewer.metered() } else { renewer };
         components.start("machine certificate", STOP_TIMEOUT, |shutdown| renewer.run(shutdown));
     }
 
