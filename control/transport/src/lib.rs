@@ -19,11 +19,14 @@ pub mod frame;
 mod hello;
 mod identity;
 mod incoming;
+mod keep_alive;
 mod mux;
+mod nat;
 mod purpose;
 mod quic;
 mod stream;
 mod tls;
+mod traffic;
 mod verify;
 
 pub use certificate::CertificateFault;
@@ -31,12 +34,14 @@ pub use clock::{
     BUILT, Clock, Moment, PeerTime, PeerTimes, SKEW_TOLERANCE, Skew, SystemClock, Validity, validity,
 };
 pub use connection::Connection;
-pub use dial::Target;
+pub use dial::{ProxyRoute, Target};
 pub use endpoint::{Endpoint, EndpointConfig};
 pub use error::{RefusalCode, TransportError};
 pub use floor::FloorFile;
 pub use hello::{PROTOCOL, PROTOCOL_OLDEST, ProtocolRange};
 pub use identity::{Credentials, Identity, KeyId, PeerIdentity, Role};
+pub use keep_alive::LONGEST_KEEP_ALIVE;
 pub use purpose::{Purpose, UnknownPurpose};
 pub use stream::{ReadHalf, Stream, WriteHalf};
 pub use tls::{ALPN, server_tls_config};
+pub use traffic::Traffic;

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::Api;
 use parking_lot::{Mutex, RwLock};
-use sampan_client::{ApiLink, Change, Informer, Recorder};
+use sampan_client::{ApiLink, Change, Informer, Pace, Recorder};
 use sampan_cri::{ContainerEvent, ContainerId, EventStream, SandboxStatus};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -93,10 +93,15 @@ impl Kubelet {
         let allocatable =
             resources::amounts(Some(&describe::allocatable(&config, &describe::capacity(&config))));
         let directories = ClaimDirectories::new(&config.storage_dir, paths.used_volumes());
-        let asked = (Tokens::new(config.client.clone()), Claims::new(config.client.clone(), directories));
+        let (tokens, pace) = if config.metered {
+            (Tokens::metered(config.client.clone()), Pace::Batched)
+        } else {
+            (Tokens::new(config.client.clone()), Pace::Immediate)
+        };
+        let asked = (tokens, Claims::new(config.client.clone(), directories));
         let context = Context {
-            recorder: Recorder::new(config.client.clone(), "kubelet", &config.node_name),
-            statuses: StatusManager::new(config.client.clone()),
+            recorder: Recorder::with_pace(config.client.clone(), "kubelet", &config.node_name, pace),
+            statuses: StatusManager::with_pace(config.client.clone(), pace),
             volumes: Volumes::new(paths.clone(), objects.clone(), asked, allocatable.clone()),
             objects,
             devices: Devices::open(paths.devices(), &config.devices),
@@ -158,7 +163,9 @@ impl Kubelet {
         let nodes = NodeController::new(context.clone(), self.server());
         // Static pods run meanwhile.
         let Some(node) = nodes.register(&shutdown).await else {
-            self.manager.halt(context.config.shutdown_grace, context.config.shutdown_grace_critical).await;
+            self.manager
+                .halt(context.config.shutdown_grace, context.config.shutdown_grace_critical, async {})
+                .await;
             return Ok(());
         };
         note_node(&context, &node);
@@ -206,7 +213,13 @@ impl Kubelet {
         let context = self.manager.context().clone();
         let config = &context.config;
         let (client, period) = (config.client.clone(), config.periods.lease);
-        sampan_util::spawn(lease::run(client, node.clone(), period, background.clone()));
+        let (manager, delegate) = (self.manager.clone(), config.lease_delegate.clone());
+        let is_delegated = move || {
+            // This blocks if the table of pods is deadlocked; then the lease expires.
+            drop(manager.all());
+            delegate.as_ref().is_some_and(|delegate| delegate(period))
+        };
+        sampan_util::spawn(lease::run(client, node.clone(), period, is_delegated, background.clone()));
         sampan_util::spawn(self.node_informer().run(background.clone()));
         if let Some(link) = config.link.clone() {
             let follow = follow_link(self.manager.clone(), link);
@@ -264,12 +277,13 @@ impl Kubelet {
     async fn stop(&self, nodes: &NodeController) {
         let context = self.manager.context();
         let config = &context.config;
-        let halt = self.manager.halt(config.shutdown_grace, config.shutdown_grace_critical);
-        let report = tokio::time::timeout(REPORT_TIMEOUT, nodes.report_stop());
-        let (_, reported) = tokio::join!(halt, report);
-        if reported.is_err() {
-            tracing::debug!("timed out reporting the node's shutdown to the API server");
-        }
+        // A node that reports its shutdown gets no more requests for any of its pods.
+        let report = async {
+            if tokio::time::timeout(REPORT_TIMEOUT, nodes.report_stop()).await.is_err() {
+                tracing::debug!("timed out reporting the node's shutdown to the API server");
+            }
+        };
+        self.manager.halt(config.shutdown_grace, config.shutdown_grace_critical, report).await;
         let interrupted: Vec<ContainerId> =
             self.manager.all().iter().flat_map(|slot| slot.interrupted()).collect();
         write_interrupted(&context.paths, &interrupted);

@@ -40,5 +40,6 @@ mod stored_form;
 mod tls;
 mod usage;
 mod users;
+mod views;
 mod watches;
 mod webhooks;

@@ -5,6 +5,8 @@
 
 mod clocks;
 mod connecting;
+mod links;
+mod proxies;
 mod refusals;
 mod streams;
 mod support;

@@ -233,7 +233,7 @@ async fn many_watches_do_not_use_up_the_streams_for_writes() {
         link.at(&one).await;
         let nodes: Api<Node> = Api::all(client(&link));
         let (mut held, mut refused) = (Vec::new(), 0);
-        for _ in 0..150 {
+        for _ in 0..sampan_tunnel::compressed::MAX_WATCHES + 10 {
             match nodes.watch(&WatchParams::default(), "0").await {
                 Ok(watch) => held.push(watch),
                 Err(_) => refused += 1,

@@ -13,9 +13,11 @@
 mod cluster;
 mod connections;
 mod kubelets;
+mod leases;
 mod local;
 mod offline;
 mod pods;
 mod quorum;
 mod relays;
 mod tls;
+mod traffic;
