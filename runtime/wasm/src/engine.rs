@@ -37,6 +37,17 @@ pub enum EngineClass {
 /// The configuration of an engine class, without its pool, which does not affect compiled code.
 #[must_use]
 pub fn config(class: EngineClass) -> Config {
+    let layout = Layout::of_this_process();
+    let mut config = config_with(class, layout.bounded.map(|_| layout.reservation()));
+    if layout.bounded.is_some() {
+        // Compiled code does not depend on this.
+        config.memory_reservation_for_growth(layout.reservation_for_growth());
+    }
+    config
+}
+
+/// The settings on which compiled code depends. `reservation` is the address space of a linear memory, if it is bounded.
+pub(crate) fn config_with(class: EngineClass, reservation: Option<u64>) -> Config {
     let mut config = Config::new();
     // At the yield points that fuel causes, a guest can be throttled, descheduled and ended.
     // Epochs would need a thread that ticks, and both together cost half as much again as either.
@@ -46,12 +57,8 @@ pub fn config(class: EngineClass) -> Config {
     config.wasm_backtrace_details(WasmBacktraceDetails::Enable);
     config.wasm_backtrace_max_frames(NonZeroUsize::new(MAX_FRAMES));
     config.concurrency_support(class != EngineClass::Handler);
-    let layout = Layout::of_this_process();
-    if layout.bounded.is_some() {
-        config
-            .memory_reservation(layout.reservation())
-            .memory_reservation_for_growth(layout.reservation_for_growth())
-            .memory_guard_size(64 << 10);
+    if let Some(reservation) = reservation {
+        config.memory_reservation(reservation).memory_guard_size(64 << 10);
     }
     config
 }

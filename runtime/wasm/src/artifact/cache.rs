@@ -5,12 +5,13 @@
 //!
 //! A large module may first be compiled by the baseline compiler. The optimising compiler follows in the background,
 //! one module at a time, and delays no compilation for which a pod waits. Baseline code also stands in if the
-//! optimising compiler does not fit into memory; it is kept until there is optimised code.
+//! optimising compiler does not fit into memory; it is kept until there is optimised code. Before that, the
+//! node asks its [`CodeSource`] for optimised code, and stores that as its own.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::FutureExt as _;
 use parking_lot::Mutex;
@@ -18,8 +19,9 @@ use sampan_cri::Progress;
 use tokio::sync::Semaphore;
 
 use super::child::Mode;
-use super::entries::{Entries, engine_name};
-use super::{ArtifactError, ArtifactKind, Compiler, Digest, Flavor, ModuleSource};
+use super::entries::{Draft, Entries, engine_name};
+use super::native::Verified;
+use super::{ArtifactError, ArtifactKind, CodeSource, Compiler, Digest, Flavor, ModuleSource, Target};
 use crate::engine::{EngineClass, Engines};
 use sampan_images::single_flight::{Joined, SingleFlight, Stage};
 
@@ -63,6 +65,7 @@ struct Inner {
     engines: Engines,
     entries: Entries,
     compiler: Compiler,
+    source: OnceLock<Arc<dyn CodeSource>>,
     /// How many modules are compiled at the same time.
     permits: u32,
     turns: Semaphore,
@@ -96,12 +99,31 @@ impl ArtifactCache {
             engines,
             entries,
             compiler,
+            source: OnceLock::new(),
             permits,
             turns,
             background: Semaphore::new(1),
             failed: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner), underway: Arc::default() })
+    }
+
+    /// Sets the source of code for modules that the compiler lacks the memory for. A second one is ignored.
+    pub fn set_source(&self, source: Arc<dyn CodeSource>) {
+        drop(self.inner.source.set(source));
+    }
+
+    /// Copies a file with a module's optimised code into the cache. The node will run it as native code, so the caller
+    /// must have verified that a trusted party compiled it from this module.
+    ///
+    /// # Errors
+    /// [`ArtifactError::Incompatible`] if it is for another processor or engine; the cache is unchanged then.
+    pub async fn adopt(&self, module: &ModuleSource, file: &Path) -> Result<(), ArtifactError> {
+        let (draft, file) = (self.inner.draft().await?, file.to_owned());
+        let copied =
+            blocking("copying compiled code", move || std::fs::copy(file, draft.code()).map(|_| draft));
+        let draft = copied.await?;
+        self.inner.adopt(draft, module).await
     }
 
     /// Removes incomplete files that compilers of an earlier run left. Only the node calls this, and only at
@@ -120,7 +142,7 @@ impl ArtifactCache {
     /// See [`ArtifactError`].
     pub async fn load(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
         let error = match self.join(module, Job::Optimised).await {
-            Err(error @ ArtifactError::OutOfMemory { .. }) => error,
+            Err(error @ (ArtifactError::OutOfMemory { .. } | ArtifactError::NotServed { .. })) => error,
             outcome => return outcome,
         };
         // The baseline compiler may not support the module or the processor.
@@ -159,8 +181,10 @@ impl ArtifactCache {
     /// # Errors
     /// See [`ArtifactError`]. After a failure, the module is not compiled again.
     pub async fn optimise(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
-        if let Some(error) = self.inner.failed.lock().get(&module.digest) {
-            return Err(error.clone());
+        let failed = self.inner.failed.lock().get(&module.digest).cloned();
+        if let Some(error) = failed {
+            // Code may have been adopted since.
+            return self.inner.from_disk(module, Job::Optimised).await?.ok_or(error);
         }
         let optimised = self.join(module, Job::Replacement).await;
         optimised.inspect_err(|error| drop(self.inner.failed.lock().insert(module.digest, error.clone())))
@@ -214,17 +238,12 @@ impl Inner {
         let (inner, digest, flavor) = (self.clone(), job.key(&module.digest), module.flavor);
         blocking("reading compiled code", move || {
             let Some(verified) = inner.entries.find(&digest)? else { return Ok(None) };
-            let engine = if job == Job::Baseline {
-                inner.engines.baseline().ok_or(io::ErrorKind::Unsupported)?
+            let loaded = if job == Job::Baseline {
+                verified.load(inner.engines.baseline().ok_or(io::ErrorKind::Unsupported)?, flavor)
             } else {
-                inner.engines.get(EngineClass::from(flavor))
+                inner.load_optimised(&verified, flavor)
             };
-            let loaded = verified.load(engine, flavor).or_else(|error| match flavor {
-// The compiler may have found asynchronous functions in it.
-Flavor::HttpP2 => verified.load(inner.engines.get(EngineClass::AsyncHandler), flavor),
-_ => Err(error),
-});
-match loaded {
+            match loaded {
                 Ok(kind) => Ok(Some(kind)),
                 Err(error) => {
                     tracing::warn!(module = %digest, error = %format!("{error:#}"), "failed to load compiled code");
@@ -242,6 +261,34 @@ match loaded {
         job: Job,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
+        let local = match self.compile_here(module, job, stage).await {
+            Ok(draft) => return self.store(draft, module, job).await,
+            Err(error @ ArtifactError::OutOfMemory { .. }) if job.mode() == Mode::Optimised => error,
+            Err(error) => return Err(error),
+        };
+        let (Some(source), Some(target)) = (self.source.get(), Target::of_this_node()) else {
+            return Err(local);
+        };
+        let draft = self.draft().await?;
+        let fetched = source.compile(module, &target, &draft.code(), stage).await;
+        let why = match fetched {
+            Ok(()) => match self.adopt(draft, module).await {
+                Ok(()) => return Ok(()),
+                Err(error) => error.to_string(),
+            },
+            Err(Some(why)) => why,
+            Err(None) => return Err(local),
+        };
+        tracing::warn!(module = %module.digest, why, "no server compiled the module");
+        Err(ArtifactError::NotServed { local: Box::new(local), why })
+    }
+
+    async fn compile_here(
+        self: &Arc<Self>,
+        module: &ModuleSource,
+        job: Job,
+        stage: &Stage,
+    ) -> Result<Draft, ArtifactError> {
         stage.set(Progress::Waiting);
         // The semaphores are never closed.
         let _turn = match job {
@@ -249,9 +296,42 @@ match loaded {
             _ => self.turns.acquire_many(if module.bytes.size() < LARGE { 1 } else { self.permits }).await,
         };
         stage.set(Progress::Compiling { done: 0, total: 0 });
+        let draft = self.draft().await?;
+        self.compiler.compile(module, job.mode(), None, &draft.code(), stage).await?;
+        Ok(draft)
+    }
+
+    async fn draft(self: &Arc<Self>) -> Result<Draft, ArtifactError> {
         let inner = self.clone();
-        let draft = blocking("creating a directory for compiled code", move || inner.entries.draft()).await?;
-        self.compiler.compile(module, job.mode(), &draft.code(), stage).await?;
+        blocking("creating a directory for compiled code", move || inner.entries.draft()).await
+    }
+
+    fn load_optimised(&self, code: &Verified, flavor: Flavor) -> wasmtime::Result<ArtifactKind> {
+        code.load(self.engines.get(EngineClass::from(flavor)), flavor).or_else(|error| match flavor {
+            // The compiler may have found asynchronous functions in it.
+            Flavor::HttpP2 => code.load(self.engines.get(EngineClass::AsyncHandler), flavor),
+            _ => Err(error),
+        })
+    }
+
+    /// Stores code from a trusted source if the engine accepts it: wasmtime compares its version, its settings and the
+    /// processor's features with those in the file.
+    async fn adopt(self: &Arc<Self>, draft: Draft, module: &ModuleSource) -> Result<(), ArtifactError> {
+        let (inner, flavor) = (self.clone(), module.flavor);
+        let checked = blocking("reading compiled code", move || {
+            let loaded = inner.load_optimised(&draft.open_trusted()?, flavor);
+            Ok(loaded.map(|_| draft).map_err(|error| ArtifactError::Incompatible(format!("{error:#}"))))
+        });
+        let draft = checked.await??;
+        self.store(draft, module, Job::Optimised).await
+    }
+
+    async fn store(
+        self: &Arc<Self>,
+        draft: Draft,
+        module: &ModuleSource,
+        job: Job,
+    ) -> Result<(), ArtifactError> {
         let (inner, digest) = (self.clone(), job.key(&module.digest));
         let replaced = Some(Job::Baseline.key(&module.digest)).filter(|baseline| *baseline != digest);
         blocking("storing compiled code", move || {

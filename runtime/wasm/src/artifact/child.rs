@@ -2,7 +2,8 @@
 //! crashes the compiler or exhausts its memory, the node is not affected.
 //!
 //! Arguments: the module's digest, the memory limit in bytes, the output file, and optionally a [`Mode`]. The module
-//! is read from standard input. Progress goes to standard output (see `count`). Exit code
+//! is read from standard input. The variable [`TARGET`] may name another machine to compile for.
+//! Progress goes to standard output (see `count`). Exit code
 //! [`REFUSED`] means that the module is invalid; the reason is then on standard error. For a lack of memory see
 //! `footprint`.
 
@@ -13,10 +14,12 @@ use std::process::ExitCode;
 
 use wasmtime::Engine;
 
-use super::Digest;
+use super::{Digest, Target};
 use super::{count, footprint};
 use crate::engine::Tier;
 
+/// The environment variable with a [`Target`] in JSON.
+pub(super) const TARGET: &str = "SAMPAN_COMPILE_TARGET";
 /// Exit code: the module cannot be compiled.
 pub(super) const REFUSED: u8 = 65;
 /// Exit code: the arguments are wrong, or the system failed.
@@ -89,6 +92,8 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
     };
     let digest: Digest = parsed(digest)?;
     let memory = parsed(memory)?;
+    let target = std::env::var(TARGET).ok().map(|text| serde_json::from_str::<Target>(&text)).transpose();
+    let target = target.map_err(|error| Failure::Failed(format!("invalid target: {error}")))?;
     apply_limits(memory).map_err(failed("setting the compiler's resource limits"))?;
     let mut module = Vec::new();
     io::stdin().lock().read_to_end(&mut module).map_err(failed("reading the module"))?;
@@ -109,7 +114,7 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
         footprint::page_to_file(directory).map_err(failed("creating the compiler's page file"))?;
     }
     count::begin(&module);
-    let code = compile(&module, mode.tier()).map_err(Failure::Refused)?;
+    let code = compile(&module, mode.tier(), target.as_ref()).map_err(Failure::Refused)?;
     std::fs::write(Path::new(output), code).map_err(failed("writing the compiled code"))
 }
 
@@ -127,13 +132,14 @@ fn apply_limits(memory: u64) -> io::Result<()> {
     Ok(rustix::process::setpriority_process(None, NICE)?)
 }
 
-/// Compiles a module or a component for this node's engines.
+/// Compiles a module or a component for this node's engines, or with the optimising compiler for a target.
 ///
 /// # Errors
 /// A text for the user: what is wrong with it.
-pub(super) fn compile(module: &[u8], tier: Tier) -> Result<Vec<u8>, String> {
-    let engine =
-        Engine::new(&tier.config(super::engine_class(module))).map_err(|error| format!("{error:#}"))?;
+pub(super) fn compile(module: &[u8], tier: Tier, target: Option<&Target>) -> Result<Vec<u8>, String> {
+    let class = super::engine_class(module);
+    let config = target.map_or_else(|| Ok(tier.config(class)), |target| target.config(class))?;
+    let engine = Engine::new(&config).map_err(|error| format!("{error:#}"))?;
     let compiled = if wasmparser::Parser::is_component(module) {
         engine.precompile_component(module)
     } else {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, Command};
 
 use super::child::Mode;
-use super::{ArtifactError, Digest, ModuleBytes, ModuleSource};
+use super::{ArtifactError, Digest, ModuleBytes, ModuleSource, Target};
 use super::{child, count, footprint};
 use crate::engine::Tier;
 use sampan_images::single_flight::Stage;
@@ -93,7 +93,7 @@ impl Compiler {
         })
     }
 
-    /// Compiles a module into a file.
+    /// Compiles a module into a file; without a target, for this node.
     ///
     /// # Errors
     /// When the module does not compile or the compiler fails.
@@ -101,15 +101,31 @@ impl Compiler {
         &self,
         module: &ModuleSource,
         mode: Mode,
+        target: Option<&Target>,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
         match self {
             Self::InProcess => {
-                in_process(module.digest, module.bytes.clone(), mode.tier(), output.to_owned()).await
+                in_process(
+                    module.digest,
+                    module.bytes.clone(),
+                    mode.tier(),
+                    target.cloned(),
+                    output.to_owned(),
+                )
+                .await
             }
             Self::Process(process) => {
-                let run = process.run(module, mode, output, stage);
+                let (mut process, mut cores) = (process.clone(), cores());
+                if let Some(target) = target {
+                    let target = serde_json::to_string(target);
+                    let target = target.map_err(|error| ArtifactError::Compiler(error.to_string()))?;
+                    process.environment.push((child::TARGET.into(), target.into()));
+                    // This machine's own pods keep the other half.
+                    cores /= 2;
+                }
+                let run = process.run(module, (mode, cores), output, stage);
                 match tokio::time::timeout(COMPILE_TIMEOUT, run).await {
                     Ok(done) => done,
                     Err(_) => Err(ArtifactError::Compiler(format!(
@@ -126,6 +142,7 @@ async fn in_process(
     digest: Digest,
     module: ModuleBytes,
     tier: Tier,
+    target: Option<Target>,
     output: PathBuf,
 ) -> Result<(), ArtifactError> {
     let work = move || {
@@ -133,7 +150,7 @@ async fn in_process(
         if Digest::of(&module) != digest {
             return Err(ArtifactError::Damaged(format!("the module does not match digest {digest}")));
         }
-        let code = child::compile(&module, tier).map_err(ArtifactError::Refused)?;
+        let code = child::compile(&module, tier, target.as_ref()).map_err(ArtifactError::Refused)?;
         std::fs::write(&output, code).map_err(ArtifactError::cache("writing compiled code"))
     };
     let done = tokio::task::spawn_blocking(work).await;
@@ -145,11 +162,11 @@ impl CompilerProcess {
     async fn run(
         &self,
         module: &ModuleSource,
-        mode: Mode,
+        (mode, cores): (Mode, usize),
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
-        let threads = threads(self.memory.min(footprint::spare()));
+        let threads = threads(cores, self.memory.min(footprint::spare()));
         match self.run_once(module, (mode, threads), output, stage).await {
             Err(ArtifactError::OutOfMemory { .. }) if threads > 1 => {
                 self.run_once(module, (mode, 1), output, stage).await
@@ -212,9 +229,12 @@ impl CompilerProcess {
     }
 }
 
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// The compiler's number of threads: one for each core, fewer if memory is scarce.
-fn threads(spare: u64) -> usize {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+fn threads(cores: usize, spare: u64) -> usize {
     let affordable = usize::try_from(spare / PER_THREAD).unwrap_or(THREADS);
     cores.min(THREADS).min(affordable).max(1)
 }

@@ -45,6 +45,14 @@ impl Draft {
     pub(super) fn code(&self) -> PathBuf {
         self.0.path().join(CODE)
     }
+
+    /// Opens code that a trusted source has written, which must not be written again.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub(super) fn open_trusted(&self) -> io::Result<Verified> {
+        native::executable(File::open(self.code())?).map(Verified::vouch)
+    }
 }
 
 /// The engine's identifier as a directory name.

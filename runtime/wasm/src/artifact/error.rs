@@ -21,6 +21,17 @@ pub enum ArtifactError {
         /// What the compiler could have, in bytes.
         spare: u64,
     },
+    /// The node lacks the memory for the compiler, and got no code from a server either.
+    #[error("{local}; no server compiled it: {why}")]
+    NotServed {
+        /// The node's own error.
+        local: Box<ArtifactError>,
+        /// Why the server sent no code.
+        why: String,
+    },
+    /// Code from another machine was compiled for another processor or engine.
+    #[error("the compiled code does not fit this node: {0}")]
+    Incompatible(String),
     /// The compiler failed, because of a bug or an error of the system.
     #[error("the compiler failed: {0}")]
     Compiler(String),

@@ -10,8 +10,10 @@ mod count;
 mod entries;
 mod error;
 mod footprint;
+mod foreign;
 mod key;
 mod native;
+mod target;
 mod types;
 
 use sampan_images::{Digest, Flavor, ModuleBytes, ModuleSource, durable};
@@ -22,4 +24,9 @@ pub use self::class::engine_class;
 pub(crate) use self::compiler::memory_of_compilers;
 pub use self::compiler::{Compiler, CompilerProcess};
 pub use self::error::ArtifactError;
+pub use self::foreign::{CodeSource, CompiledFile, copy_own_code};
+pub use self::target::{Processor, Target, UnknownProcessor};
 pub use self::types::{Artifact, ArtifactKind};
+
+/// The cache's directory, below that of the images.
+pub(crate) const DIRECTORY: &str = "compiled";

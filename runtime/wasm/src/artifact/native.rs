@@ -50,10 +50,15 @@ fn sealed_copy(mut code: File) -> io::Result<File> {
 }
 
 impl Verified {
-    /// Marks a file as verified. Only the cache calls this, after it has checked the code's authenticity;
-    /// files of the cache are never written after that.
+    /// Marks a file as verified. Only the cache calls this, after it has checked the code's authenticity
+    /// or got it from a trusted source; files of the cache are never written after that.
     pub(super) fn vouch(file: File) -> Self {
         Self(file)
+    }
+
+    /// Copies the code.
+    pub(super) fn copy_to(mut self, output: &mut File) -> io::Result<u64> {
+        io::copy(&mut self.0, output)
     }
 
     /// Maps the code into memory.

@@ -3,22 +3,28 @@
 
 mod loaded;
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
 
 use sampan_images::{
-    Library, LibraryError, Puller, Registry, StoredImage, VolumeLibrary, VolumeStore, blocking,
+    Cluster, Library, LibraryError, Puller, Registry, StoredImage, VolumeLibrary, VolumeStore, blocking,
 };
 
 use self::loaded::Loaded;
-use crate::artifact::{Artifact, ArtifactCache, ArtifactError, Compiler};
+use crate::artifact::{self, Artifact, ArtifactCache, ArtifactError, CodeSource, Compiler};
 use crate::engine::{Engines, Tier};
 use crate::runtime::ArtifactSource;
 use sampan_images::{Digest, ImageConfig, ModuleBytes, ModuleSource, detect};
+
+/// The longest protection from garbage collection.
+const MAX_KEPT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Why the node's images cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +45,8 @@ pub struct ImageStore {
     loaded: Arc<Loaded>,
     puller: Arc<Puller>,
     volumes: Arc<VolumeStore>,
+    /// The IDs of prefetched images, and until when they count as pinned.
+    prefetched: Arc<Mutex<HashMap<String, Instant>>>,
 }
 
 impl ImageStore {
@@ -70,10 +78,10 @@ impl ImageStore {
     /// When a directory cannot be used.
     pub fn beside(directory: &Path, engines: Engines, compiler: Compiler) -> Result<Self, OpenError> {
         let library = Arc::new(Library::open(directory)?);
-        let cache = ArtifactCache::open(&directory.join("compiled"), engines, compiler)?;
+        let cache = ArtifactCache::open(&directory.join(artifact::DIRECTORY), engines, compiler)?;
         let volumes = Arc::new(VolumeStore::new(VolumeLibrary::open(library.clone())?));
         let puller = Arc::new(Puller::new(library.clone(), None));
-        Ok(Self { library, cache, loaded: Arc::default(), puller, volumes })
+        Ok(Self { library, cache, loaded: Arc::default(), puller, volumes, prefetched: Arc::default() })
     }
 
     /// The store with a client for images that are not on the node.
@@ -82,6 +90,59 @@ impl ImageStore {
         let registry = Some(Arc::new(client));
         let volumes = Arc::new(self.volumes.with_registry(registry.clone()));
         Self { puller: Arc::new(Puller::new(self.library.clone(), registry)), volumes, ..self }
+    }
+
+    /// The store with the cluster's servers as a further source of images. Call it after [`Self::with_registry`].
+    #[must_use]
+    pub fn with_cluster(self, cluster: Arc<dyn Cluster>) -> Self {
+        let volumes = Arc::new(self.volumes.with_cluster(cluster.clone()));
+        Self { puller: Arc::new(self.puller.with_cluster(cluster)), volumes, ..self }
+    }
+
+    /// Sets the source of code for modules that the compiler lacks the memory for. A second one is ignored.
+    pub fn set_code_source(&self, source: Arc<dyn CodeSource>) {
+        self.cache.set_source(source);
+    }
+
+    /// Copies a file with the code of a module into the cache; see [`ArtifactCache::adopt`] for whom to trust. An image
+    /// with the module must have been stored before. This works with or without a running node.
+    ///
+    /// # Errors
+    /// [`ArtifactError::NotFound`] if no image has the module, [`ArtifactError::Incompatible`] if the code does not fit.
+    pub async fn adopt_code(&self, module: &Digest, file: &Path) -> Result<(), ArtifactError> {
+        let (library, wanted) = (self.library.clone(), *module);
+        let found = blocking(move || library.module(&wanted)).await;
+        let found = found.map_err(|error| ArtifactError::Damaged(error.full()))?;
+        let found = found.ok_or_else(|| ArtifactError::NotFound(module.to_string()))?;
+        self.cache.adopt(&found, file).await
+    }
+
+    /// Pulls and compiles an image ahead of any pod, and protects it from garbage collection for `keep`, or until the
+    /// node restarts. A tag refers to the new image at once; a reference with a digest changes nothing for other pods.
+    ///
+    /// # Errors
+    /// See [`ImageError`].
+    pub async fn prefetch(
+        &self,
+        reference: &str,
+        credentials: &[PullCredentials],
+        keep: Duration,
+    ) -> Result<ImageInfo, ImageError> {
+        let info = self.pull(reference, credentials).await?;
+        self.keep(&info.id, keep);
+        if self.optimise(&info.id).await.is_err() {
+            // Baseline code may be possible.
+            self.prepare(&info.id).await?;
+        }
+        Ok(info)
+    }
+
+    /// Protects the image with this ID from garbage collection for a duration, or until the node restarts. A zero
+    /// duration ends the protection.
+    pub fn keep(&self, id: &str, duration: Duration) {
+        let (now, mut prefetched) = (Instant::now(), self.prefetched.lock());
+        prefetched.insert(id.to_owned(), now + duration.min(MAX_KEPT));
+        prefetched.retain(|_, until| *until > now);
     }
 
     /// The images on disk.
@@ -212,7 +273,12 @@ impl ImageService for ImageStore {
         let library = self.library.clone();
         let listed = blocking(move || library.list()).await;
         let listed = listed.map_err(|error| ImageError::Store(error.full()))?;
-        Ok(listed.into_iter().map(|held| held.info).collect())
+        let (now, prefetched) = (Instant::now(), self.prefetched.lock());
+        let info = |StoredImage { mut info, .. }| {
+            info.pinned |= prefetched.get(&info.id).is_some_and(|until| *until > now);
+            info
+        };
+        Ok(listed.into_iter().map(info).collect())
     }
 
     async fn remove(&self, reference: &str) -> Result<(), ImageError> {
@@ -244,6 +310,8 @@ fn unready(error: &ArtifactError, reference: &str) -> ImageError {
         ArtifactError::Refused(_) => ImageError::Unsupported { name, why: error.to_string() },
         ArtifactError::Compiler(_)
         | ArtifactError::OutOfMemory { .. }
+        | ArtifactError::NotServed { .. }
+        | ArtifactError::Incompatible(_)
         | ArtifactError::Damaged(_)
         | ArtifactError::NotFound(_) => ImageError::Pull { name, why: error.to_string() },
         ArtifactError::Cache { .. } => ImageError::Store(error.to_string()),

@@ -1,0 +1,183 @@
+//! Code that one machine compiles and another one runs: the compilation into files, and the source from which a node
+//! gets code that it cannot afford to compile. [`super::ArtifactCache::adopt`] takes such files in.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use sampan_images::StoredImage;
+use sampan_images::single_flight::Stage;
+use wasmtime::Engine;
+
+use super::child::Mode;
+use super::entries::{Entries, engine_name};
+use super::{ArtifactError, Compiler, Digest, ModuleSource, Processor, Target};
+use crate::engine::{EngineClass, config};
+
+/// Compiles modules on another machine. The node runs its code without further proof, so it must be trusted.
+#[async_trait]
+pub trait CodeSource: Send + Sync + 'static {
+    /// Writes the optimised code of a module to `output`.
+    ///
+    /// # Errors
+    /// A message for the user; `None` if there is no machine to ask.
+    async fn compile(
+        &self,
+        module: &ModuleSource,
+        target: &Target,
+        output: &Path,
+        stage: &Stage,
+    ) -> Result<(), Option<String>>;
+}
+
+/// A file with the code of one module for one [`Target`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompiledFile {
+    /// The module's digest.
+    pub module: Digest,
+    /// The target's [`Target::variant`].
+    pub variant: String,
+    /// The file: `<module's hex digits>.<variant>.cwasm`.
+    pub path: PathBuf,
+}
+
+impl Compiler {
+    /// Compiles a module for another machine into a file, on at most half of the cores.
+    ///
+    /// # Errors
+    /// When this program cannot compile for the target, the module does not compile, or the compiler fails.
+    pub async fn compile_for(
+        &self,
+        module: &ModuleSource,
+        target: &Target,
+        output: &Path,
+        stage: &Stage,
+    ) -> Result<(), ArtifactError> {
+        target.check().map_err(ArtifactError::Compiler)?;
+        Box::pin(self.compile(module, Mode::Optimised, Some(target), output, stage)).await
+    }
+
+    /// Compiles all modules of an image for all [`Target::variants`] of a processor, into an existing directory.
+    ///
+    /// # Errors
+    /// As for [`Self::compile_for`].
+    pub async fn compile_image(
+        &self,
+        image: &StoredImage,
+        processor: Processor,
+        directory: &Path,
+    ) -> Result<Vec<CompiledFile>, ArtifactError> {
+        let mut files: Vec<CompiledFile> = Vec::new();
+        let modules: Vec<&ModuleSource> = image.modules().collect();
+        for target in Target::variants(processor) {
+            for module in &modules {
+                let variant = target.variant();
+                let path = directory.join(format!("{}.{variant}.cwasm", module.digest.hex()));
+                if files.iter().all(|file| file.path != path) {
+                    self.compile_for(module, &target, &path, &Stage::default()).await?;
+                    files.push(CompiledFile { module: module.digest, variant, path });
+                }
+            }
+        }
+        Ok(files)
+    }
+}
+
+/// Copies a module's code from the cache of this machine's node, whose images are in `images`, if the target is the same
+/// as this machine's. Returns whether it did. Blocks.
+#[must_use]
+pub fn copy_own_code(images: &Path, module: &Digest, target: &Target, output: &Path) -> bool {
+    let copy = || {
+        let engine = Engine::new(&config(EngineClass::Handler)).ok()?;
+        let entries = Entries::open(&images.join(super::DIRECTORY), engine_name(&engine)).ok()?;
+        entries.find(module).ok()??.copy_to(&mut File::create(output).ok()?).ok()
+    };
+    Target::of_this_node().as_ref() == Some(target) && copy().is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use sampan_images::Library;
+
+    use super::*;
+    use crate::ImageStore;
+    use crate::artifact::CompilerProcess;
+    use crate::engine::Engines;
+
+    /// Imports an image into `directory`, and opens the store with a compiler that the kernel kills for memory.
+    fn small_node(directory: &Path) -> (ImageStore, StoredImage) {
+        let file = directory.join("a.wasm");
+        std::fs::write(&file, wat::parse_str(r#"(module (memory 1) (func (export "_start")))"#).unwrap())
+            .unwrap();
+        let image = Library::open(&directory.join("images")).unwrap().import("a", &file).unwrap();
+        let compiler = Compiler::Process(CompilerProcess {
+            program: "/bin/sh".into(),
+            arguments: vec!["-c".into(), "kill -9 $$".into()],
+            environment: Vec::new(),
+            memory: 1 << 20,
+        });
+        (ImageStore::open(&directory.join("images"), Engines::new().unwrap(), compiler).unwrap(), image)
+    }
+
+    /// Compiles for a target that it has changed.
+    struct Elsewhere(fn(&mut Target));
+
+    #[async_trait]
+    impl CodeSource for Elsewhere {
+        async fn compile(
+            &self,
+            module: &ModuleSource,
+            target: &Target,
+            output: &Path,
+            stage: &Stage,
+        ) -> Result<(), Option<String>> {
+            let mut target = target.clone();
+            (self.0)(&mut target);
+            let compiled = Compiler::InProcess.compile_for(module, &target, output, stage).await;
+            compiled.map_err(|error| Some(error.to_string()))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_adopts_only_the_file_for_its_processor_and_address_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, image) = small_node(directory.path());
+        let mut adopted = Vec::new();
+        for processor in [Processor::X86_64, Processor::Aarch64] {
+            for file in Compiler::InProcess.compile_image(&image, processor, directory.path()).await.unwrap()
+            {
+                match store.adopt_code(&file.module, &file.path).await {
+                    Ok(()) => adopted.push(file.variant),
+                    Err(error) => assert!(matches!(error, ArtifactError::Incompatible(_)), "{error}"),
+                }
+            }
+        }
+        let own = Target::of_this_node().unwrap();
+        assert_eq!(adopted, [own.variant()]);
+        store.optimise(&image.info.id).await.unwrap();
+        let (images, copy) = (directory.path().join("images"), directory.path().join("copy"));
+        assert!(copy_own_code(&images, &image.module.digest, &own, &copy));
+        store.adopt_code(&image.module.digest, &copy).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_node_without_memory_gets_code_from_its_source_and_keeps_it() {
+        let directory = tempfile::tempdir().unwrap();
+        for (change, why) in [
+            ((|target| target.version = "0.0.1".into()) as fn(&mut Target), "sampan 0.0.1"),
+            (|target| target.reservation = Some(1 << 20), "does not fit"),
+        ] {
+            let (store, image) = small_node(directory.path());
+            store.set_code_source(Arc::new(Elsewhere(change)));
+            let error = store.load(&image.info.id).await.err().unwrap().to_string();
+            assert!(error.contains("needs about") && error.contains(why), "{error}");
+        }
+        let (store, image) = small_node(directory.path());
+        store.set_code_source(Arc::new(Elsewhere(|_| {})));
+        store.load(&image.info.id).await.unwrap();
+        let (offline, _) = small_node(directory.path());
+        offline.load(&image.info.id).await.unwrap();
+    }
+}

@@ -1,0 +1,253 @@
+//! Describes the machine for which code is compiled: its processor, and the engine settings that differ between nodes.
+//! All other settings follow from the version of sampan and from the module.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use wasmtime::Config;
+
+use crate::engine::{EngineClass, config_with};
+use crate::layout::Layout;
+
+/// Cranelift's flags for the features of x86-64 processors. The first [`X86_64_V2`] are the level x86-64-v2.
+const X86_64: [&str; 19] = [
+    "has_cmpxchg16b",
+    "has_sse3",
+    "has_ssse3",
+    "has_sse41",
+    "has_sse42",
+    "has_popcnt",
+    "has_avx",
+    "has_avx2",
+    "has_fma",
+    "has_avx_vnni",
+    "has_avx512vnni",
+    "has_bmi1",
+    "has_bmi2",
+    "has_avx512bitalg",
+    "has_avx512dq",
+    "has_avx512f",
+    "has_avx512vl",
+    "has_avx512vbmi",
+    "has_lzcnt",
+];
+const X86_64_V2: usize = 6;
+/// Cranelift's flags for the features of arm64 processors.
+const AARCH64: [&str; 5] = ["has_lse", "has_pauth", "has_fp16", "has_dotprod", "has_i8mm"];
+/// The address space of many Arm boards, in bytes. Larger ones below 64 TiB get the same code.
+const SMALL_ADDRESS_SPACE: u64 = 1 << 39;
+
+/// A processor architecture for which every build of sampan can compile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Processor {
+    /// x86-64, also called amd64.
+    X86_64,
+    /// arm64.
+    Aarch64,
+}
+
+/// A name is not that of a [`Processor`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid processor {0:?}: expected x86_64 or aarch64")]
+pub struct UnknownProcessor(String);
+
+/// The machine for which code is compiled. It is sent to servers, so its fields never change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Target {
+    /// The version of sampan that runs the code.
+    pub version: String,
+    /// The processor's architecture.
+    pub processor: Processor,
+    /// The processor's features, as Cranelift's flags.
+    pub features: Vec<String>,
+    /// The bytes of address space that a linear memory gets; `None` if it gets all that it can address.
+    pub reservation: Option<u64>,
+}
+
+impl Processor {
+    /// This machine's processor, unless it is of another architecture.
+    #[must_use]
+    pub fn of_this_machine() -> Option<Self> {
+        std::env::consts::ARCH.parse().ok()
+    }
+
+    fn flags(self) -> &'static [&'static str] {
+        match self {
+            Self::X86_64 => &X86_64,
+            Self::Aarch64 => &AARCH64,
+        }
+    }
+}
+
+impl FromStr for Processor {
+    type Err = UnknownProcessor;
+
+    fn from_str(name: &str) -> Result<Self, UnknownProcessor> {
+        match name {
+            "x86_64" | "x86-64" | "amd64" => Ok(Self::X86_64),
+            "aarch64" | "arm64" => Ok(Self::Aarch64),
+            _ => Err(UnknownProcessor(name.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for Processor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::X86_64 => "x86_64",
+            Self::Aarch64 => "aarch64",
+        })
+    }
+}
+
+impl Target {
+    /// This process's engines, with all features of the processor.
+    #[must_use]
+    pub fn of_this_node() -> Option<Self> {
+        let (processor, layout) = (Processor::of_this_machine()?, Layout::of_this_process());
+        let flags = processor.flags().iter().zip(detect_features()).filter(|(_, is_present)| *is_present);
+        Some(Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            processor,
+            features: flags.map(|(flag, _)| (*flag).to_owned()).collect(),
+            reservation: layout.bounded.map(|_| layout.reservation()),
+        })
+    }
+
+    /// The targets that together cover the machines with a processor (x86-64-v2, or any arm64): one for a large address
+    /// space, and one for kernels with 39 to 45 address bits.
+    #[must_use]
+    pub fn variants(processor: Processor) -> [Self; 2] {
+        let count = if processor == Processor::X86_64 { X86_64_V2 } else { 0 };
+        [None, Some(Layout::plan(SMALL_ADDRESS_SPACE, 0, 0).reservation())].map(|reservation| Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            processor,
+            features: processor.flags().iter().take(count).map(|flag| (*flag).to_owned()).collect(),
+            reservation,
+        })
+    }
+
+    /// A name for the processor and the address space, such as `x86_64` or `aarch64-256m`. Code fits a node only if the
+    /// names of their targets are equal.
+    #[must_use]
+    pub fn variant(&self) -> String {
+        match self.reservation {
+            None => self.processor.to_string(),
+            Some(bytes) => format!("{}-{}m", self.processor, bytes >> 20),
+        }
+    }
+
+    /// Checks that this program can compile for the target.
+    ///
+    /// # Errors
+    /// A message for the user: the version differs, or a setting is unknown.
+    pub fn check(&self) -> Result<(), String> {
+        let own = env!("CARGO_PKG_VERSION");
+        if self.version != own {
+            return Err(format!("sampan {own} cannot compile for a node with sampan {}", self.version));
+        }
+        if let Some(flag) = self.features.iter().find(|flag| !self.processor.flags().contains(&flag.as_str()))
+        {
+            return Err(format!("unknown feature {flag:?} of the processor {}", self.processor));
+        }
+        match self.reservation {
+            Some(bytes) if !bytes.is_power_of_two() || !(1u64 << 20..=1 << 32).contains(&bytes) => {
+                Err(format!("invalid memory reservation of {bytes} bytes"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The configuration of an engine that only compiles.
+    #[allow(unsafe_code, reason = "wasmtime cannot tell what an arbitrary flag of Cranelift does")]
+    pub(super) fn config(&self, class: EngineClass) -> Result<Config, String> {
+        self.check()?;
+        let mut config = config_with(class, self.reservation);
+        let triple = format!("{}-unknown-linux-gnu", self.processor);
+        config.target(&triple).map_err(|error| format!("{error:#}"))?;
+        for flag in &self.features {
+            // SAFETY: `check` admits only flags for processor features, and an engine compares those with its
+            // processor before it loads code.
+            unsafe {
+                config.cranelift_flag_enable(flag);
+            }
+        }
+        Ok(config)
+    }
+}
+
+/// Whether this processor has each feature in [`X86_64`].
+#[cfg(target_arch = "x86_64")]
+fn detect_features() -> [bool; X86_64.len()] {
+    use std::arch::is_x86_feature_detected as has;
+    [
+        has!("cmpxchg16b"),
+        has!("sse3"),
+        has!("ssse3"),
+        has!("sse4.1"),
+        has!("sse4.2"),
+        has!("popcnt"),
+        has!("avx"),
+        has!("avx2"),
+        has!("fma"),
+        has!("avxvnni"),
+        has!("avx512vnni"),
+        has!("bmi1"),
+        has!("bmi2"),
+        has!("avx512bitalg"),
+        has!("avx512dq"),
+        has!("avx512f"),
+        has!("avx512vl"),
+        has!("avx512vbmi"),
+        has!("lzcnt"),
+    ]
+}
+
+/// Whether this processor has each feature in [`AARCH64`].
+#[cfg(target_arch = "aarch64")]
+fn detect_features() -> [bool; AARCH64.len()] {
+    use std::arch::is_aarch64_feature_detected as has;
+    [has!("lse"), has!("paca"), has!("fp16"), has!("dotprod"), has!("i8mm")]
+}
+
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+fn detect_features() -> [bool; 0] {
+    []
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variants_are_named_after_processor_and_address_space() {
+        let names = Target::variants("arm64".parse().unwrap()).map(|target| target.variant());
+        assert_eq!(names, ["aarch64", "aarch64-256m"]);
+        assert!("riscv64".parse::<Processor>().is_err());
+    }
+
+    #[test]
+    fn other_versions_and_unknown_settings_are_refused() {
+        let own = || Target::of_this_node().unwrap();
+        assert_eq!(own().check(), Ok(()));
+        for (target, why) in [
+            (Target { version: "0.0.1".into(), ..own() }, "a node with sampan 0.0.1"),
+            (Target { features: vec!["enable_pinned_reg".into()], ..own() }, "unknown feature"),
+            (Target { reservation: Some(12345), ..own() }, "invalid memory reservation"),
+        ] {
+            assert!(target.check().unwrap_err().contains(why), "{why}");
+        }
+    }
+
+    #[test]
+    fn cranelift_knows_every_feature_of_both_processors() {
+        for processor in [Processor::X86_64, Processor::Aarch64] {
+            let [base, _] = Target::variants(processor);
+            let target =
+                Target { features: processor.flags().iter().map(ToString::to_string).collect(), ..base };
+            wasmtime::Engine::new(&target.config(EngineClass::Command).unwrap()).unwrap();
+        }
+    }
+}
