@@ -1,6 +1,7 @@
 //! The index of imported images: from names to IDs to modules. Pure; `library` keeps it on disk.
 
 use std::collections::BTreeSet;
+use std::time::UNIX_EPOCH;
 
 use sampan_cri::ImageInfo;
 use serde::{Deserialize, Serialize};
@@ -20,8 +21,16 @@ const MIN_PREFIX: usize = 6;
 pub(crate) enum Origin {
     /// A user imported it: it is never looked for in a registry.
     Imported,
-    /// It was pulled from a registry.
+    /// It was pulled from a registry or a server.
     Pulled,
+}
+
+impl Origin {
+    /// The value of [`Record::imported_at`] for an image of this origin that is stored now.
+    pub(crate) fn timestamp(self) -> Option<u64> {
+        let now = UNIX_EPOCH.elapsed().ok().and_then(|elapsed| u64::try_from(elapsed.as_millis()).ok());
+        now.filter(|_| self == Self::Imported)
+    }
 }
 
 /// An entry of the index: an image, with a description of its content.
@@ -36,6 +45,9 @@ pub(crate) struct Record<T = Program> {
     pub digests: BTreeSet<Digest>,
     /// Its origin.
     pub origin: Origin,
+    /// When it was imported, in milliseconds since 1970. A pulled image has this if a server has imported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub imported_at: Option<u64>,
     /// The size in bytes of everything that is stored for the image.
     pub size: u64,
     /// A description of its content.
@@ -183,6 +195,11 @@ impl<T> Record<T> {
         repositories.into_iter()
     }
 
+    /// Whether the image has a name in the same repository as `name`.
+    pub(crate) fn is_in(&self, name: &Reference) -> bool {
+        self.repositories().any(|known| known == name.repository())
+    }
+
     /// The image's description for the kubelet; `handler` is the name of the runtime handler for it.
     pub(crate) fn info(&self, handler: &str) -> ImageInfo {
         let tagged = self.references().filter(|name| name.digest().is_none());
@@ -211,6 +228,7 @@ mod tests {
             names: BTreeSet::new(),
             digests: manifest.map(|manifest| Digest::of(manifest.as_bytes())).into_iter().collect(),
             origin: Origin::Imported,
+            imported_at: None,
             size: 1,
             content: Program {
                 first: Component {

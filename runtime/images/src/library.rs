@@ -15,6 +15,8 @@
 //! never in between. After a power failure the index names only complete blobs;
 //! blobs that it does not name are removed with the next change. Everything here blocks.
 
+mod exchange;
+
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -146,6 +148,16 @@ impl Library {
         Ok(images.iter().flat_map(StoredImage::modules).chain(&sqlite).map(|module| module.digest).collect())
     }
 
+    /// The module with this digest, of any image or built in.
+    ///
+    /// # Errors
+    /// When the index cannot be read.
+    pub fn module(&self, digest: &Digest) -> Result<Option<ModuleSource>, LibraryError> {
+        let (images, sqlite) = (self.list()?, embedded::sqlite_module());
+        let mut modules = images.iter().flat_map(StoredImage::modules).chain(&sqlite);
+        Ok(modules.find(|module| module.digest == *digest).cloned())
+    }
+
     /// Imports the image in a file (a module, an OCI layout, an archive of one, a `spin.toml`) under a
     /// name. The name no longer refers to another image; an image without names is removed.
     ///
@@ -174,6 +186,7 @@ impl Library {
         }
         let Some(mut record) = other.index()?.named(&reference).cloned() else { return Ok(None) };
         (record.names, record.origin) = (BTreeSet::new(), Origin::Imported);
+        record.imported_at = record.origin.timestamp();
         let _lock = self.lock()?;
         for digest in &record.content.blobs {
             let path = other.blobs.join(digest.hex());
@@ -458,6 +471,7 @@ fn record(found: &ImportedImage, origin: Origin) -> Record {
         names: std::collections::BTreeSet::new(),
         digests: found.digests.clone(),
         origin,
+        imported_at: origin.timestamp(),
         size: found.blobs().map(|blob| blob.size).sum(),
         content: Program {
             first: entry(&found.first),

@@ -1,12 +1,16 @@
-//! Gets an image from the library or, if it is not there or was pulled before, from its registry.
+//! Gets an image from the library or, if it is not there or was pulled before, from the cluster's servers or its
+//! registry.
 
 use std::sync::Arc;
 
 use futures::future::FutureExt as _;
 use sampan_cri::{ImageError, Progress, PullCredentials};
 
-use crate::single_flight::SingleFlight;
-use crate::{Library, LibraryError, Reference, Registry, StoredImage};
+use crate::cluster::{self, Pulled};
+use crate::single_flight::{SingleFlight, Stage};
+use crate::{
+    Cluster, Digest, ImageKind, Library, LibraryError, ModuleBytes, Reference, Registry, StoredImage,
+};
 
 /// An image's full name, and the credentials for its registry.
 pub(crate) type PullKey = (String, Vec<PullCredentials>);
@@ -15,6 +19,7 @@ pub(crate) type PullKey = (String, Vec<PullCredentials>);
 pub struct Puller {
     library: Arc<Library>,
     registry: Option<Arc<Registry>>,
+    cluster: Option<Arc<dyn Cluster>>,
     pulls: SingleFlight<PullKey, Result<StoredImage, ImageError>>,
 }
 
@@ -22,7 +27,13 @@ impl Puller {
     /// Creates a puller. Without a registry client it finds only the images that the library has.
     #[must_use]
     pub fn new(library: Arc<Library>, registry: Option<Arc<Registry>>) -> Self {
-        Self { library, registry, pulls: SingleFlight::default() }
+        Self { library, registry, cluster: None, pulls: SingleFlight::default() }
+    }
+
+    /// A puller for the same library and registries that also gets images from the cluster's servers.
+    #[must_use]
+    pub fn with_cluster(&self, cluster: Arc<dyn Cluster>) -> Self {
+        Self { cluster: Some(cluster), ..Self::new(self.library.clone(), self.registry.clone()) }
     }
 
     /// The current image of this name.
@@ -39,7 +50,13 @@ impl Puller {
         let found = found.map_err(|error| error.for_kubelet(reference))?;
         let held = match (found, &self.registry) {
             (Some(held), None) => held,
-            (Some(held), Some(_)) if !held.pulled => held,
+            (Some(held), _) if matches!(held.module.bytes, ModuleBytes::Embedded(_)) => held,
+            (Some(held), Some(_)) if !held.pulled => {
+                match cluster::newer_import(self.cluster.as_deref(), reference, ImageKind::Program).await {
+                    Some(id) => identified(self.library.clone(), id).await?,
+                    None => held,
+                }
+            }
             (None, None) => {
                 let why = "this node uses no registries".to_owned();
                 return Err(ImageError::Pull { name: reference.to_owned(), why });
@@ -69,13 +86,29 @@ impl Puller {
         credentials: &[PullCredentials],
     ) -> Result<StoredImage, ImageError> {
         let key = (name.to_string(), credentials.to_vec());
-        let begin = |stage| {
+        let begin = |stage: Stage| {
             let (registry, library, credentials) =
                 (registry.clone(), self.library.clone(), credentials.to_vec());
-            async move { registry.pull(&library, &name, &credentials, &stage).await }.boxed()
+            let servers = self.cluster.clone();
+            async move {
+                let direct = registry.pull(&library, &name, &credentials, &stage).boxed();
+                let pulled =
+                    cluster::pull(servers.as_deref(), &name, ImageKind::Program, &stage, direct).await?;
+                match pulled {
+                    Pulled::Directly(held) => Ok(held),
+                    Pulled::FromServer(id) => identified(library.clone(), id).await,
+                }
+            }
+            .boxed()
         };
         self.pulls.join(key, begin).await
     }
+}
+
+/// The image that a server has just sent.
+async fn identified(library: Arc<Library>, id: Digest) -> Result<StoredImage, ImageError> {
+    let found = blocking(move || library.identified(&id)).await;
+    found.map_err(|error| ImageError::Store(error.full()))?.ok_or_else(|| cluster::removed(&id))
 }
 
 /// Runs a blocking operation on the images on disk.
