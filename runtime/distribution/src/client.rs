@@ -30,7 +30,7 @@ use crate::wire::{CodeRequest, Encoding, Request, Response, Transfer};
 /// How many streams a node has open at a time.
 const STREAMS: usize = 8;
 /// The time limit for the first response of an agent's server, and of another server.
-const FIRST_RESPONSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(5));
+const FIRST_RESPONSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(3));
 /// How many attempts in a row may receive nothing, once a transfer has begun.
 const ATTEMPTS: u32 = 6;
 /// The pause before the first of them; it doubles.
@@ -38,8 +38,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The most names of images in a request for code.
 pub(crate) const MAX_NAMES: usize = 16;
 
-/// Opens a stream to one server.
-pub type Route = Box<dyn FnOnce() -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> + Send>;
+/// Opens a stream to one server when it is polled.
+pub type Route = BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
 /// Returns a route to each server that is to be asked now.
 pub type Routes = Arc<dyn Fn() -> Vec<Route> + Send + Sync>;
@@ -86,7 +86,7 @@ impl<'a> Retry<'a> {
         self.failures = if self.received > before { Some(0) } else { self.failures.map(|count| count + 1) };
         match (&error, self.failures) {
             (Error::Unavailable(_), Some(count)) if count < ATTEMPTS => {
-                tokio::time::sleep(PAUSE * (1 << count)).await;
+                tokio::time::sleep(PAUSE * (1_u32 << count)).await;
                 Ok(())
             }
             _ => Err(error),
@@ -129,7 +129,7 @@ impl Client {
         stage: &Stage,
     ) -> Result<(Session, Response), Error> {
         let begin = async {
-            let mut session = Session::new(route().await.map_err(interrupted)?);
+            let mut session = Session::new(route.await.map_err(interrupted)?);
             session.send(request).await?;
             let first = session.receive::<Response>().await?;
             Ok::<_, Error>((session, first))
@@ -280,6 +280,7 @@ impl Client {
         &self,
         module: &ModuleSource,
         target: &Target,
+        base: Option<&Path>,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), Error> {
@@ -298,7 +299,7 @@ impl Client {
             Ok((Arc::new(file), Request::Code(request)))
         })
         .await?;
-        let download = Download { part: module.digest, expected: None, base: None, output, stage };
+        let download = Download { part: module.digest, expected: None, base, output, stage };
         self.fetch_single(&request, Some(&file), &download).boxed().await
     }
 }
@@ -365,6 +366,7 @@ impl CodeSource for Client {
         &self,
         module: &ModuleSource,
         target: &Target,
+        base: Option<&Path>,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), Option<String>> {
@@ -372,6 +374,6 @@ impl CodeSource for Client {
             return Err(None);
         }
         let _stream = self.streams.acquire().await;
-        self.fetch_code(module, target, output, stage).await.map_err(|error| Some(error.to_string()))
+        self.fetch_code(module, target, base, output, stage).await.map_err(|error| Some(error.to_string()))
     }
 }

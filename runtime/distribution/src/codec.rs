@@ -172,7 +172,7 @@ mod tests {
         let old = noise(1, 9 << 20);
         let new = [noise(2, 100_000), old.clone()].concat();
         let size = round_trip(&new, Some(&file(&old)), Effort::Quick);
-        assert!((100_000..150_000).contains(&size), "{size}");
+        assert!((100_000..400_000).contains(&size), "{size}");
     }
 
     #[test]

@@ -213,11 +213,11 @@ fn begin(
 /// Decodes the complete file, and moves the result to `output` if its digest is correct.
 fn finish(path: &Path, transfer: &Transfer, base: Option<&File>, output: &Path) -> io::Result<()> {
     // The name is fixed, so that the next attempt replaces what a crash has left.
-    let draft = tempfile::TempPath::from_path(output.with_added_extension("new"));
+    let draft = tempfile::TempPath::try_from_path(output.with_added_extension("new"))?;
     let mut decoded = File::options().create(true).truncate(true).read(true).write(true).open(&draft)?;
     let (mut encoded, size) = (File::open(path)?, transfer.decoded.size);
     match transfer.encoding {
-        Encoding::Plain => drop(io::copy(&mut encoded, &mut decoded)?),
+        Encoding::Plain => io::copy(&mut encoded, &mut decoded).map(drop)?,
         Encoding::Compressed => codec::decode(&encoded, None, size, &decoded)?,
         Encoding::Difference => codec::decode(&encoded, base, size, &decoded)?,
     }

@@ -26,7 +26,7 @@ pub(crate) const BUFFER: usize = 64 << 10;
 /// The time limit for the next message or bytes of the other machine.
 const SILENCE: Duration = Duration::from_secs(90);
 /// The time until the first [`Response::Working`], and between the following ones.
-const WORKING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
+const WORKING: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
 
 /// A stream in both directions.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

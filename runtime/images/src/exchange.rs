@@ -46,7 +46,8 @@ pub struct MissingPart {
 impl ImageDescription {
     /// Describes the image with a name. A digest in the name may also be the ID of an image in that repository.
     pub(crate) fn find<T: Clone + Serialize>(index: &Index<T>, name: &Reference) -> Option<Self> {
-        let by_id = || index.identified(&name.digest()?.parse().ok()?).filter(|record| record.is_in(name));
+        let by_id =
+            || index.identified(&name.digest()?.parse::<Digest>().ok()?).filter(|record| record.is_in(name));
         let mut record = index.named(name).or_else(by_id)?.clone();
         record.names.clear();
         let is_import = record.origin == Origin::Imported;

@@ -168,10 +168,10 @@ impl Caller {
                 // Another server may have more memory. It keeps the code, and so does this one.
                 let state = self.state.clone();
                 let draft = state.cache.draft()?;
-                let fetched = state.peers.compile(&module, target, draft.path(), stage).await;
+                let fetched = state.peers.compile(&module, target, None, draft.path(), stage).await;
                 fetched.map_err(|_| error)?;
                 compilations.failed.lock().remove(&key);
-                blocking(move || Ok(state.cache.put(&key, draft)?)).await
+                blocking(move || Ok(state.cache.put_base(&key, draft)?)).await
             }
             compiled => compiled,
         }
@@ -221,7 +221,7 @@ impl State {
             }
             let draft = state.cache.draft()?;
             let is_copied = copy_own_code(&state.compilations.images, &digest, &wanted, draft.path());
-            Ok(if is_copied { Some(state.cache.put(&key, draft)?) } else { None })
+            Ok(if is_copied { Some(state.cache.put_base(&key, draft)?) } else { None })
         });
         if let Some(code) = cached.await? {
             return Ok(code);
@@ -239,7 +239,7 @@ impl State {
         let variant = target.variant();
         tracing::info!(module = %digest, variant, took = ?begun.elapsed(), "compiled for another machine");
         let state = self.clone();
-        blocking(move || Ok(state.cache.put(&key, draft)?)).await
+        blocking(move || Ok(state.cache.put_base(&key, draft)?)).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Serves the streams of nodes and of other servers. [`images`] finds images, [`code`] compiles, and [`parts`] encodes
+//! Serves the streams of nodes and of other servers. `images` finds images, `code` compiles, and `parts` encodes
 //! what a stream has opened. Nothing is created on disk before the first request.
 
 mod cache;
@@ -144,15 +144,16 @@ impl Server {
     }
 
     async fn run(&self, session: &mut Session, peer: Peer) -> Result<(), Error> {
-        let slot = self.slot(&peer)?;
         let request = session.receive::<Request>().await?;
+        let slot = self.slot(&peer)?;
         let state = self.state().await?;
         let grants = self.0.grants.lock().clone();
         let (caller, stage) = (Caller { peer, grants, state, slot }, Stage::default());
         let (response, parts) = match request {
             Request::Image { name, kind, scope } => {
-                let name =
-                    name.parse().map_err(|error| Error::Failed(format!("invalid image name: {error}")))?;
+                let name = name
+                    .parse::<Reference>()
+                    .map_err(|error| Error::Failed(format!("invalid image name: {error}")))?;
                 let request = ImageRequest { name, kind, scope };
                 session.working(&stage, caller.image(&request).boxed()).await?
             }

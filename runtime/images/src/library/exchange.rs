@@ -33,7 +33,7 @@ impl Library {
         image: &ImageDescription,
     ) -> Result<Vec<MissingPart>, LibraryError> {
         let (index, new) = (self.index()?, image.record::<Program>()?.content);
-        if index.identified(&image.id).is_some_and(|known| known.content == new) {
+        if image.record_for(&*index, name)?.is_none() {
             return Ok(Vec::new());
         }
         let stored_at = |record: &&Record| {

@@ -270,7 +270,11 @@ impl Inner {
             return Err(local);
         };
         let draft = self.draft().await?;
-        let fetched = source.compile(module, &target, &draft.code(), stage).await;
+        // Code has about twice the size of its module. An entry of that size is most likely an earlier version, or another
+        // program with the same interpreter.
+        let (inner, size) = (self.clone(), module.bytes.size().saturating_mul(2));
+        let base = blocking("reading compiled code", move || Ok(inner.entries.nearest(size))).await?;
+        let fetched = source.compile(module, &target, base.as_deref(), &draft.code(), stage).await;
         let why = match fetched {
             Ok(()) => match self.adopt(draft, module).await {
                 Ok(()) => return Ok(()),

@@ -120,6 +120,15 @@ impl Entries {
         Ok(Some(Verified::vouch(code)))
     }
 
+    /// The file of the entry whose size is nearest to `size`. It is not authenticated.
+    pub(super) fn nearest(&self, size: u64) -> Option<PathBuf> {
+        let files = durable::names(&self.directory).ok()?.into_iter().filter_map(|name| {
+            let path = self.directory.join(name).join(CODE);
+            Some((fs::metadata(&path).ok()?.len().abs_diff(size), path))
+        });
+        files.min().map(|(_, path)| path)
+    }
+
     /// Creates an incomplete entry.
     ///
     /// # Errors

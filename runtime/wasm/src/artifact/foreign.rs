@@ -17,7 +17,7 @@ use crate::engine::{EngineClass, config};
 /// Compiles modules on another machine. The node runs its code without further proof, so it must be trusted.
 #[async_trait]
 pub trait CodeSource: Send + Sync + 'static {
-    /// Writes the optimised code of a module to `output`.
+    /// Writes the optimised code of a module to `output`. `base` is a file with code that may be similar.
     ///
     /// # Errors
     /// A message for the user; `None` if there is no machine to ask.
@@ -25,6 +25,7 @@ pub trait CodeSource: Send + Sync + 'static {
         &self,
         module: &ModuleSource,
         target: &Target,
+        base: Option<&Path>,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), Option<String>>;
@@ -130,6 +131,7 @@ mod tests {
             &self,
             module: &ModuleSource,
             target: &Target,
+            _: Option<&Path>,
             output: &Path,
             stage: &Stage,
         ) -> Result<(), Option<String>> {
