@@ -46,7 +46,7 @@ pub(crate) fn serve(settings: &NodeSettings, api: &ApiServer, tunnels: &TunnelSe
     let peers = tunnels.upstream();
     let server = Server::new(ServerConfig {
         images: settings.data_dir.join("images"),
-        directory: settings.data_dir.join("distribution"),
+        directory: settings.data_dir.join("images/served"),
         registry: Arc::new(settings.registries.client()),
         compiler: settings.compiler.clone(),
         peers: Arc::new(move || routes(&peers)),
