@@ -63,6 +63,7 @@ impl Purpose {
     #[must_use]
     pub fn permitted(self, opener: Role, acceptor: Role) -> bool {
         match self {
+            Self::Content if opener == Role::Server => acceptor == Role::Server,
             Self::Raft | Self::RaftSnapshot | Self::Forward | Self::Relay => {
                 opener == Role::Server && acceptor == Role::Server
             }

@@ -5,6 +5,7 @@
 //! this process's own node, over the node's connection, or over the server that the node is
 //! connected to ([`relay`]); a relayed request is never relayed again.
 
+pub mod content;
 pub mod control;
 mod duplicates;
 mod local;
@@ -67,6 +68,7 @@ struct Shared {
     /// The address on which the API server listens.
     api_address: OnceLock<SocketAddr>,
     local: OnceLock<Arc<dyn LocalNode>>,
+    content: OnceLock<Arc<dyn content::ContentService>>,
     revocations: OnceLock<Arc<dyn Revocations>>,
     nodes: Mutex<Nodes>,
     node_locations: NodeLocations,
@@ -119,6 +121,7 @@ impl TunnelServer {
             api: OnceLock::new(),
             api_address: OnceLock::new(),
             local: OnceLock::new(),
+            content: OnceLock::new(),
             revocations: OnceLock::new(),
             nodes: Mutex::default(),
             node_locations: NodeLocations::default(),
@@ -208,6 +211,7 @@ impl TunnelServer {
         let serving = async {
             loop {
                 match connection.accept().await {
+                    Ok((Purpose::Content, stream)) => self.serve_content(stream, &peer),
                     Ok((Purpose::Pod, stream)) => {
                         let (tunnels, connection) = (self.clone(), connection.clone());
                         sampan_util::spawn(async move {

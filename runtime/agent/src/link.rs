@@ -146,6 +146,7 @@ impl Link {
             state.subscribe(),
         );
         config.router.set_pod_route(lines.way());
+        config.router.set_upstream(sampan_tunnel::content::Upstream::Server(current.subscribe()));
         let link = Self { current, state, doubt: Arc::default(), lines };
         let (news, heard) = mpsc::channel(16);
         let keeper = LinkManager { config, known, link: link.clone(), news, heard, next_id: 0 };

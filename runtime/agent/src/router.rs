@@ -19,6 +19,7 @@ use sampan_pki::Pki;
 use sampan_streaming::upgrade;
 use sampan_transport::{Connection, Endpoint, Role, Stream};
 use sampan_tunnel::LocalNode;
+use sampan_tunnel::content::Upstream;
 use tower::ServiceExt;
 
 use crate::packets::Packets;
@@ -38,6 +39,7 @@ pub struct NodeRouter {
     pods: Arc<OnceLock<IsPod>>,
     elsewhere: Arc<OnceLock<Weak<dyn PodRoute>>>,
     endpoint: Arc<OnceLock<Endpoint>>,
+    upstream: Arc<OnceLock<Upstream>>,
     packets: Arc<OnceLock<Packets>>,
     direct: Direct,
     certificate: Arc<ServingCertificate>,
@@ -79,6 +81,16 @@ impl NodeRouter {
     /// Sets the endpoint for connections between this machine and others. Later calls have no effect.
     pub fn set_endpoint(&self, endpoint: Endpoint) {
         drop(self.endpoint.set(endpoint));
+    }
+
+    /// Sets the servers from which this node gets images and code. Later calls have no effect.
+    pub fn set_upstream(&self, upstream: Upstream) {
+        drop(self.upstream.set(upstream));
+    }
+
+    /// The servers from which this node gets images and code, once they are set.
+    pub fn upstream(&self) -> Option<&Upstream> {
+        self.upstream.get()
     }
 
     pub(crate) fn endpoint(&self) -> Option<&Endpoint> {

@@ -10,6 +10,7 @@ mod cluster_keys;
 mod commands;
 mod components;
 mod config_file;
+mod content;
 mod data_dir;
 mod embedded;
 mod error;

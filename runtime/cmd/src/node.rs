@@ -90,7 +90,7 @@ pub(crate) async fn start(
         policies.clone(),
     ));
     resolver::serve(components, &cluster, &dns, names);
-    let (runtime, images) = containers(settings, &network, cluster.clone())?;
+    let (runtime, images) = containers(settings, &network, cluster.clone(), reached)?;
     let (counts, handlers) = (Counts::default(), Arc::new(services::Handlers(runtime.clone())));
     let around = services::Surroundings {
         node: &settings.name,
@@ -288,13 +288,16 @@ fn containers(
     settings: &NodeSettings,
     pods: &PodNetwork,
     network: Arc<ClusterNetwork>,
+    reached: &NodeRouter,
 ) -> Result<(WasmRuntime, Arc<ImageStore>), CommandError> {
     let engines =
         Engines::new().doing(|| "WebAssembly cannot run here; 'sampan check' tells more".to_owned())?;
     let images =
         ImageStore::open(&settings.data_dir.join("images"), engines.clone(), settings.compiler.clone())
             .doing(|| "the images cannot be used".to_owned())?;
-    let images = Arc::new(images.with_registry(settings.registries.client()));
+    let servers = crate::content::client(settings, reached)?;
+    images.set_code_source(servers.clone());
+    let images = Arc::new(images.with_registry(settings.registries.client()).with_cluster(servers));
     let mut config = sampan_wasm::RuntimeConfig::new(settings.data_dir.join("runtime"));
     config.network = network;
     config.budget = pod_settings::budget(&settings.pods.reserved, &settings.pods.eviction);

@@ -4,11 +4,13 @@
 //! [`Library`] manages the images on disk, for the node and for the command line; [`Puller`] adds those of registries.
 
 pub mod application;
+mod cluster;
 mod detect;
 mod digest;
 pub mod durable;
 mod embedded;
 mod error;
+mod exchange;
 mod import;
 mod index;
 mod index_file;
@@ -23,11 +25,13 @@ pub mod single_flight;
 mod volume_store;
 mod volumes;
 
+pub use cluster::{Cluster, ImageRequest, PullOrder, Scope};
 pub use detect::{TRIGGERS, Unrunnable, allows_reuse, detect, flavor, foreign_handler_cure, is_synchronous};
 use digest::Hashing;
 pub use digest::{Digest, DigestError};
 pub use embedded::{TOOLBOX, sqlite_module};
 pub use error::LibraryError;
+pub use exchange::{ImageDescription, ImageKind, Libraries, MissingPart};
 pub use import::{SPIN_TEMPLATE, SPIN_VARIABLE, SpinBuild, SpinImage, SpinManifest};
 pub use library::{Library, StoredComponent, StoredImage};
 pub use module::{Flavor, ImageConfig, ModuleBytes, ModuleSource};

@@ -9,25 +9,33 @@ use futures::future::FutureExt as _;
 use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
 
 use super::puller::{PullKey, blocking};
-use super::{LibraryError, Reference, Registry, VolumeLibrary};
-use crate::single_flight::SingleFlight;
+use super::{Cluster, Digest, ImageKind, LibraryError, Reference, Registry, VolumeLibrary};
+use crate::cluster::{self, Pulled};
+use crate::single_flight::{SingleFlight, Stage};
 
 /// The images for volumes. One per node.
 pub struct VolumeStore {
     library: Arc<VolumeLibrary>,
     registry: Option<Arc<Registry>>,
+    cluster: Option<Arc<dyn Cluster>>,
     pulls: SingleFlight<PullKey, Result<ImageInfo, ImageError>>,
 }
 
 impl VolumeStore {
     /// The store for the images of a library on disk.
     pub fn new(library: VolumeLibrary) -> Self {
-        Self { library: Arc::new(library), registry: None, pulls: SingleFlight::default() }
+        Self { library: Arc::new(library), registry: None, cluster: None, pulls: SingleFlight::default() }
     }
 
     /// The same images with another client for registries, or without one.
     pub fn with_registry(&self, registry: Option<Arc<Registry>>) -> Self {
-        Self { library: self.library.clone(), registry, pulls: SingleFlight::default() }
+        let cluster = self.cluster.clone();
+        Self { library: self.library.clone(), registry, cluster, pulls: SingleFlight::default() }
+    }
+
+    /// The same images with the cluster's servers as a further source.
+    pub fn with_cluster(&self, cluster: Arc<dyn Cluster>) -> Self {
+        Self { cluster: Some(cluster), ..self.with_registry(self.registry.clone()) }
     }
 
     async fn on_disk<T: Send + 'static>(
@@ -51,7 +59,14 @@ impl ImageService for VolumeStore {
         let held = self.status(reference).await?;
         let registry = match (held, &self.registry) {
             (Some(held), None) => return Ok(held),
-            (Some(held), Some(_)) if held.pinned => return Ok(held),
+            (Some(held), Some(_)) if held.pinned => {
+                return match cluster::newer_import(self.cluster.as_deref(), reference, ImageKind::Volume)
+                    .await
+                {
+                    Some(id) => identified(self.library.clone(), id).await,
+                    None => Ok(held),
+                };
+            }
             (_, Some(registry)) => registry.clone(),
             (None, None) => {
                 let why = "this node uses no registries".to_owned();
@@ -63,7 +78,19 @@ impl ImageService for VolumeStore {
         })?;
         let key = (name.to_string(), credentials.to_vec());
         let (library, credentials) = (self.library.clone(), credentials.to_vec());
-        let begin = |stage| async move { registry.pull(&library, &name, &credentials, &stage).await }.boxed();
+        let servers = self.cluster.clone();
+        let begin = |stage: Stage| {
+            async move {
+                let direct = registry.pull(&library, &name, &credentials, &stage).boxed();
+                let pulled =
+                    cluster::pull(servers.as_deref(), &name, ImageKind::Volume, &stage, direct).await?;
+                match pulled {
+                    Pulled::Directly(held) => Ok(held),
+                    Pulled::FromServer(id) => identified(library.clone(), id).await,
+                }
+            }
+            .boxed()
+        };
         self.pulls.join(key, begin).await
     }
 
@@ -86,6 +113,12 @@ impl ImageService for VolumeStore {
         let removed = self.on_disk(move |library| library.remove(&wanted)).await;
         removed.map(drop).map_err(|error| error.for_kubelet(reference))
     }
+}
+
+/// The image that a server has just sent.
+async fn identified(library: Arc<VolumeLibrary>, id: Digest) -> Result<ImageInfo, ImageError> {
+    let found = blocking(move || library.find(&id.to_string())).await;
+    found.map_err(|error| ImageError::Store(error.full()))?.ok_or_else(|| cluster::removed(&id))
 }
 
 impl ImageVolumes for VolumeStore {

@@ -11,6 +11,8 @@
 //! one of its names, so that the image stays when its tag refers to a newer one. The kubelet decides whether an image
 //! is still in use. Everything here blocks.
 
+mod exchange;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -132,7 +134,9 @@ impl VolumeLibrary {
         }
         let (id, digests, size) = (unpacked.id, unpacked.digests, unpacked.size);
         let names = std::collections::BTreeSet::new();
-        self.add_to_index(reference, Record { id, names, digests, origin, size, content: Files {} })
+        let imported_at = origin.timestamp();
+        let record = Record { id, names, digests, origin, imported_at, size, content: Files {} };
+        self.add_to_index(reference, record)
     }
 
     /// Moves a directory to its final path, after all its files have been written to the disk.

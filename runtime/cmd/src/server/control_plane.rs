@@ -81,6 +81,7 @@ impl ControlPlane {
                 config.handover = Some(Arc::new(OverTcp(machines.endpoint.clone())));
                 local.set_endpoint(machines.endpoint.clone());
                 let nodes = nodes(components, setup, machines);
+                local.set_upstream(nodes.upstream());
                 nodes.connect_local(Arc::new(local));
                 nodes.set_revocations(service.revocations());
                 config.nodes = Some(Arc::new(nodes.clone()) as Arc<dyn NodeConnector>);
@@ -89,6 +90,7 @@ impl ControlPlane {
         }
         let api = ApiServer::new(config).await.doing(|| "the API server cannot start".to_owned())?;
         if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
+            crate::content::serve(&settings.node, &api, &tunnels);
             tunnels.attach(api.clone());
             tunnels.open_api(listener.local_addr().doing(|| "the API's address cannot be read".to_owned())?);
             drop(machines.tunnels.set(tunnels));

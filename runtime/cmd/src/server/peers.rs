@@ -86,6 +86,10 @@ async fn serve_server(connection: Connection, store: &Arc<RaftStore>, tunnels: &
                 }
                 _ => drop(stream),
             },
+            Purpose::Content => match tunnels.get() {
+                Some(tunnels) => tunnels.serve_content(stream, connection.peer()),
+                None => drop(stream),
+            },
             Purpose::Pod => match tunnels.get().cloned() {
                 Some(tunnels) if tunnels.refusal(connection.peer()).is_none() => {
                     // This side only opens streams; the accepting side limits their number.

@@ -18,6 +18,7 @@ mod command_line;
 mod containerd;
 mod damage;
 mod dashboard;
+mod distribution;
 mod dual_stack;
 mod embedded;
 mod etcd;
