@@ -6,6 +6,7 @@
 //! connected to ([`relay`]); a relayed request is never relayed again.
 
 pub mod compressed;
+pub mod content;
 pub mod control;
 mod duplicates;
 pub mod lease;
@@ -73,6 +74,7 @@ struct Shared {
     /// The address on which the API server listens.
     api_address: OnceLock<SocketAddr>,
     local: OnceLock<Arc<dyn LocalNode>>,
+    content: OnceLock<Arc<dyn content::ContentService>>,
     revocations: OnceLock<Arc<dyn Revocations>>,
     nodes: Mutex<Nodes>,
     node_locations: NodeLocations,
@@ -125,6 +127,7 @@ impl TunnelServer {
             api: OnceLock::new(),
             api_address: OnceLock::new(),
             local: OnceLock::new(),
+            content: OnceLock::new(),
             revocations: OnceLock::new(),
             nodes: Mutex::default(),
             node_locations: NodeLocations::default(),
@@ -217,6 +220,7 @@ impl TunnelServer {
                     Ok((Purpose::Lease, stream)) => {
                         sampan_util::spawn(lease::serve(stream, connection.clone(), service.clone()));
                     }
+                    Ok((Purpose::Content, stream)) => self.serve_content(stream, &peer),
                     Ok((Purpose::Pod, stream)) => {
                         if connection.is_metered() {
                             connection.carry_many();

@@ -129,6 +129,7 @@ impl Link {
             state.subscribe(),
         );
         config.router.set_pod_route(lines.way());
+        config.router.set_upstream(sampan_tunnel::content::Upstream::Server(current.subscribe()));
         let link = Self { current, state, doubt: Arc::default(), lines };
         let lease = config.router.lease.clone().run(link.current.subscribe(), link.doubt());
         sampan_util::spawn(shutdown.clone().run_until_cancelled_owned(lease));

@@ -45,6 +45,14 @@ impl Draft {
     pub(super) fn code(&self) -> PathBuf {
         self.0.path().join(CODE)
     }
+
+    /// Opens code that a trusted source has written, which must not be written again.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub(super) fn open_trusted(&self) -> io::Result<Verified> {
+        native::executable(File::open(self.code())?).map(Verified::vouch)
+    }
 }
 
 /// The engine's identifier as a directory name.
@@ -110,6 +118,15 @@ impl Entries {
         }
         code.rewind()?;
         Ok(Some(Verified::vouch(code)))
+    }
+
+    /// The file of the entry whose size is nearest to `size`. It is not authenticated.
+    pub(super) fn nearest(&self, size: u64) -> Option<PathBuf> {
+        let files = durable::names(&self.directory).ok()?.into_iter().filter_map(|name| {
+            let path = self.directory.join(name).join(CODE);
+            Some((fs::metadata(&path).ok()?.len().abs_diff(size), path))
+        });
+        files.min().map(|(_, path)| path)
     }
 
     /// Creates an incomplete entry.
