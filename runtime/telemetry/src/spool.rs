@@ -1,0 +1,137 @@
+//! The batches of one class that wait on disk.
+//!
+//! A segment is a file of gzip members, and becomes one request. Only the process that began a segment appends to it, so
+//! a crash or a full disk can tear only its last member. A segment is removed when it has been delivered.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::PathBuf;
+
+use flate2::Compression;
+use flate2::bufread::GzDecoder;
+use flate2::write::GzEncoder;
+
+/// A file takes whole blocks of this size.
+const BLOCK: u64 = 4096;
+
+#[derive(Debug)]
+pub(crate) struct Spool {
+    directory: PathBuf,
+    capacity: u64,
+    /// The uncompressed size from which on a segment takes no more batches.
+    segment_size: usize,
+    /// Numbers and sizes, the oldest first.
+    segments: VecDeque<(u64, u64)>,
+    /// The uncompressed size of the newest segment, while it takes batches.
+    open: Option<usize>,
+}
+
+pub(crate) fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(bytes)?;
+    encoder.finish()
+}
+
+impl Spool {
+    /// Finds the segments of earlier runs.
+    pub(crate) fn open(directory: PathBuf, capacity: u64, segment_size: usize) -> Self {
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let mut segments: Vec<(u64, u64)> = entries
+            .filter_map(|entry| {
+                Some((entry.file_name().to_str()?.parse().ok()?, entry.metadata().ok()?.len()))
+            })
+            .collect();
+        segments.sort_unstable();
+        Self { directory, capacity, segment_size, segments: segments.into(), open: None }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.segments.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.segments.iter().map(|(_, size)| size.next_multiple_of(BLOCK)).sum::<u64>() >= self.capacity
+    }
+
+    fn path(&self, number: u64) -> PathBuf {
+        self.directory.join(number.to_string())
+    }
+
+    /// Appends a batch and syncs it, whether or not the spool is full.
+    pub(crate) fn append(&mut self, batch: &[u8]) -> io::Result<()> {
+        let packed = gzip(batch)?;
+        let open = self.open.take().filter(|size| *size < self.segment_size);
+        let (number, size) = match self.segments.back().copied() {
+            Some(newest) if open.is_some() => newest,
+            newest => (newest.map_or(0, |(number, _)| number.saturating_add(1)), 0),
+        };
+        fs::create_dir_all(&self.directory)?;
+        let mut file = File::options().create(true).append(true).open(self.path(number))?;
+        if let Err(error) = file.write_all(&packed).and_then(|()| file.sync_data()) {
+            drop(if size == 0 { fs::remove_file(self.path(number)) } else { file.set_len(size) });
+            return Err(error);
+        }
+        if open.is_some() {
+            self.segments.pop_back();
+        }
+        self.segments.push_back((number, size + packed.len() as u64));
+        self.open = Some(open.unwrap_or(0) + batch.len());
+        Ok(())
+    }
+
+    /// The batches of the oldest segment, up to the first damaged one.
+    pub(crate) fn oldest(&self) -> Option<Vec<u8>> {
+        let packed = fs::read(self.path(self.segments.front()?.0))
+            .inspect_err(|error| tracing::warn!(%error, "failed to read a segment of the OTLP spool"))
+            .unwrap_or_default();
+        let (mut rest, mut batches) = (packed.as_slice(), Vec::new());
+        while !rest.is_empty() {
+            let intact = batches.len();
+            let result = GzDecoder::new(&mut rest).read_to_end(&mut batches);
+            if let Err(error) = result {
+                tracing::debug!(%error, "the end of a segment of the OTLP spool is damaged");
+                batches.truncate(intact);
+                break;
+            }
+        }
+        Some(batches)
+    }
+
+    pub(crate) fn remove_oldest(&mut self) {
+        if let Some((number, _)) = self.segments.pop_front()
+            && let Err(error) = fs::remove_file(self.path(number))
+        {
+            tracing::debug!(%error, "failed to remove a segment of the OTLP spool");
+        }
+        if self.segments.is_empty() {
+            self.open = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_torn_write_loses_only_its_own_batch() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Spool::open(directory.path().to_owned(), 2 * BLOCK, 100);
+        let mut spool = open();
+        for batch in ["one ", "two ", "torn"] {
+            spool.append(batch.as_bytes()).unwrap();
+        }
+        let file = File::options().write(true).open(directory.path().join("0")).unwrap();
+        file.set_len(file.metadata().unwrap().len() - 3).unwrap();
+        let mut spool = open();
+        assert!(!spool.is_full());
+        spool.append(b"three").unwrap();
+        assert!(spool.is_full());
+        for wanted in ["one two ", "three"] {
+            assert_eq!(spool.oldest().unwrap(), wanted.as_bytes());
+            spool.remove_oldest();
+        }
+        assert!(spool.oldest().is_none() && open().is_empty());
+    }
+}
