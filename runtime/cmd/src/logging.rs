@@ -1,8 +1,27 @@
-//! Logging to standard error, one line for each message.
+//! Logging to standard error, one line for each message, with a copy for support bundles and the OTLP export.
 
-use tracing_subscriber::EnvFilter;
+use std::io;
 
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, fmt};
+
+use crate::diagnosis;
 use crate::error::{CommandError, Doing};
+
+/// Takes each formatted message in one write.
+struct Copier;
+
+impl io::Write for Copier {
+    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+        diagnosis::record_log(&String::from_utf8_lossy(message));
+        Ok(message.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// Logs messages of `level`, or those that `RUST_LOG` selects, to standard error.
 pub(crate) fn init(level: &str) -> Result<(), CommandError> {
@@ -13,10 +32,11 @@ pub(crate) fn init(level: &str) -> Result<(), CommandError> {
         _ => level.to_owned(),
     };
     let filter = EnvFilter::try_new(&filter).doing(|| format!("log level {filter:?} is invalid"))?;
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+    let is_terminal = io::IsTerminal::is_terminal(&io::stderr());
+    tracing_subscriber::registry()
+        .with(filter)
+        .with(fmt::layer().with_ansi(false).with_writer(|| Copier))
+        .with(fmt::layer().with_ansi(is_terminal).with_writer(io::stderr))
         .try_init()
         .map_err(|error| CommandError::new(format!("logging cannot start: {error}")))
 }

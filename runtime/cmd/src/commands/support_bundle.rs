@@ -1,0 +1,72 @@
+//! `sampan support-bundle`: writes one archive of this machine's state, logs, events and checks.
+
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use sampan_support::Request;
+
+use crate::args::SupportBundleArgs;
+use crate::error::{CommandError, Doing};
+use crate::{data_dir, store};
+
+pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
+    let data_dir = data_dir::existing(args.data.data_dir)?;
+    let default = || {
+        PathBuf::from(format!("sampan-support-{}.tar.gz", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S")))
+    };
+    let output = args.output.unwrap_or_else(default);
+    let to_stdout = output == Path::new("-");
+    let failed = || format!("failed to write the support bundle {}", output.display());
+    if !to_stdout && output.symlink_metadata().is_ok_and(|existing| !existing.is_file()) {
+        return Err(CommandError::new(format!(
+            "{} is not a regular file; name one with --output",
+            output.display()
+        )));
+    }
+    let mut scratch = if to_stdout {
+        std::env::temp_dir().join("-")
+    } else {
+        std::path::absolute(&output).doing(failed)?
+    };
+    scratch.pop();
+    // The file gets its name only when it is complete. Only its owner can read it.
+    let mut partial =
+        tempfile::Builder::new().prefix(".sampan-support-").tempfile_in(&scratch).doing(failed)?;
+    let joined = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
+    let host = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
+    let request = Request {
+        store: store::config(&data_dir),
+        kubeconfig: kubeconfig(&data_dir).map_err(|error| sampan_util::error::chain(&error)),
+        node: joined.map_or_else(host, |joined| joined.name),
+        data_dir,
+        scratch,
+        max_size: args.max_size,
+        timeout: args.timeout,
+    };
+    let file: File = partial.as_file().try_clone().doing(failed)?;
+    let missing = sampan_support::write(&request, file).doing(failed)?;
+    if to_stdout {
+        partial.rewind().and_then(|()| io::copy(&mut partial, &mut io::stdout().lock())).doing(failed)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    partial.persist(&output).map_err(|error| error.error).doing(failed)?;
+    super::print(&format!("wrote {}\n", output.display()));
+    if !missing.is_empty() {
+        super::print(&format!(
+            "parts that were not collected: {}; not-collected.txt in it says why\n",
+            missing.len()
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A kubeconfig for a server's API, or for an agent's local one.
+fn kubeconfig(data_dir: &Path) -> Result<String, CommandError> {
+    let failed = || "failed to read its credentials".to_owned();
+    match std::fs::read_to_string(data_dir.join(data_dir::SERVER_FILE)) {
+        Ok(url) => sampan_pki::stored_admin_kubeconfig(&data_dir.join("tls"), url.trim()).doing(failed),
+        Err(_) => std::fs::read_to_string(data_dir.join("agent/kubeconfig.yaml")).doing(failed),
+    }
+}

@@ -1,0 +1,154 @@
+//! What a server or an agent does so that it can be diagnosed from afar: it keeps the end of its log and its events for
+//! support bundles, and exports by OTLP if the environment names an endpoint.
+//!
+//! Like the log, this belongs to the process. In a program that embeds sampan none of it runs: the variables are that
+//! program's.
+
+mod log_file;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use sampan_apiserver::{ApiServer, UserInfo};
+use sampan_client::event_tap::{self, Tap};
+use sampan_kubelet::paths::{Paths, remove_tree};
+use sampan_kubelet::{Kubelet, LogStorage, unsent_logs};
+use sampan_support::{EVENT_LOG, OWN_LOG, Process};
+use sampan_telemetry::{Config, Exporter, Options, Telemetry};
+use tokio::sync::watch;
+
+use crate::components::Components;
+use crate::error::{CommandError, Doing};
+use crate::settings::NodeSettings;
+use log_file::LogFile;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+static LOG: LogFile = LogFile::new();
+static EVENTS: LogFile = LogFile::new();
+static TELEMETRY: OnceLock<Telemetry> = OnceLock::new();
+static EXPORTER: Mutex<Option<Exporter>> = Mutex::new(None);
+
+/// Takes a formatted message of the log. Nothing that this calls may log.
+pub(crate) fn record_log(message: &str) {
+    LOG.append(message);
+    if let Some(telemetry) = TELEMETRY.get() {
+        telemetry.own_log(message);
+    }
+}
+
+/// Begins, once the data directory exists.
+///
+/// # Errors
+/// When an `OTEL_` variable is invalid.
+pub(crate) fn start(settings: &NodeSettings) -> Result<(), CommandError> {
+    if !settings.supervisor.owns_process() {
+        return Ok(());
+    }
+    let config = Config::from_variables(&|name| std::env::var(name).ok())
+        .doing(|| "invalid OTLP settings".to_owned())?;
+    let directory = settings.data_dir.join("logs");
+    let mut log_roots: Vec<PathBuf> = Paths::new(&settings.data_dir.join("kubelet")).all_logs().collect();
+    if settings.pods.log_storage == LogStorage::Disk {
+        // The first is the one on disk.
+        log_roots.truncate(1);
+    }
+    if let Err(error) = open_files(&directory, &settings.name, &log_roots) {
+        tracing::warn!(path = %directory.display(), %error, "support bundles may lack this process's log and events");
+        if error.kind() == std::io::ErrorKind::WouldBlock {
+            return Ok(());
+        }
+    }
+    if let Some(config) = config {
+        export(config, settings, &directory, &log_roots);
+    }
+    let exports = TELEMETRY.get().is_some_and(Telemetry::exports_logs);
+    if !exports {
+        // Otherwise the kubelet would go on keeping logs for an exporter of an earlier run.
+        log_roots.iter().for_each(|root| drop(remove_tree(&unsent_logs::beside(root))));
+    }
+    event_tap::install(Tap { observe: Box::new(record_event), exports });
+    Ok(())
+}
+
+/// Fails with `WouldBlock` if another process uses the directory.
+fn open_files(directory: &Path, node: &str, log_roots: &[PathBuf]) -> std::io::Result<()> {
+    static LOCK: OnceLock<std::fs::File> = OnceLock::new();
+    sampan_util::file::make_private_dir(directory)?;
+    let lock = std::fs::File::open(directory)?;
+    lock.try_lock()?;
+    drop(LOCK.set(lock));
+    LOG.open(directory.join(OWN_LOG));
+    EVENTS.open(directory.join(EVENT_LOG));
+    Process::record(directory, node, log_roots.to_vec())
+}
+
+fn export(config: Config, settings: &NodeSettings, directory: &Path, log_roots: &[PathBuf]) {
+    let options = Options {
+        node: settings.name.clone(),
+        directory: directory.join("otlp"),
+        log_roots: log_roots.to_vec(),
+        daily_limit: settings.otlp.otlp_daily_limit,
+        spool_size: settings.otlp.otlp_spool_size,
+    };
+    match Exporter::start(config, options) {
+        Ok(exporter) => {
+            drop(TELEMETRY.set(exporter.telemetry()));
+            *EXPORTER.lock() = Some(exporter);
+            tracing::info!(daily_limit = settings.otlp.otlp_daily_limit, "exporting by OTLP");
+        }
+        Err(error) => tracing::error!(%error, "failed to start the OTLP export; running without it"),
+    }
+}
+
+fn record_event(event: &k8s_openapi::api::core::v1::Event) {
+    if let Ok(line) = serde_json::to_string(event) {
+        EVENTS.append(&(line + "\n"));
+    }
+    if let Some(telemetry) = TELEMETRY.get() {
+        telemetry.event(event);
+    }
+}
+
+/// Exports the metrics of this machine's node.
+pub(crate) fn start_metrics(components: &mut Components, settings: &NodeSettings, kubelet: &Kubelet) {
+    let Some(telemetry) = TELEMETRY.get().cloned() else { return };
+    let sampling =
+        telemetry.sample_metrics(kube::Client::new(kubelet.server(), "default"), settings.data_dir.clone());
+    let sampling = Box::pin(sampling);
+    components.start("OTLP metrics", STOP_TIMEOUT, |shutdown| async move {
+        shutdown.run_until_cancelled(sampling).await;
+    });
+}
+
+/// Exports the cluster's events that their recorders do not, while this server leads.
+pub(crate) fn start_events(components: &mut Components, api: &ApiServer, leading: &watch::Receiver<bool>) {
+    let Some(telemetry) = TELEMETRY.get().filter(|telemetry| telemetry.exports_logs()).cloned() else {
+        return;
+    };
+    let client = kube::Client::new(api.service(UserInfo::admin("sampan:otlp")), "default");
+    let following = telemetry.follow_events(client, leading.clone());
+    components.start("OTLP events", STOP_TIMEOUT, |shutdown| async move {
+        shutdown.run_until_cancelled(following).await;
+    });
+}
+
+/// Records the error with which the process ends, and writes or sends what is buffered.
+pub(crate) async fn finish(outcome: &Result<ExitCode, CommandError>) {
+    if let Err(error) = outcome {
+        record_log(&format!(
+            "{} ERROR sampan: {}\n",
+            jiff::Timestamp::now(),
+            sampan_util::error::chain(error)
+        ));
+    }
+    let exporter = EXPORTER.lock().take();
+    if let Some(exporter) = exporter {
+        exporter.stop().await;
+    }
+    LOG.flush();
+    EVENTS.flush();
+}

@@ -1,0 +1,142 @@
+//! The order in which a bundle is collected.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use sampan_kubelet::paths::Paths;
+use sampan_store::DurableConfig;
+use sampan_util::error::chain;
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use crate::archive::Archive;
+use crate::mask::Masker;
+use crate::process::Process;
+use crate::sources::{Api, Database, Failure, NodeMirror, Source};
+use crate::state::{self, Known};
+use crate::{logs, machine};
+
+/// The responses of the API that are kept besides lists, by their files.
+const RESPONSES: [(&str, &str); 3] = [
+    ("api/version.json", "/version"),
+    ("api/readyz.txt", "/readyz?verbose"),
+    ("api/metrics.txt", "/metrics"),
+];
+
+/// What a bundle is made from, and its limits.
+pub struct Request {
+    /// The data directory of the server or agent.
+    pub data_dir: PathBuf,
+    /// The configuration of the store in it, which may not exist.
+    pub store: DurableConfig,
+    /// A kubeconfig for the API on this machine, or why there is none.
+    pub kubeconfig: Result<String, String>,
+    /// The node's name, for a data directory that does not record it.
+    pub node: String,
+    /// A directory for temporary files.
+    pub scratch: PathBuf,
+    /// The size limit of the content before compression, in bytes.
+    pub max_size: u64,
+    /// The time after which no more is collected.
+    pub timeout: Duration,
+}
+
+/// Why there is no bundle.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The archive cannot be written, or a thread cannot start.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The patterns of credentials cannot be compiled.
+    #[error("failed to prepare the masking of secrets")]
+    Mask(#[from] regex::Error),
+}
+
+/// Writes a bundle to `file` as tar.gz. Returns the parts that are missing, each with the reason. Blocks.
+///
+/// # Errors
+/// See [`Error`].
+pub fn write(request: &Request, file: File) -> Result<Vec<String>, Error> {
+    let start = Instant::now();
+    let mut archive = Archive::new(file, request.max_size, start + request.timeout);
+    let mut masker = Masker::new()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let own_logs = request.data_dir.join("logs");
+    let mut process = Process::read(&own_logs).unwrap_or_default();
+    if process.node.is_empty() {
+        process.node.clone_from(&request.node);
+        process.log_roots = Paths::new(&request.data_dir.join("kubelet")).all_logs().collect();
+    }
+    let settings = machine::settings(&mut archive, request, &process, &mut masker);
+    let version = env!("CARGO_PKG_VERSION");
+    let about =
+        json!({"version": version, "created": jiff::Timestamp::now().to_string(), "settings": settings});
+    archive.add("bundle.json", &format!("{about:#}\n"));
+    // Objects get half of the time, so that a large cluster leaves some for the logs.
+    let known = cluster(&mut archive, request, &process, &runtime, &mut masker, start + request.timeout / 2);
+    logs::write_own(&mut archive, &own_logs, &masker, &known);
+    machine::write(&mut archive, request, &process, &masker);
+    machine::check(&mut archive, request, &masker);
+    logs::write_pods(&mut archive, &process.log_roots, &masker, &known);
+    runtime.shutdown_background();
+    Ok(archive.finish(&masker)?)
+}
+
+/// Learns the cluster's secrets, and writes its objects.
+fn cluster(
+    archive: &mut Archive,
+    request: &Request,
+    process: &Process,
+    runtime: &Runtime,
+    masker: &mut Masker,
+    deadline: Instant,
+) -> Known {
+    let api = opened(archive, "API", connect(request, runtime));
+    // A server without a quorum responds, but not with objects.
+    let serves =
+        |api: &Api<'_>| api.get("/api/v1/secrets?limit=1").is_ok_and(|(status, _)| status.is_success());
+    let database = (request.store.dir.exists() && !api.as_ref().is_some_and(serves))
+        .then(|| Database::open(runtime, request.store.clone(), &request.scratch, deadline))
+        .and_then(|database| opened(archive, "database", database));
+    let agent = request.data_dir.join("agent");
+    let mirror = (agent.join("mirror").exists() || !request.store.dir.exists())
+        .then(|| NodeMirror::open(&agent, &process.node))
+        .and_then(|mirror| opened(archive, "mirror", mirror));
+    let mut sources: Vec<&dyn Source> = Vec::new();
+    sources.extend(api.iter().map(|api| api as &dyn Source));
+    sources.extend(database.iter().map(|database| database as &dyn Source));
+    sources.extend(mirror.iter().map(|mirror| mirror as &dyn Source));
+    let known = Known::learn(&sources, masker, deadline);
+    state::write(archive, &sources, masker, &known, deadline);
+    if let Some(api) = &api {
+        for (name, path) in RESPONSES {
+            let body = api.get(path).map(|(_, body)| body).map_err(|error| io::Error::other(chain(&*error)));
+            archive.add_masked(name, body, masker);
+        }
+    }
+    known
+}
+
+fn opened<T>(archive: &mut Archive, name: &str, source: Result<T, Failure>) -> Option<T> {
+    source.inspect_err(|error| archive.skip(name, &chain(&**error))).ok()
+}
+
+/// The API on this machine, if it responds.
+fn connect<'a>(request: &Request, runtime: &'a Runtime) -> Result<Api<'a>, Failure> {
+    // The parser's message would quote the file.
+    let kubeconfig =
+        Kubeconfig::from_yaml(&request.kubeconfig.clone()?).map_err(|_| "its kubeconfig is damaged")?;
+    let client = runtime.block_on(Box::pin(async {
+        let mut config =
+            kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        config.proxy_url = None;
+        config.default_retry = false;
+        Ok::<_, Failure>(kube::Client::try_from(config)?)
+    }))?;
+    let api = Api { runtime, client, hangs: false.into() };
+    api.get("/version")?;
+    Ok(api)
+}

@@ -1,0 +1,163 @@
+//! What a bundle has of an API object: its structure, its numbers, and the strings of an allow-list. No I/O.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use crate::mask::{Masker, REDACTED};
+
+/// Fields whose strings are names or words of the API.
+const IDENTIFIERS: &str = "accessModes apiGroup apiVersion clusterIP clusterIPs concurrencyPolicy containerID \
+    dnsPolicy effect externalTrafficPolicy fieldPath finalizers generateName hostIP imagePullPolicy \
+    internalTrafficPolicy ip ipFamilies key kind medium name namespace operator phase podCIDR podCIDRs podIP \
+    policyTypes protocol qosClass reason resourceVersion restartPolicy scheme status type uid";
+/// Fields whose strings are kept with secrets masked.
+const TEXTS: &str = "action address addresses cidr component controller group \
+    holderIdentity host hostname hosts image imageID maxSurge maxUnavailable mountPath names path pathType \
+    persistentVolumeReclaimPolicy plural port provisioner reportingComponent reportingInstance schedule scope \
+    sizeLimit subPath targetPort timeZone topologyKey values volumeBindingMode volumeMode";
+/// The ends of further such fields.
+const TEXT_SUFFIXES: [&str; 4] = ["Name", "Time", "Timestamp", "At"];
+/// Fields in which all strings are kept with secrets masked.
+const MAPS: &str = "allocatable allocatedResources capacity hard labels limits matchLabels nodeInfo nodeSelector \
+    requests selector used";
+/// Fields whose keys are the user's: none of them makes a value safe.
+const OPAQUE: &str = "annotations binaryData data options parameters stringData volumeAttributes";
+/// Fields that are large and explain no fault.
+const OMITTED: &str = "managedFields openAPIV3Schema";
+
+/// Whether a list of words has this one.
+pub(crate) fn has(list: &str, word: &str) -> bool {
+    list.split(' ').any(|known| known == word)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Within {
+    Fields,
+    Map,
+    Opaque,
+}
+
+/// Whether messages can be kept. They may quote a container's output, so they need the Secrets' values to be known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Messages {
+    Masked,
+    Redacted,
+}
+
+pub(crate) fn redact(object: &mut Value, masker: &Masker, messages: Messages) {
+    walk(object, "", Within::Fields, masker, messages);
+}
+
+fn walk(value: &mut Value, field: &str, within: Within, masker: &Masker, messages: Messages) {
+    match value {
+        Value::Object(members) => {
+            let within = match within {
+                Within::Fields if has(OPAQUE, field) => Within::Opaque,
+                Within::Fields if has(MAPS, field) => Within::Map,
+                other => other,
+            };
+            members.retain(|name, _| !has(OMITTED, name));
+            members.iter_mut().for_each(|(name, member)| walk(member, name, within, masker, messages));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| walk(item, field, within, masker, messages)),
+        Value::String(_) if within == Within::Fields && has(IDENTIFIERS, field) => {}
+        Value::String(text) => {
+            let is_kept = match within {
+                Within::Fields if field == "message" => messages == Messages::Masked,
+                Within::Fields => has(TEXTS, field) || TEXT_SUFFIXES.iter().any(|end| field.ends_with(*end)),
+                Within::Map => true,
+                Within::Opaque => false,
+            };
+            // The path of a probe may have a query with a key.
+            let kept = text.split('?').next().filter(|_| field == "path").unwrap_or(text);
+            *text = if is_kept { masker.mask(kept.as_bytes()) } else { REDACTED.to_owned() };
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn strings<'a>(object: &'a Value, field: &str) -> Vec<&'a str> {
+    match object.get(field) {
+        Some(Value::Object(members)) => members.values().filter_map(Value::as_str).collect(),
+        Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
+        _ => Vec::new(),
+    }
+}
+
+pub(crate) fn learn_secret(secret: &Value, masker: &mut Masker) {
+    // Helm's records are large and compressed, and no pod reads them.
+    if text(secret, "/type") != "helm.sh/release.v1" {
+        let values = strings(secret, "data").into_iter().filter_map(|value| STANDARD.decode(value).ok());
+        values.for_each(|value| masker.learn_secret(&value));
+    }
+}
+
+/// Of a large value, such as a script or a web page, only the credentials are learned.
+pub(crate) fn learn_config_map(config_map: &Value, masker: &mut Masker) {
+    for value in strings(config_map, "data") {
+        if value.len() <= 4096 {
+            masker.learn_private(value.as_bytes());
+        } else {
+            masker.learn_credentials(value.as_bytes());
+        }
+    }
+}
+
+/// Learns the literal values of variables and headers in a pod's spec, and the credentials in its commands. Adds the names
+/// of the Secrets that the pod cannot have started without to `secrets`.
+pub(crate) fn learn_pod(value: &Value, masker: &mut Masker, secrets: &mut Vec<String>) {
+    let words = [strings(value, "command"), strings(value, "args")].concat();
+    if !words.is_empty() {
+        masker.learn_credentials(words.join(" ").as_bytes());
+    }
+    for item in value.as_array().into_iter().flatten() {
+        learn_pod(item, masker, secrets);
+    }
+    for (field, member) in value.as_object().into_iter().flatten() {
+        match field.as_str() {
+            "env" | "httpHeaders" => {
+                for entry in member.as_array().into_iter().flatten() {
+                    let (name, value) = (text(entry, "/name"), text(entry, "/value"));
+                    masker.learn_private(value.as_bytes());
+                    masker.learn_credentials(format!("{name}={value}").as_bytes());
+                }
+            }
+            "secretKeyRef" | "secretRef" | "secret" if member.get("optional") != Some(&Value::Bool(true)) => {
+                let name = member.get("secretName").or_else(|| member.get("name"));
+                secrets.extend(name.and_then(Value::as_str).map(str::to_owned));
+            }
+            _ => {}
+        }
+        learn_pod(member, masker, secrets);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_strings_of_the_allow_list_are_kept() {
+        let object = |hidden: &str, path: &str| {
+            json!({
+                "metadata": {"name": "p", "labels": {"app": "web"}, "annotations": {"name": hidden}},
+                "data": {"name": hidden},
+                "spec": {"replicas": 2, "newField": hidden, "containers": [{
+                    "image": "web:1", "args": [hidden], "env": [{"name": "A", "value": hidden}],
+                    "livenessProbe": {"httpGet": {"path": path}},
+                }]},
+                "status": {"message": hidden, "startTime": "2026-01-01T00:00:00Z"},
+            })
+        };
+        let mut given = object("x", "/health?k=x");
+        redact(&mut given, &Masker::new().unwrap(), Messages::Redacted);
+        assert_eq!(given, object(REDACTED, "/health"));
+    }
+}
