@@ -56,7 +56,8 @@ pub(crate) fn redact_arguments(arguments: &[String]) -> Vec<String> {
 /// Learns the secrets in a setting or an environment variable.
 pub(crate) fn learn(name: &str, value: &str, masker: &mut Masker) {
     let name = name.to_ascii_lowercase();
-    if SENSITIVE.iter().any(|part| name.contains(*part)) && !value.starts_with('/') {
+    let is_path = value.starts_with('/') && std::path::Path::new(value).exists();
+    if SENSITIVE.iter().any(|part| name.contains(*part)) && !is_path {
         masker.learn_secret(value.as_bytes());
     } else {
         masker.learn_credentials(value.as_bytes());

@@ -117,8 +117,9 @@ pub(crate) fn write(
     if sources.is_empty() {
         return archive.skip("state", "neither the API nor the database nor the mirror can be read");
     }
-    let kinds =
-        KINDS.iter().flat_map(|(group, plurals)| plurals.split(' ').filter_map(|plural| kind(group, plural)));
+    let kinds = KINDS
+        .iter()
+        .flat_map(|(group, plurals)| plurals.split(' ').filter_map(move |plural| kind(group, plural)));
     for kind in kinds {
         let (name, mut failures) = (format!("state/{}.json", kind.resource.plural), Vec::new());
         let limit = MAX_LIST.min(archive.room / 4);

@@ -26,10 +26,15 @@ fn planted(place: &str) -> String {
     format!("Zq7{place}9xK2")
 }
 
-async fn post(client: &kube::Client, plural: &str, object: &Value) {
-    let request = http::Request::post(format!("/api/v1/namespaces/default/{plural}"));
-    let request = request.header("content-type", "application/json").body(object.to_string().into_bytes());
-    client.request_text(request.unwrap()).await.unwrap();
+/// Creates an object, as soon as the namespace exists.
+async fn post(client: &kube::Client, machine: &Machine, plural: &str, object: &Value) {
+    until(plural, machine, || async {
+        let request = http::Request::post(format!("/api/v1/namespaces/default/{plural}"));
+        let request =
+            request.header("content-type", "application/json").body(object.to_string().into_bytes());
+        client.request_text(request.unwrap()).await.ok()
+    })
+    .await;
 }
 
 async fn wait_for_log(client: &kube::Client, machine: &Machine, pod: &str, wanted: &str) -> String {
@@ -74,12 +79,17 @@ async fn plant_objects(client: &kube::Client, node: &Machine) -> String {
         {"name": "B", "valueFrom": {"configMapKeyRef": {"name": "words", "key": "name"}}},
         {"name": "C", "value": planted("env")},
     ]);
-    create(client, node, pod).await;
     let applied = json!({"kubectl.kubernetes.io/last-applied-configuration": planted("secret")});
     let secret = json!({"metadata": {"name": "keys", "annotations": applied}, "stringData": {"name": planted("secret")}});
-    post(client, "configmaps", &json!({"metadata": {"name": "words"}, "data": {"name": planted("config")}}))
-        .await;
-    post(client, "secrets", &secret).await;
+    post(
+        client,
+        node,
+        "configmaps",
+        &json!({"metadata": {"name": "words"}, "data": {"name": planted("config")}}),
+    )
+    .await;
+    post(client, node, "secrets", &secret).await;
+    create(client, node, pod).await;
     let log = wait_for_log(client, node, "leaky", "harmless").await;
     assert!(log.contains(&planted("secret")), "{log}");
     log.lines().find(|line| line.starts_with("eyJ")).unwrap().to_owned()
@@ -171,7 +181,7 @@ async fn the_bundle_of_an_agent_that_hangs_comes_from_its_mirror() {
     let pid = rustix::process::Pid::from_raw(process["pid"].as_i64().unwrap().try_into().unwrap()).unwrap();
     let files = until("the mirror has the pod", &agent, || async {
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
-        let files = bundle(&agent, &[&token, "K10"]);
+        let files = bundle(&agent, &[&token, "::agent:"]);
         rustix::process::kill_process(pid, rustix::process::Signal::CONT).unwrap();
         files.keys().any(|name| name.starts_with("logs/pods/")).then_some(files)
     })
@@ -241,6 +251,7 @@ async fn the_export_catches_up_on_a_pod_that_was_deleted_before_a_restart() {
     let object = json!({"kind": "Pod", "namespace": "default", "name": "talker"});
     post(
         &client,
+        &server,
         "events",
         &json!({"metadata": {"name": "e"}, "involvedObject": object, "reason": "OfAnOperator"}),
     )
