@@ -46,6 +46,7 @@ impl EventType {
 #[derive(Clone, Debug)]
 pub struct Recorder {
     queue: mpsc::Sender<Occurrence>,
+    source: std::sync::Arc<EventSource>,
 }
 
 impl Recorder {
@@ -60,8 +61,9 @@ impl Recorder {
             },
             instance: if host.is_empty() { component.to_owned() } else { host.to_owned() },
         };
+        let source = writer.source.clone().into();
         sampan_util::spawn(writer.run(occurrences));
-        Self { queue }
+        Self { queue, source }
     }
 
     /// Records something that happened to `object`.
@@ -73,6 +75,7 @@ impl Recorder {
             message: message.into(),
             at: Timestamp::now(),
         };
+        crate::event_tap::offer(&self.source, object, kind, reason, &occurrence.message);
         if self.queue.try_send(occurrence).is_err() {
             tracing::debug!(reason, "event dropped: the queue is full or closed");
         }
@@ -149,6 +152,7 @@ impl Writer {
             metadata: ObjectMeta {
                 name: Some(format!("{}.{nanos:x}", object.name.as_deref().unwrap_or_default())),
                 namespace: Some(namespace(object).to_owned()),
+                annotations: crate::event_tap::annotations(),
                 ..Default::default()
             },
             involved_object: object.clone(),

@@ -5,6 +5,7 @@
 //! or over the network; nothing here knows which.
 
 mod cache;
+pub mod event_tap;
 pub mod events;
 pub mod informer;
 pub mod link;

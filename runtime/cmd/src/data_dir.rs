@@ -3,7 +3,7 @@
 //! ```text
 //! db/          the store                    tls/       certificates and keys, the cluster joined
 //! images/      imported images              cache/     compiled code
-//! kubelet/     pods: volumes                logs/      containers' logs
+//! kubelet/     pods: volumes                logs/      sampan's log and events, the OTLP spool
 //! runtime/     containers: records          server     the API's URL
 //! agent/       the node's mirror            snapshots/ scheduled snapshots
 //! manifests/   objects that the server applies

@@ -11,6 +11,7 @@ mod commands;
 mod components;
 mod config_file;
 mod data_dir;
+mod diagnosis;
 mod embedded;
 mod error;
 mod features;

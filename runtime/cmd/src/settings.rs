@@ -72,6 +72,7 @@ pub(crate) struct NodeSettings {
     /// How often the node renews its lease.
     pub(crate) heartbeat: Duration,
     pub(crate) log_level: String,
+    pub(crate) otlp: crate::args::OtlpArgs,
     /// The newest level of the cluster that this machine may use.
     pub(crate) level: Level,
     pub(crate) pods: PodSettings,
@@ -116,6 +117,7 @@ impl NodeSettings {
             stand_ins: args.stand_ins,
             heartbeat: args.node_status_update_frequency,
             log_level: args.log_level.unwrap_or_else(|| level.to_owned()),
+            otlp: args.otlp,
             level: args.emulated_version.unwrap_or(Level::NEWEST),
         })
     }

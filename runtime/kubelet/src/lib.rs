@@ -25,6 +25,7 @@ pub mod services;
 pub mod static_pods;
 pub mod status;
 mod timers;
+pub mod unsent_logs;
 pub mod volumes;
 
 pub use config::{Capacity, ClockSkew, Config, ImageCollection, LogStorage, Periods};

@@ -35,6 +35,9 @@ impl Leftovers {
         tracing::info!(count = gone.len(), "removing directories of pods that are gone");
         let removed = tokio::task::spawn_blocking(move || {
             for path in gone {
+                if path.parent().is_some_and(|root| root.ends_with("logs")) {
+                    crate::unsent_logs::keep_pod(&path);
+                }
                 let unmounted = huge_pages::unmount_all(&path).and_then(|()| empty_dir::unmount_all(&path));
                 if let Err(error) = unmounted.and_then(|()| remove_tree(&path)) {
                     tracing::warn!(path = %path.display(), %error, "failed to remove orphaned pod directory");

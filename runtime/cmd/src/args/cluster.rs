@@ -83,6 +83,8 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "VERSION")]
     pub(crate) emulated_version: Option<Level>,
     #[command(flatten)]
+    pub(crate) otlp: super::OtlpArgs,
+    #[command(flatten)]
     pub(crate) pods: PodArgs,
 }
 

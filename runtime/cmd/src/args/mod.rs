@@ -4,6 +4,7 @@ mod admin;
 mod bundle;
 mod cluster;
 mod dashboard;
+mod diagnosis;
 #[cfg(test)]
 mod flags;
 mod install;
@@ -20,6 +21,7 @@ pub(crate) use admin::{
 pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs};
 pub(crate) use cluster::{AgentArgs, ClusterArgs, DevArgs, JoinArgs, NodeArgs, ServerArgs};
 pub(crate) use dashboard::DashboardArgs;
+pub(crate) use diagnosis::{OtlpArgs, SupportBundleArgs};
 pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};
 pub(crate) use new::{Language, NewArgs};
 pub(crate) use oidc::OidcArgs;
@@ -78,6 +80,8 @@ pub(crate) enum Command {
     Snapshot(SnapshotArgs),
     /// Check what works on this machine, and why something does not.
     Check(CheckArgs),
+    /// Write an archive of this machine's state, logs, events and checks, without secrets.
+    SupportBundle(SupportBundleArgs),
     /// Print a completion script for a shell.
     Completions {
         /// The shell.

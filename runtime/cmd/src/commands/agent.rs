@@ -33,6 +33,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
     settings.node.supervisor.start_logging(&settings.node.log_level)?;
     let runtime = server::runtime()?;
     let outcome = runtime.block_on(serve(&settings));
+    runtime.block_on(crate::diagnosis::finish(&outcome));
     runtime.shutdown_timeout(Duration::from_secs(2));
     outcome
 }
@@ -40,6 +41,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
     data_dir::prepare(&settings.node.data_dir)?;
+    crate::diagnosis::start(&settings.node)?;
     let manifests = settings.node.data_dir.join(sampan_manifests::DIRECTORY);
     if manifests.exists() {
         tracing::warn!(path = %manifests.display(), "manifests are ignored: only servers apply them");

@@ -14,6 +14,7 @@ mod install;
 mod kubeconfig;
 mod new;
 mod snapshot;
+mod support_bundle;
 
 use std::process::ExitCode;
 
@@ -42,6 +43,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Bundle(args) => bundle::run(args),
         Command::Snapshot(args) => snapshot::run(args),
         Command::Check(args) => check::run(args),
+        Command::SupportBundle(args) => support_bundle::run(args),
         Command::Completions { shell } => completions::run(shell),
         Command::Compile { arguments } => Ok(sampan_wasm::compile_child_main(arguments)),
     }

@@ -45,6 +45,7 @@ pub(crate) fn run(settings: Settings) -> Result<ExitCode, CommandError> {
     settings.node.supervisor.start_logging(&settings.node.log_level)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(serve(&settings));
+    runtime.block_on(crate::diagnosis::finish(&outcome));
     // Blocked disk operations must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_secs(2));
     outcome
@@ -68,6 +69,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
         None => settings.port,
     };
     data_dir::prepare(&settings.node.data_dir)?;
+    crate::diagnosis::start(&settings.node)?;
     let mut node = OwnNode::start(settings, port)?;
     let prepare = async {
         let listener = match listener {

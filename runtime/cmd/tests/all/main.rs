@@ -18,6 +18,7 @@ mod command_line;
 mod containerd;
 mod damage;
 mod dashboard;
+mod diagnosis;
 mod dual_stack;
 mod embedded;
 mod etcd;

@@ -43,6 +43,7 @@ fn remove_log(log: &Path) {
         let other = other.to_string_lossy();
         let part = other.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
         if part {
+            crate::unsent_logs::keep_file(&entry.path());
             std::fs::remove_file(entry.path()).ok();
         }
     }
@@ -65,7 +66,8 @@ pub async fn directories(context: &Context, uid: &str, logs: Option<std::path::P
     let removed = tokio::task::spawn_blocking(move || {
         huge_pages::unmount_all(&paths.pod(&owned))?;
         let name = logs.as_deref().and_then(Path::file_name);
-        let mut logs = paths.all_logs().filter_map(|root| Some(root.join(name?)));
+        let logs = paths.all_logs().filter_map(|root| Some(root.join(name?)));
+        let mut logs = logs.inspect(|logs| crate::unsent_logs::keep_pod(logs));
         logs.try_for_each(|logs| paths::remove_tree(&logs)).and(paths.remove_pod(&owned))
     });
     if let Ok(Err(error)) = removed.await {

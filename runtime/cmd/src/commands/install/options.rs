@@ -92,6 +92,8 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
             }
         }
     }
+    let otlp = sampan_telemetry::Config::variables_to_keep(&|name| std::env::var(name).ok());
+    options.variables.extend(otlp.map_err(|error| CommandError::caused("invalid OTLP settings", error))?);
     let data_dir = options.data_dir.display().to_string();
     options.variables.push(("SAMPAN_DATA_DIR", data_dir));
     match options
