@@ -6,6 +6,7 @@
 
 mod batch;
 mod cache;
+pub mod event_tap;
 pub mod events;
 pub mod informer;
 pub mod link;

@@ -12,6 +12,7 @@ mod components;
 mod config_file;
 mod content;
 mod data_dir;
+mod diagnosis;
 mod embedded;
 mod error;
 mod features;

@@ -76,6 +76,7 @@ pub(crate) struct NodeSettings {
     /// The level of `--emulated-version`.
     emulated: Option<Level>,
     pub(crate) log_level: String,
+    pub(crate) otlp: crate::args::OtlpArgs,
     /// The newest level of the cluster that this machine may use.
     pub(crate) level: Level,
     pub(crate) pods: PodSettings,
@@ -122,6 +123,7 @@ impl NodeSettings {
             metered: false,
             emulated: args.emulated_version,
             log_level: args.log_level.unwrap_or_else(|| level.to_owned()),
+            otlp: args.otlp,
             level: args.emulated_version.unwrap_or(Level::NEWEST),
         })
     }
