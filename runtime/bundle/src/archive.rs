@@ -1,0 +1,247 @@
+//! A bundle as one file: a tar archive. Its first entry lists all other entries with their sizes and hashes, and its
+//! second one is the signature of the first. No other entry is used before both are verified.
+//!
+//! ```text
+//! bundle.json       name, version, images, files
+//! signature         Ed25519 over bundle.json
+//! compiled/…        code for named processors
+//! images/…          a library of WebAssembly images
+//! linux/…           the blobs of Linux images
+//! manifests.json    the objects, as one list
+//! ```
+//!
+//! The files follow in the order of the list, so the list alone tells where each one is.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use sampan_images::Digest;
+use sha2::{Digest as _, Sha256};
+use tar::{Archive, Builder, Entries, Header};
+
+use crate::contents::{LIST, LONGEST_LIST, SIGNATURE, Signed};
+use crate::{BundleError, Contents, Entry, PrivateKey, PublicKey};
+
+/// The size of a header, and the unit to which contents are padded.
+pub(crate) const BLOCK: u64 = 512;
+/// A longer path takes an entry of its own.
+const LONGEST_PATH: u64 = 100;
+
+/// Writes all files of a directory as a bundle, and returns `contents` with these files.
+pub fn write(
+    directory: &Path,
+    mut contents: Contents,
+    key: &PrivateKey,
+    to: &mut dyn Write,
+) -> Result<Contents, BundleError> {
+    contents.files.clear();
+    for path in files_of(directory, directory)? {
+        let (digest, size) = Digest::of_reader(&mut File::open(directory.join(&path))?)?;
+        contents.files.insert(path, Entry { size, digest });
+    }
+    let signed = Signed::sign(contents, key)?;
+    pack(directory, &signed, to)?;
+    Ok(signed.contents)
+}
+
+/// Writes the archive of a signed table, whose files are in a directory.
+pub(crate) fn pack(directory: &Path, signed: &Signed, to: &mut dyn Write) -> Result<(), BundleError> {
+    let Signed { contents, list, signature } = signed;
+    let mut archive = Builder::new(to);
+    append(&mut archive, LIST, list.len() as u64, &mut list.as_slice())?;
+    append(&mut archive, SIGNATURE, signature.len() as u64, &mut signature.as_slice())?;
+    for (path, entry) in &contents.files {
+        append(&mut archive, path, entry.size, &mut File::open(directory.join(path))?)?;
+    }
+    Ok(archive.into_inner()?.flush()?)
+}
+
+fn append(
+    archive: &mut Builder<&mut dyn Write>,
+    path: &str,
+    size: u64,
+    from: &mut dyn Read,
+) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    header.set_size(size);
+    header.set_mode(0o644);
+    archive.append_data(&mut header, path, from.take(size))
+}
+
+/// The files below a directory, with their paths relative to `root`.
+fn files_of(directory: &Path, root: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            found.extend(files_of(&path, root)?);
+        } else if let Some(name) = path.strip_prefix(root).ok().and_then(Path::to_str) {
+            found.push(name.to_owned());
+        }
+    }
+    Ok(found)
+}
+
+/// Verifies a whole bundle, which one of the keys must have signed, and stores nothing.
+pub fn read(from: &mut dyn Read, keys: &[PublicKey]) -> Result<Contents, BundleError> {
+    let mut archive = Archive::new(from);
+    let mut entries = archive.entries()?;
+    let (list, signature) = head(&mut entries)?;
+    let contents = Signed::verify(list, signature, keys)?.contents;
+    files(entries, &contents, &mut |_| None)?;
+    Ok(contents)
+}
+
+/// Reads the table of contents and its signature.
+pub(crate) fn head(entries: &mut Entries<'_, &mut dyn Read>) -> Result<(Vec<u8>, Vec<u8>), BundleError> {
+    let mut document = |name: &str| -> Result<Vec<u8>, BundleError> {
+        let missing = || BundleError::Format(format!("{name} is missing"));
+        let mut entry = entries.next().ok_or_else(missing)?.map_err(|_| missing())?;
+        if entry.path_bytes().as_ref() != name.as_bytes() || entry.size() > LONGEST_LIST {
+            return Err(missing());
+        }
+        let mut bytes = Vec::new();
+        entry.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    };
+    Ok((document(LIST)?, document(SIGNATURE)?))
+}
+
+/// The size of the table of contents and its signature, from the first block of a bundle.
+pub(crate) fn head_size(first: &[u8]) -> Result<u64, BundleError> {
+    let header = first.get(..BLOCK as usize).map(Header::from_byte_slice);
+    let header = header.filter(|header| header.path_bytes().as_ref() == LIST.as_bytes());
+    let size = header.and_then(|header| header.size().ok()).filter(|size| *size <= LONGEST_LIST);
+    size.map(after_head).ok_or_else(|| BundleError::Format(format!("{LIST} is missing")))
+}
+
+fn after_head(list_size: u64) -> u64 {
+    padded(list_size) + 3 * BLOCK
+}
+
+fn padded(size: u64) -> u64 {
+    size.div_ceil(BLOCK).saturating_mul(BLOCK)
+}
+
+/// The position of each file's content in the archive.
+pub(crate) fn offsets(signed: &Signed) -> BTreeMap<String, u64> {
+    let mut next = after_head(signed.list.len() as u64);
+    let mut offsets = BTreeMap::new();
+    for (path, entry) in &signed.contents.files {
+        let length = path.len() as u64;
+        let headers = if length > LONGEST_PATH { 2 * BLOCK + padded(length + 1) } else { BLOCK };
+        let offset = next.saturating_add(headers);
+        offsets.insert(path.clone(), offset);
+        next = offset.saturating_add(padded(entry.size));
+    }
+    offsets
+}
+
+/// Checks the entries after the head, writes each to the file that `place` names, if any, and returns their positions.
+/// Callers must not use these files before this returns without an error.
+pub(crate) fn files(
+    entries: Entries<'_, &mut dyn Read>,
+    contents: &Contents,
+    place: &mut dyn FnMut(&Entry) -> Option<PathBuf>,
+) -> Result<BTreeMap<String, u64>, BundleError> {
+    let mut offsets = BTreeMap::new();
+    for entry in entries {
+        let mut entry = entry.map_err(|error| match error.raw_os_error() {
+            Some(_) => BundleError::from(error),
+            None => BundleError::Changed(format!("the archive ({error})")),
+        })?;
+        let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        // Each listed file must occur once, and no other file.
+        let is_first = offsets.insert(path.clone(), entry.raw_file_position()).is_none();
+        let Some(wanted) = contents.files.get(&path).filter(|_| is_first) else {
+            return Err(BundleError::Changed(path));
+        };
+        let mut to = Hashed { hash: Sha256::new(), file: place(wanted).map(File::create).transpose()? };
+        let size = io::copy(&mut (&mut entry).take(wanted.size.saturating_add(1)), &mut to)?;
+        let hash: [u8; 32] = to.hash.finalize().into();
+        if size != wanted.size || hash != *wanted.digest.bytes() {
+            return Err(BundleError::Changed(path));
+        }
+    }
+    match contents.files.keys().find(|path| !offsets.contains_key(*path)) {
+        None => Ok(offsets),
+        Some(missing) => Err(BundleError::Changed(missing.clone())),
+    }
+}
+
+/// A writer that hashes all bytes, and may write them to a file.
+struct Hashed {
+    hash: Sha256,
+    file: Option<File>,
+}
+
+impl Write for Hashed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(file) = &mut self.file {
+            file.write_all(bytes)?;
+        }
+        self.hash.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys() -> (PrivateKey, Vec<PublicKey>) {
+        let (private, public) = crate::generate().unwrap();
+        (PrivateKey::parse(&private).unwrap(), PublicKey::parse_all(&public).unwrap())
+    }
+
+    fn bundle(key: &PrivateKey, paths: &[String]) -> Vec<u8> {
+        let directory = tempfile::tempdir().unwrap();
+        for path in paths {
+            std::fs::write(directory.path().join(path), "module".repeat(500)).unwrap();
+        }
+        let mut bytes = Vec::new();
+        write(directory.path(), Contents::new("shop", None), key, &mut bytes).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn a_bundle_is_the_same_each_time_and_its_list_tells_where_its_files_are() {
+        let (private, public) = keys();
+        let paths = [1, 99, 100, 101, 200].map(|length| "a".repeat(length));
+        let bytes = bundle(&private, &paths);
+        assert_eq!(bytes, bundle(&private, &paths));
+        let mut from = bytes.as_slice();
+        let mut archive = Archive::new(&mut from as &mut dyn Read);
+        let mut entries = archive.entries().unwrap();
+        let (list, signature) = head(&mut entries).unwrap();
+        let signed = Signed::verify(list, signature, &public).unwrap();
+        let found = files(entries, &signed.contents, &mut |_| None).unwrap();
+        assert_eq!(found, offsets(&signed));
+        assert_eq!(head_size(&bytes).unwrap() + BLOCK, found["a"]);
+    }
+
+    #[test]
+    fn whatever_is_changed_is_seen() {
+        let (private, public) = keys();
+        let bytes = bundle(&private, &["a".to_owned(), "b".to_owned()]);
+        let check = |mut bytes: &[u8], keys: &[PublicKey]| read(&mut bytes, keys);
+        assert_eq!(check(&bytes, &[keys().1, public.clone()].concat()).unwrap().size(), 6000);
+        assert!(matches!(check(&bytes, &keys().1), Err(BundleError::Signature)));
+        assert!(matches!(check(b"no bundle", &public), Err(BundleError::Format(_))));
+        // Changes one byte in each block of the contents.
+        for at in (0..bytes.len()).step_by(512).flat_map(|block| [block, block + 40]) {
+            let mut changed = bytes.clone();
+            if changed[at] != 0 {
+                changed[at] ^= 1;
+                assert!(check(&changed, &public).is_err(), "byte {at}");
+            }
+        }
+        assert!(matches!(check(&bytes[..bytes.len() - 2048], &public), Err(BundleError::Changed(_))));
+    }
+}

@@ -1,0 +1,223 @@
+//! The table of contents of a bundle, `bundle.json`, and its signature. Pure.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path};
+
+use sampan_images::{Digest, LinuxImage};
+use serde::{Deserialize, Serialize};
+
+use crate::{BundleError, PrivateKey, PublicKey, Version};
+
+/// The format that every version of sampan reads. Readers ignore the fields and files that they do not know.
+const FIRST_FORMAT: u32 = 1;
+/// The format of bundles that a reader of the first format would apply wrongly: with Linux images or variables.
+const LATEST_FORMAT: u32 = 2;
+pub(crate) const LIST: &str = "bundle.json";
+pub(crate) const SIGNATURE: &str = "signature";
+/// The largest size, in bytes, of `bundle.json`, which is read before its signature is verified.
+pub(crate) const LONGEST_LIST: u64 = 4 << 20;
+/// The file with the objects of a bundle, as one `List`.
+pub const MANIFESTS: &str = "manifests.json";
+/// The directory with its library of WebAssembly images.
+pub const IMAGES: &str = "images";
+/// The directory with the blobs of its Linux images, each named by the digits of its digest.
+pub const LINUX: &str = "linux";
+/// The directory with its compiled code.
+pub const COMPILED: &str = "compiled";
+
+/// The table of contents of a bundle.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct Contents {
+    #[serde(rename = "version")]
+    format: u32,
+    /// A bundle replaces an earlier one with the same name.
+    pub name: String,
+    /// Its version. `None` is lower than every version, and equal to itself.
+    #[serde(rename = "release", default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// The names of its WebAssembly images, as the manifests have them.
+    pub images: Vec<String>,
+    /// The IDs of these images. Old bundles have them only in their library.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub image_ids: BTreeMap<String, Digest>,
+    /// Its Linux images.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub linux_images: Vec<LinuxImage>,
+    /// Its compiled code.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub compiled: Vec<CompiledCode>,
+    /// When `${VAR}` in its manifests is replaced.
+    #[serde(default)]
+    pub substitution: Substitution,
+    /// Its files, by their paths.
+    pub files: BTreeMap<String, Entry>,
+}
+
+/// A file of a bundle.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq, Eq)]
+pub struct Entry {
+    /// Its size in bytes.
+    pub size: u64,
+    /// The digest of its content.
+    #[serde(rename = "sha256", with = "digits")]
+    pub digest: Digest,
+}
+
+/// The code of one module for one processor.
+#[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
+pub struct CompiledCode {
+    /// The module's digest.
+    pub module: Digest,
+    /// The processor, as `--compile-for` names it.
+    pub processor: String,
+    /// The identifier of the engine and the settings that the code is for.
+    pub engine: String,
+    /// Its file in the bundle.
+    pub path: String,
+}
+
+/// When `${VAR}` in the manifests of a bundle is replaced.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
+pub enum Substitution {
+    /// Never: the bundle has no variables, or was made before there were any.
+    #[default]
+    Never,
+    /// If the site supplies variables. This is for bundles without a version, in which `${…}` may belong to a script.
+    IfConfigured,
+    /// Always, so that defaults apply at a site without variables.
+    Always,
+}
+
+/// A digest without the name of its algorithm.
+mod digits {
+    use sampan_images::Digest;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(digest: &Digest, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&digest.hex())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Digest, D::Error> {
+        Digest::from_hex(&String::deserialize(from)?)
+            .ok_or_else(|| D::Error::custom("malformed SHA-256 hash"))
+    }
+}
+
+impl Contents {
+    /// The table of an empty bundle.
+    #[must_use]
+    pub fn new(name: &str, version: Option<Version>) -> Self {
+        Self { format: FIRST_FORMAT, name: name.to_owned(), version, ..Self::default() }
+    }
+
+    /// The total size of its files, in bytes.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.files.values().fold(0, |sum, entry| sum.saturating_add(entry.size))
+    }
+
+    /// Whether replacing the other bundle by this one would go back.
+    #[must_use]
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        self.version < other.version
+    }
+
+    /// Parses a table without looking at its signature.
+    pub(crate) fn parse(list: &[u8]) -> Result<Self, BundleError> {
+        #[derive(Deserialize)]
+        struct Format {
+            version: u32,
+        }
+        let invalid = |error: serde_json::Error| BundleError::Format(error.to_string());
+        let Format { version } = serde_json::from_slice(list).map_err(invalid)?;
+        if !(FIRST_FORMAT..=LATEST_FORMAT).contains(&version) {
+            return Err(BundleError::Format(format!("unsupported version {version} of the format")));
+        }
+        let contents: Self = serde_json::from_slice(list).map_err(invalid)?;
+        if let Some(path) = contents.files.keys().find(|path| !is_plain(path)) {
+            return Err(BundleError::Format(format!("the path {path:?} is not allowed")));
+        }
+        if let Some(code) = contents.compiled.iter().find(|code| !contents.files.contains_key(&code.path)) {
+            return Err(BundleError::Format(format!("{} is missing", code.path)));
+        }
+        Ok(contents)
+    }
+}
+
+/// Whether a path stays below a bundle's directory, and is not that of the table or its signature.
+fn is_plain(path: &str) -> bool {
+    !["", LIST, SIGNATURE].contains(&path)
+        && Path::new(path).components().all(|part| matches!(part, Component::Normal(_)))
+}
+
+/// A table of contents with the bytes that are signed, and their signature.
+#[derive(Clone, Debug)]
+pub(crate) struct Signed {
+    pub(crate) contents: Contents,
+    pub(crate) list: Vec<u8>,
+    pub(crate) signature: Vec<u8>,
+}
+
+impl Signed {
+    /// Signs a table, in the earliest format that can hold it.
+    pub(crate) fn sign(mut contents: Contents, key: &PrivateKey) -> Result<Self, BundleError> {
+        let is_plain = contents.linux_images.is_empty() && contents.substitution != Substitution::Always;
+        contents.format = if is_plain { FIRST_FORMAT } else { LATEST_FORMAT };
+        let list = serde_json::to_vec(&contents).map_err(std::io::Error::from)?;
+        if list.len() as u64 > LONGEST_LIST {
+            return Err(BundleError::Format("it has too many files".to_owned()));
+        }
+        Ok(Self { contents, signature: key.sign(&list)?, list })
+    }
+
+    /// Parses a table if one of the keys has signed it.
+    pub(crate) fn verify(list: Vec<u8>, signature: Vec<u8>, keys: &[PublicKey]) -> Result<Self, BundleError> {
+        if !keys.iter().any(|key| key.verify(&list, &signature).is_ok()) {
+            return Err(BundleError::Signature);
+        }
+        Ok(Self { contents: Contents::parse(&list)?, list, signature })
+    }
+
+    /// The digest of the bundle, which is the same in a file and in a registry.
+    pub(crate) fn digest(&self) -> Digest {
+        Digest::of(&self.list)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_lead_nowhere_else() {
+        for path in ["../a", "/a", "a/../../b", "", LIST] {
+            assert!(!is_plain(path), "{path}");
+        }
+        assert!(is_plain("a/b"));
+    }
+
+    #[test]
+    fn a_table_of_the_first_format_has_no_version_and_no_variables() {
+        let hash = Digest::of(b"{}").hex();
+        let list = format!(
+            r#"{{"version":1,"name":"shop","images":[],"files":{{"manifests.json":{{"size":2,"sha256":"{hash}"}}}}}}"#
+        );
+        let old = Contents::parse(list.as_bytes()).unwrap();
+        assert_eq!((old.version.as_ref(), old.substitution, old.size()), (None, Substitution::Never, 2));
+        let new = Contents::new("shop", "0".parse().ok());
+        assert!(old.is_older_than(&new) && !new.is_older_than(&old) && !old.is_older_than(&old));
+        assert!(Contents::parse(br#"{"version":3}"#).unwrap_err().to_string().contains("version 3"));
+    }
+
+    #[test]
+    fn only_a_bundle_that_needs_it_has_the_later_format() {
+        let key = PrivateKey::parse(&crate::generate().unwrap().0).unwrap();
+        for (substitution, format) in [(Substitution::IfConfigured, 1), (Substitution::Always, 2)] {
+            let contents = Contents { substitution, ..Contents::new("shop", "1.2".parse().ok()) };
+            let list = Signed::sign(contents, &key).unwrap().list;
+            assert_eq!(serde_json::from_slice::<serde_json::Value>(&list).unwrap()["version"], format);
+        }
+    }
+}

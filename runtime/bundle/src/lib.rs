@@ -1,0 +1,28 @@
+//! Bundles: manifests, images and compiled code under one signature. Nothing here applies them.
+//!
+//! A vendor [`write`]s a bundle and may [`push`] it to a registry. A machine adds it to its [`Store`] from a file, or
+//! from a [`Source`] in three steps: [`Source::resolve`] tells cheaply whether there is a new revision,
+//! [`Source::offer`] verifies its table of [`Contents`], and [`Store::fetch`] downloads the files that the store lacks.
+//! [`Bundle::render`] returns its objects with the site's variables.
+
+mod archive;
+mod contents;
+mod envsubst;
+mod error;
+mod keys;
+mod oci;
+mod source;
+mod store;
+mod variables;
+mod version;
+
+pub use archive::{read, write};
+pub use contents::{COMPILED, CompiledCode, Contents, Entry, IMAGES, LINUX, MANIFESTS, Substitution};
+pub use error::BundleError;
+pub use keys::{PrivateKey, PublicKey, generate};
+pub use oci::{Pushed, promote, push};
+pub use sampan_images::{Access, Digest, LinuxImage, LinuxPlatform};
+pub use source::{Offer, Revision, Selector, Source};
+pub use store::{Bundle, Store};
+pub use variables::{Rendered, Usage, Variables, expand, inspect, substitute};
+pub use version::{Version, VersionRange};

@@ -1,0 +1,348 @@
+//! The verified bundles of a machine. A file that several of them have is stored once.
+//!
+//! ```text
+//! blobs/<hex>        the files of all bundles; `<hex>.part` is being downloaded
+//! parts/<hex>        what a broken download has fetched of a file
+//! pending/<hex>      for each name, the table of contents of an unfinished download
+//! bundles/<hex>/…    a complete bundle: its table, its signature, and hard links to its files
+//! tmp/…              changes under way
+//! lock, fetch.lock
+//! ```
+//!
+//! A bundle appears by one rename and disappears with its table, so after a crash it is whole or absent. Several processes may use a
+//! store. Everything but [`Store::fetch`] blocks.
+
+use std::collections::{BTreeSet, HashSet};
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sampan_images::{Digest, Library, durable};
+use serde_json::Value;
+
+use crate::contents::{LIST, SIGNATURE, Signed};
+use crate::{
+    BundleError, Contents, Entry, IMAGES, LINUX, MANIFESTS, Offer, PublicKey, Rendered, Substitution,
+    Variables, archive, substitute,
+};
+
+const BLOBS: &str = "blobs";
+const PARTS: &str = "parts";
+const PENDING: &str = "pending";
+const BUNDLES: &str = "bundles";
+const TMP: &str = "tmp";
+/// The free disk space that must remain, in bytes.
+const SPARE: u64 = 16 << 20;
+/// How long the files of an unfinished download are kept after its last attempt.
+const PENDING_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The bundles in a directory.
+#[derive(Clone, Debug)]
+pub struct Store {
+    directory: PathBuf,
+}
+
+/// A complete bundle in a store. Its signature and all its files were verified when it was added.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bundle {
+    /// The digest of its table of contents, which is the same in a file and in a registry.
+    pub digest: Digest,
+    /// Its table of contents.
+    pub contents: Contents,
+    directory: PathBuf,
+}
+
+impl Store {
+    /// The store in a directory that nothing else uses. The directory is created with the first bundle.
+    #[must_use]
+    pub fn new(directory: &Path) -> Self {
+        Self { directory: directory.to_owned() }
+    }
+
+    /// The bundle with this digest, if the store has it.
+    pub fn get(&self, digest: &Digest) -> Result<Option<Bundle>, BundleError> {
+        let directory = self.directory.join(BUNDLES).join(digest.hex());
+        let list = match fs::read(directory.join(LIST)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        if Digest::of(&list) != *digest {
+            return Err(BundleError::Changed(LIST.to_owned()));
+        }
+        Ok(Some(Bundle { digest: *digest, contents: Contents::parse(&list)?, directory }))
+    }
+
+    /// All intact bundles, by name and version.
+    pub fn list(&self) -> Result<Vec<Bundle>, BundleError> {
+        let names = durable::names(&self.directory.join(BUNDLES))?;
+        let digests = names.iter().filter_map(|name| Digest::from_hex(name.to_str()?));
+        let mut all: Vec<_> = digests.filter_map(|digest| self.get(&digest).ok().flatten()).collect();
+        all.sort_by_cached_key(|one| (one.contents.name.clone(), one.contents.version.clone(), one.digest));
+        Ok(all)
+    }
+
+    /// The place of the file with this digest, of whichever bundle. It may not exist.
+    #[must_use]
+    pub fn blob(&self, digest: &Digest) -> PathBuf {
+        self.directory.join(BLOBS).join(digest.hex())
+    }
+
+    /// Adds the bundle in a file, which one of the keys must have signed. A refused file leaves nothing behind.
+    pub fn add(&self, file: &Path, keys: &[PublicKey]) -> Result<Bundle, BundleError> {
+        let mut from = BufReader::new(File::open(file)?);
+        let mut tar = tar::Archive::new(&mut from as &mut dyn Read);
+        let mut entries = tar.entries()?;
+        let (list, signature) = archive::head(&mut entries)?;
+        let signed = Signed::verify(list, signature, keys)?;
+        let _lock = self.share()?;
+        let missing = self.missing(&signed.contents)?;
+        let staging = tempfile::tempdir_in(self.directory.join(TMP))?;
+        let staged = |digest: &Digest| staging.path().join(digest.hex());
+        let mut wanted: HashSet<_> = missing.iter().map(|(_, entry)| entry.digest).collect();
+        let mut place = |entry: &Entry| wanted.remove(&entry.digest).then(|| staged(&entry.digest));
+        archive::files(entries, &signed.contents, &mut place)?;
+        for (_, entry) in &missing {
+            fs::rename(staged(&entry.digest), self.blob(&entry.digest))?;
+        }
+        self.assemble(&signed)
+    }
+
+    /// Downloads the files of an offered bundle that the store lacks, and adds the bundle. After an error, a
+    /// cancellation or a crash, the next call continues. `progress` gets the bytes that have come, and all that must.
+    pub async fn fetch(
+        &self,
+        offer: &Offer,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
+    ) -> Result<Bundle, BundleError> {
+        let (store, signed) = (self.clone(), offer.signed.clone());
+        let (locks, missing) = blocking(move || {
+            let turn = store.lock_file("fetch.lock")?;
+            turn.lock()?;
+            let locks = (turn, store.share()?);
+            let missing = store.missing(&signed.contents)?;
+            durable::replace(&store.pending(&signed.contents), &signed.list)?;
+            Ok((locks, missing))
+        })
+        .await?;
+        let total = missing.iter().fold(0_u64, |sum, (_, entry)| sum.saturating_add(entry.size));
+        let (parts, mut before) = (self.directory.join(PARTS), 0);
+        for (path, entry) in &missing {
+            let here = move |done: u64| progress(before + done, total);
+            offer.download(path, entry, &parts, &self.blob(&entry.digest), &here).await?;
+            before += entry.size;
+        }
+        let (store, signed) = (self.clone(), offer.signed.clone());
+        blocking(move || {
+            let _locks = locks;
+            let bundle = store.assemble(&signed)?;
+            durable::remove(&store.pending(&signed.contents))?;
+            Ok(bundle)
+        })
+        .await
+    }
+
+    /// Removes all other bundles, and the files that neither these nor a recent unfinished download need. It does
+    /// nothing while a bundle is being added, and returns whether it has run.
+    pub fn retain(&self, kept: &[Digest]) -> Result<bool, BundleError> {
+        if !self.directory.exists() {
+            return Ok(true);
+        }
+        let lock = self.lock_file("lock")?;
+        if lock.try_lock().is_err() {
+            return Ok(false);
+        }
+        let mut needed = BTreeSet::new();
+        let mut need = |list: &Path| {
+            let contents = fs::read(list).ok().and_then(|list| Contents::parse(&list).ok());
+            needed.extend(contents.iter().flat_map(|one| one.files.values()).map(|entry| entry.digest.hex()));
+        };
+        self.clear(TMP, &mut |_, _| false)?;
+        for name in durable::names(&self.directory.join(BUNDLES))? {
+            let path = self.directory.join(BUNDLES).join(&name);
+            if kept.iter().any(|digest| name == digest.hex().as_str()) {
+                need(&path.join(LIST));
+            } else {
+                discard(&path)?;
+            }
+        }
+        self.clear(PENDING, &mut |path, _| {
+            let age = fs::metadata(path).and_then(|found| found.modified()).map(|at| at.elapsed());
+            let is_recent = !matches!(age, Ok(Ok(age)) if age > PENDING_AGE);
+            if is_recent {
+                need(path);
+            }
+            is_recent
+        })?;
+        for directory in [BLOBS, PARTS] {
+            self.clear(directory, &mut |_, stem| needed.contains(stem))?;
+        }
+        Ok(true)
+    }
+
+    /// Removes the entries of a directory that `keeps` does not want; it gets each path, and the name without extension.
+    fn clear(&self, directory: &str, keeps: &mut dyn FnMut(&Path, &str) -> bool) -> io::Result<()> {
+        let directory = self.directory.join(directory);
+        for name in durable::names(&directory)? {
+            let path = directory.join(name);
+            if !keeps(&path, path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default()) {
+                durable::remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pending(&self, contents: &Contents) -> PathBuf {
+        self.directory.join(PENDING).join(Digest::of(contents.name.as_bytes()).hex())
+    }
+
+    fn lock_file(&self, name: &str) -> io::Result<File> {
+        durable::private_directory(&self.directory)?;
+        File::options().create(true).truncate(false).write(true).open(self.directory.join(name))
+    }
+
+    /// Takes the lock that keeps [`Self::retain`] away. The only user of a store first removes what a crash has left.
+    fn share(&self) -> io::Result<File> {
+        let lock = self.lock_file("lock")?;
+        if lock.try_lock().is_ok() {
+            self.clear(TMP, &mut |_, _| false)?;
+            lock.unlock()?;
+        }
+        lock.lock_shared()?;
+        for name in [BLOBS, PARTS, PENDING, BUNDLES, TMP] {
+            durable::private_directory(&self.directory.join(name))?;
+        }
+        Ok(lock)
+    }
+
+    /// The files that the store lacks or has damaged, each content once. Fails if the disk has no space for them.
+    fn missing(&self, contents: &Contents) -> Result<Vec<(String, Entry)>, BundleError> {
+        let (mut seen, mut missing, mut needed) = (HashSet::new(), Vec::new(), 0_u64);
+        for (path, entry) in contents.files.iter().filter(|(_, entry)| seen.insert(entry.digest)) {
+            let blob = self.blob(&entry.digest);
+            if is_intact(&blob, entry) {
+                continue;
+            }
+            durable::remove(&blob)?;
+            let parts = [blob.with_extension("part"), self.directory.join(PARTS).join(entry.digest.hex())];
+            let begun = parts.iter().filter_map(|part| fs::metadata(part).ok()).map(|part| part.len()).max();
+            needed = needed.saturating_add(entry.size.saturating_sub(begun.unwrap_or(0)));
+            missing.push((path.clone(), *entry));
+        }
+        let free = rustix::fs::statvfs(self.directory.as_path())
+            .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let wanted = needed.saturating_add(SPARE);
+        if needed > 0 && wanted > free {
+            return Err(BundleError::DiskFull(format!(
+                "not enough disk space: the bundle needs {} MB with a reserve, and the disk has {} MB left",
+                wanted.div_ceil(1 << 20),
+                free >> 20
+            )));
+        }
+        Ok(missing)
+    }
+
+    /// Creates the directory of a bundle whose files are all in the store, unless an intact one exists.
+    fn assemble(&self, signed: &Signed) -> Result<Bundle, BundleError> {
+        let digest = signed.digest();
+        if let Ok(Some(bundle)) = self.get(&digest)
+            && bundle.verify().is_ok()
+        {
+            return Ok(bundle);
+        }
+        let staging = tempfile::tempdir_in(self.directory.join(TMP))?;
+        let root = staging.path().join("bundle");
+        let mut directories = BTreeSet::from([self.directory.join(BLOBS)]);
+        fs::create_dir(&root)?;
+        for (path, entry) in &signed.contents.files {
+            let (blob, link) = (self.blob(&entry.digest), root.join(path));
+            link.parent().map_or(Ok(()), fs::create_dir_all)?;
+            directories
+                .extend(link.ancestors().skip(1).filter(|up| up.starts_with(&root)).map(Path::to_owned));
+            fs::hard_link(&blob, &link).or_else(|_| fs::copy(&blob, &link).map(drop))?;
+            File::open(&link)?.sync_all()?;
+        }
+        durable::replace(&root.join(SIGNATURE), &signed.signature)?;
+        durable::replace(&root.join(LIST), &signed.list)?;
+        directories.iter().try_for_each(|directory| durable::sync_directory(directory))?;
+        let directory = self.directory.join(BUNDLES).join(digest.hex());
+        discard(&directory)?;
+        fs::rename(&root, &directory)?;
+        durable::sync_directory(&self.directory.join(BUNDLES))?;
+        durable::sync_directory(&self.directory)?;
+        Ok(Bundle { digest, contents: signed.contents.clone(), directory })
+    }
+}
+
+/// Removes a bundle's directory. The table goes first, so that the rest no longer counts as a bundle.
+fn discard(bundle: &Path) -> io::Result<()> {
+    if bundle.is_dir() {
+        durable::remove(&bundle.join(LIST))?;
+        durable::sync_directory(bundle)?;
+    }
+    durable::remove(bundle)
+}
+
+fn is_intact(file: &Path, entry: &Entry) -> bool {
+    let found = File::open(file).and_then(|mut file| Digest::of_reader(&mut file));
+    found.is_ok_and(|found| found == (entry.digest, entry.size))
+}
+
+/// Runs work on the disk outside the async runtime's threads.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, BundleError> + Send + 'static,
+) -> Result<T, BundleError> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+impl Bundle {
+    /// The place of one of its files.
+    #[must_use]
+    pub fn path(&self, file: &str) -> PathBuf {
+        self.directory.join(file)
+    }
+
+    /// Checks that the disk has not changed any of its files.
+    pub fn verify(&self) -> Result<(), BundleError> {
+        match self.contents.files.iter().find(|(path, entry)| !is_intact(&self.path(path), entry)) {
+            Some((path, _)) => Err(BundleError::Changed(path.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Writes the bundle as a file again.
+    pub fn export(&self, to: &mut dyn io::Write) -> Result<(), BundleError> {
+        let (list, signature) = (fs::read(self.path(LIST))?, fs::read(self.path(SIGNATURE))?);
+        archive::pack(&self.directory, &Signed { contents: self.contents.clone(), list, signature }, to)
+    }
+
+    /// Its WebAssembly images, for [`Library::take_over`]. The caller must not change them.
+    pub fn library(&self) -> Result<Library, BundleError> {
+        Library::open(&self.path(IMAGES)).map_err(|error| io::Error::other(error.full()).into())
+    }
+
+    /// The directory with the blobs of its Linux images, for [`crate::LinuxImage::write_archive`].
+    #[must_use]
+    pub fn linux_blobs(&self) -> PathBuf {
+        self.path(LINUX)
+    }
+
+    /// Its objects in the order in which they are applied, with the site's variables if it has any.
+    pub fn render(&self, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
+        let bytes = fs::read(self.path(MANIFESTS))?;
+        if self.contents.files.get(MANIFESTS).is_none_or(|entry| entry.digest != Digest::of(&bytes)) {
+            return Err(BundleError::Changed(MANIFESTS.to_owned()));
+        }
+        let mut list: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let Some(Value::Array(objects)) = list.get_mut("items").map(Value::take) else {
+            return Err(BundleError::Format(format!("{MANIFESTS} is not a list of objects")));
+        };
+        match (self.contents.substitution, variables) {
+            (Substitution::Never, _) | (Substitution::IfConfigured, None) => {
+                Ok(Rendered { objects, undefined: BTreeSet::new() })
+            }
+            (_, Some(variables)) => substitute(objects, variables),
+            (Substitution::Always, None) => substitute(objects, &Variables::new()),
+        }
+    }
+}
