@@ -121,12 +121,12 @@ pub(super) async fn authorization(
     }
 }
 
-fn basic(credentials: &PullCredentials) -> Result<HeaderValue, Failure> {
+pub(super) fn basic(credentials: &PullCredentials) -> Result<HeaderValue, Failure> {
     let pair = format!("{}:{}", credentials.username, credentials.password);
     sensitive(&format!("Basic {}", STANDARD.encode(pair)))
 }
 
-fn sensitive(text: &str) -> Result<HeaderValue, Failure> {
+pub(super) fn sensitive(text: &str) -> Result<HeaderValue, Failure> {
     let value = HeaderValue::from_str(text);
     let mut value =
         value.map_err(|_| Failure::Refused("the registry token contains invalid characters".to_owned()))?;

@@ -9,6 +9,8 @@
 //!   "mirror.example:5000":
 //!     auth: { username: me, password: secret }
 //!     tls: { ca_file: /etc/ca.pem, cert_file: /etc/me.pem, key_file: /etc/me.key, insecure_skip_verify: false }
+//! signatures:
+//!   "registry.example/shop/*": { keys: [/etc/sampan/cosign.pub] }
 //! ```
 
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use url::Url;
 
 use super::super::Reference;
 use super::super::reference::DEFAULT_DOMAIN;
+use super::cosign::Policy;
 
 /// The host of Docker Hub's registry.
 const DOCKER_HUB: &str = "registry-1.docker.io";
@@ -41,6 +44,9 @@ pub struct Registries {
     /// The older place for hosts' credentials.
     #[serde(deserialize_with = "nullable")]
     auths: BTreeMap<String, Option<Auth>>,
+    /// The repositories whose images must be signed. k3s has no such section.
+    #[serde(deserialize_with = "nullable")]
+    pub(super) signatures: Policy,
 }
 
 /// The mirrors of a registry.
@@ -141,6 +147,7 @@ impl Registries {
                 })?;
             }
         }
+        registries.signatures.validate()?;
         Ok(registries)
     }
 
@@ -250,7 +257,7 @@ fn address(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-fn is_loopback(url: &Url) -> bool {
+pub(super) fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }

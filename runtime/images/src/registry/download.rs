@@ -8,11 +8,15 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use http::StatusCode;
 use http::header::CONTENT_RANGE;
 use http_body_util::BodyExt as _;
-use tokio::io::AsyncWriteExt as _;
+use hyper::body::Incoming;
+use tokio::io::{AsyncWriteExt as _, BufWriter};
 
 use super::Failure;
 use super::session::Session;
@@ -27,13 +31,39 @@ const SPARE: u64 = 16 << 20;
 
 /// A blob that must be fetched.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BlobRequest {
-    pub(super) digest: Digest,
-    pub(super) size: u64,
+pub struct BlobRequest {
+    /// The digest of its content.
+    pub digest: Digest,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// A server that has a blob.
+#[async_trait]
+pub(super) trait BlobSource: Sync {
+    /// The shortest pause before a retry.
+    fn retry_pause(&self) -> Duration;
+
+    /// Fetches the missing bytes over one connection.
+    async fn resume(&self, wanted: BlobRequest, part: &Part, here: &Report<'_>) -> Result<(), Failure>;
+}
+
+/// Receives the number of bytes of a blob that were fetched.
+pub(super) type Report<'a> = dyn Fn(u64) + Send + Sync + 'a;
+
+#[async_trait]
+impl BlobSource for Session {
+    fn retry_pause(&self) -> Duration {
+        self.http().timeouts().pause
+    }
+
+    async fn resume(&self, wanted: BlobRequest, part: &Part, here: &Report<'_>) -> Result<(), Failure> {
+        resume(self, wanted, part, here).await
+    }
 }
 
 /// An incomplete blob.
-struct Part {
+pub(super) struct Part {
     path: PathBuf,
     /// Its path between pulls.
     home: PathBuf,
@@ -49,7 +79,13 @@ impl Part {
         Self { path, home, whole: false }
     }
 
-    fn len(&self) -> u64 {
+    /// Opens it for appending.
+    pub(super) async fn open(&self) -> Result<BufWriter<tokio::fs::File>, Failure> {
+        let file = tokio::fs::File::options().create(true).append(true).open(&self.path).await;
+        Ok(BufWriter::with_capacity(BUFFER, file.map_err(disk)?))
+    }
+
+    pub(super) fn len(&self) -> u64 {
         fs::metadata(&self.path).map_or(0, |found| found.len())
     }
 
@@ -69,7 +105,7 @@ impl Drop for Part {
 
 /// Fetches a blob to a file. `here` is set to the number of bytes that were fetched.
 pub(super) async fn fetch(
-    session: &Session<'_>,
+    source: &dyn BlobSource,
     wanted: BlobRequest,
     parts: &Path,
     to: &Path,
@@ -79,7 +115,10 @@ pub(super) async fn fetch(
     check_room(&part, wanted.size)?;
     let (mut tries, mut before) = (0, part.len());
     while part.len() != wanted.size || wanted.size == 0 {
-        let broken = match resume(session, wanted, &part, here).await {
+        if part.len() > wanted.size {
+            part.clear();
+        }
+        let broken = match source.resume(wanted, &part, here).await {
             Ok(()) => break,
             Err(Failure::Unreachable(why)) => why,
             Err(other) => return Err(other),
@@ -95,7 +134,7 @@ pub(super) async fn fetch(
                 megabytes(wanted.size)
             )));
         }
-        tokio::time::sleep(session.http().timeouts().pause.saturating_mul(tries)).await;
+        tokio::time::sleep(source.retry_pause().saturating_mul(tries)).await;
     }
     let path = part.path.clone();
     let found = tokio::task::spawn_blocking(move || Digest::of_reader(&mut fs::File::open(path)?)).await;
@@ -103,13 +142,31 @@ pub(super) async fn fetch(
     if found != wanted.digest || size != wanted.size {
         part.clear();
         let BlobRequest { digest, size: stated } = wanted;
-        return Err(Failure::Refused(format!(
+        return Err(Failure::Mismatch(format!(
             "digest or size mismatch: the blob {digest} of {stated} bytes came as {size} bytes with the content of {found}"
         )));
     }
     fs::rename(&part.path, to).map_err(disk)?;
     part.whole = true;
     Ok(())
+}
+
+/// Like [`fetch`], but starts once more if a part from an earlier run turns out to be damaged, as after a power cut. So a
+/// mismatch is always the server's.
+pub(super) async fn fetch_or_restart(
+    source: &dyn BlobSource,
+    wanted: BlobRequest,
+    parts: &Path,
+    to: &Path,
+    here: &Report<'_>,
+) -> Result<(), Failure> {
+    let mut is_resumed = parts.join(wanted.digest.hex()).exists() || to.with_extension("part").exists();
+    loop {
+        match fetch(source, wanted, parts, to, here).await {
+            Err(Failure::Mismatch(_)) if is_resumed => is_resumed = false,
+            other => return other,
+        }
+    }
 }
 
 /// Fails if the disk does not have enough space for a blob.
@@ -121,24 +178,19 @@ fn check_room(part: &Part, size: u64) -> Result<(), Failure> {
     if missing.saturating_add(SPARE) <= room {
         return Ok(());
     }
-    Err(Failure::Disk(format!(
+    Err(Failure::DiskFull(format!(
         "not enough disk space: {} MB are to be downloaded, and the disk has {} MB left",
         missing >> 20,
         room >> 20
     )))
 }
 
-/// Fetches the missing bytes over one connection.
 async fn resume(
-    session: &Session<'_>,
+    session: &Session,
     wanted: BlobRequest,
     part: &Part,
     here: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<(), Failure> {
-    let have = part.len();
-    if have > wanted.size {
-        part.clear();
-    }
     let have = part.len();
     let response = session.blob(&wanted.digest, have).await?;
     let continues = response.status() == StatusCode::PARTIAL_CONTENT
@@ -156,8 +208,7 @@ async fn resume(
             ));
         }
     }
-    let file = tokio::fs::File::options().create(true).append(true).open(&part.path).await.map_err(disk)?;
-    let mut file = tokio::io::BufWriter::with_capacity(BUFFER, file);
+    let mut file = part.open().await?;
     let copied = copy(response.into_body(), &mut file, part.len(), wanted, session, here).await;
     // This also writes the bytes that came before the connection broke.
     file.flush().await.map_err(disk)?;
@@ -165,37 +216,45 @@ async fn resume(
 }
 
 async fn copy(
-    mut body: hyper::body::Incoming,
-    file: &mut tokio::io::BufWriter<tokio::fs::File>,
+    mut body: Incoming,
+    file: &mut BufWriter<tokio::fs::File>,
     mut done: u64,
     wanted: BlobRequest,
-    session: &Session<'_>,
+    session: &Session,
     here: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<(), Failure> {
     let silence = session.http().timeouts().silence;
     loop {
-        let frame = match tokio::time::timeout(silence, body.frame()).await {
-            Ok(Some(Ok(frame))) => frame,
-            Ok(Some(Err(error))) => {
-                return Err(Failure::Unreachable(format!(
-                    "the connection failed: {}",
-                    sampan_util::error::chain(&error)
-                )));
-            }
-            Ok(None) if done == wanted.size => return Ok(()),
-            Ok(None) => return Err(Failure::Unreachable("the connection ended early".to_owned())),
-            Err(_) => return Err(Failure::Unreachable(format!("the registry sent nothing for {silence:?}"))),
+        let bytes = match next_bytes(&mut body, silence).await? {
+            Some(bytes) => bytes,
+            None if done == wanted.size => return Ok(()),
+            None => return Err(Failure::Unreachable("the connection ended early".to_owned())),
         };
-        let Ok(bytes) = frame.into_data() else { continue };
         done += bytes.len() as u64;
         if done > wanted.size {
-            return Err(Failure::Refused(format!("the blob {} is larger than stated", wanted.digest)));
+            return Err(Failure::Mismatch(format!("the blob {} is larger than stated", wanted.digest)));
         }
         file.write_all(&bytes).await.map_err(disk)?;
         here(done);
     }
 }
 
-fn disk(error: io::Error) -> Failure {
-    Failure::Disk(format!("failed to write the blob: {error}"))
+/// The next bytes of a response, which may be none; `None` at its end.
+pub(super) async fn next_bytes(body: &mut Incoming, silence: Duration) -> Result<Option<Bytes>, Failure> {
+    match tokio::time::timeout(silence, body.frame()).await {
+        Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
+        Ok(Some(Err(error))) => {
+            Err(Failure::Unreachable(format!("the connection failed: {}", sampan_util::error::chain(&error))))
+        }
+        Ok(None) => Ok(None),
+        Err(_) => Err(Failure::Unreachable(format!("the registry sent nothing for {silence:?}"))),
+    }
+}
+
+pub(super) fn disk(error: io::Error) -> Failure {
+    let why = format!("failed to write the blob: {error}");
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Failure::DiskFull(why),
+        _ => Failure::Disk(why),
+    }
 }

@@ -2,27 +2,39 @@
 //!
 //! A pull tries the mirrors and the image's own registry in turn ([`config`]), authenticates to each
 //! ([`auth`], [`session`]), and fetches only the blobs that the image for this node needs
-//! ([`download`]) into an OCI layout, which the library then reads like any other.
+//! ([`download`]) into an OCI layout, which the library then reads like any other. [`cosign`] checks the
+//! signatures that `registries.yaml` requires. [`repository`], [`web`] and [`linux`] use the same client for bundles.
 
 mod auth;
 mod config;
+mod cosign;
 mod download;
 mod http;
+mod linux;
+mod repository;
 mod session;
+mod web;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use sampan_cri::{ImageError, Progress, PullCredentials};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
 use self::config::Endpoint;
 pub use self::config::Registries;
-use self::download::BlobRequest;
+pub use self::cosign::SignedImages;
+pub use self::download::BlobRequest;
 use self::http::Http;
-use self::session::{Document, Session};
+pub use self::http::{Access, Payload};
+pub use self::linux::{LinuxImage, LinuxPlatform};
+pub use self::repository::{Repository, TransferError};
+pub use self::session::Document;
+use self::session::Session;
+pub use self::web::WebFile;
 use super::error::ImportError;
 use super::import::Descriptor;
 use super::puller::blocking;
@@ -96,10 +108,14 @@ enum Failure {
     NotFound,
     /// Its response cannot be used.
     Refused(String),
+    /// A blob differs from its digest or size.
+    Mismatch(String),
     /// The image cannot run here, from any registry.
     Unsupported(String),
     /// This node cannot store the image.
     Disk(String),
+    /// The disk has no space for it.
+    DiskFull(String),
 }
 
 impl std::fmt::Display for Failure {
@@ -112,6 +128,8 @@ impl std::fmt::Display for Failure {
             | Self::Denied(why)
             | Self::Refused(why)
             | Self::Unsupported(why)
+            | Self::Mismatch(why)
+            | Self::DiskFull(why)
             | Self::Disk(why) => f.write_str(why),
         }
     }
@@ -167,14 +185,19 @@ impl Registry {
         // The semaphore is never closed.
         let _turn = self.turns.acquire().await;
         stage.set(Progress::Fetching { done: 0, total: 0 });
-        let http = Http::new(registries, self.timeouts);
+        let http = Arc::new(Http::new(registries, self.timeouts, Access::default()));
+        let signed = if D::STORES { cosign::check(&http, image, credentials).boxed().await? } else { None };
+        let signed = signed.map(|proof| proof.digest.to_string());
+        let wanted = signed.as_deref().or(image.digest()).or(image.tag()).unwrap_or_default();
         let mut failures = Vec::new();
         for endpoint in endpoints {
-            let pull = Pull { destination, image, stage };
+            let pull = Pull { destination, image, wanted, stage };
             match pull.by_endpoint(&http, endpoint.clone(), credentials).await {
                 Ok(kept) => return Ok(kept),
                 Err(Failure::Unsupported(why)) => return Err(ImageError::Unsupported { name, why }),
-                Err(Failure::Disk(why)) => return Err(ImageError::Pull { name, why }),
+                Err(Failure::Disk(why) | Failure::DiskFull(why)) => {
+                    return Err(ImageError::Pull { name, why });
+                }
                 Err(failure) => failures.push((endpoint.host(), failure)),
             }
         }
@@ -199,6 +222,8 @@ fn is_unavailable(failures: &[(String, Failure)]) -> bool {
 struct Pull<'a, D> {
     destination: &'a Arc<D>,
     image: &'a Reference,
+    /// The tag or digest to ask for: the signed digest, if the image needs a signature.
+    wanted: &'a str,
     stage: &'a Stage,
 }
 
@@ -206,7 +231,7 @@ impl<D: Destination> Pull<'_, D> {
     /// Tries a registry with all credentials for it.
     async fn by_endpoint(
         &self,
-        http: &Http,
+        http: &Arc<Http>,
         endpoint: Endpoint,
         credentials: &[PullCredentials],
     ) -> Result<D::Stored, Failure> {
@@ -218,15 +243,7 @@ impl<D: Destination> Pull<'_, D> {
         }
         let mut last = Failure::NotFound;
         for credentials in shown {
-            let mut result =
-                self.by_session(&Session::new(http, endpoint.clone(), credentials.clone())).await;
-            if endpoint.or_plain && result.as_ref().is_err_and(|failure| *failure == Failure::NoTls) {
-                let mut plain = endpoint.clone();
-                // The URL has a host, so its scheme can be changed to this one.
-                let _ = plain.base.set_scheme("http");
-                result = self.by_session(&Session::new(http, plain, credentials)).await;
-            }
-            match result {
+            match self.by_session(&Session::new(http.clone(), endpoint.clone(), credentials)).await {
                 // Some registries respond with "not found" to clients without permission.
                 Err(failure @ (Failure::Denied(_) | Failure::NotFound)) => last = failure,
                 other => return other,
@@ -235,8 +252,8 @@ impl<D: Destination> Pull<'_, D> {
         Err(last)
     }
 
-    async fn by_session(&self, session: &Session<'_>) -> Result<D::Stored, Failure> {
-        let wanted = self.image.digest().or(self.image.tag()).unwrap_or_default();
+    async fn by_session(&self, session: &Session) -> Result<D::Stored, Failure> {
+        let wanted = self.wanted;
         if D::STORES
             && let Some(digest) = session.digest(wanted).await?
             && let Some(kept) = self.known(digest).await?
@@ -261,7 +278,7 @@ impl<D: Destination> Pull<'_, D> {
     }
 
     /// Fetches missing blobs until the layout is complete.
-    async fn fill(&self, session: &Session<'_>, layout: &Path) -> Result<(), Failure> {
+    async fn fill(&self, session: &Session, layout: &Path) -> Result<(), Failure> {
         loop {
             let (path, image) = (layout.to_owned(), self.image.clone());
             let missing = tokio::task::spawn_blocking(move || D::missing(&path, &image)).await;
@@ -281,7 +298,7 @@ impl<D: Destination> Pull<'_, D> {
 
     async fn fetch(
         &self,
-        session: &Session<'_>,
+        session: &Session,
         layout: &Path,
         blob: &Descriptor,
         here: &(dyn Fn(u64) + Send + Sync),

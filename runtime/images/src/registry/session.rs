@@ -2,11 +2,12 @@
 //! expired, and follows redirects.
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::Full;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use sampan_cri::PullCredentials;
@@ -16,7 +17,7 @@ use url::{Origin, Url};
 use super::Failure;
 use super::auth;
 use super::config::Endpoint;
-use super::http::{Http, REDIRECTS, body, redirect};
+use super::http::{Http, Payload, REDIRECTS, body, redirect};
 use crate::Digest;
 use crate::media_type;
 
@@ -31,29 +32,50 @@ const MAX_MESSAGE: usize = 200;
 
 /// A manifest or an index.
 #[derive(Clone, Debug)]
-pub(super) struct Document {
-    pub(super) digest: Digest,
-    pub(super) media_type: String,
-    pub(super) bytes: Bytes,
+pub struct Document {
+    /// The digest of its content.
+    pub digest: Digest,
+    /// Its media type.
+    pub media_type: String,
+    /// Its content.
+    pub bytes: Bytes,
 }
 
 /// One registry, one repository, one pair of credentials.
-pub(super) struct Session<'a> {
-    http: &'a Http,
+pub(super) struct Session {
+    http: Arc<Http>,
     endpoint: Endpoint,
     credentials: Option<PullCredentials>,
     /// The `Authorization` header for each host that has asked for one.
     authorization: Mutex<HashMap<Origin, HeaderValue>>,
+    /// Whether the registry has responded without TLS, and may.
+    is_plain: AtomicBool,
 }
 
-impl<'a> Session<'a> {
-    pub(super) fn new(http: &'a Http, endpoint: Endpoint, credentials: Option<PullCredentials>) -> Self {
-        Self { http, endpoint, credentials, authorization: Mutex::default() }
+impl Session {
+    pub(super) fn new(http: Arc<Http>, endpoint: Endpoint, credentials: Option<PullCredentials>) -> Self {
+        Self {
+            http,
+            endpoint,
+            credentials,
+            authorization: Mutex::default(),
+            is_plain: AtomicBool::new(false),
+        }
+    }
+
+    /// The registry and the repository.
+    pub(super) fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Sends this `Authorization` header to the endpoint's own host without waiting for a challenge.
+    pub(super) fn authorize(&self, header: HeaderValue) {
+        self.authorization.lock().insert(self.endpoint.base.origin(), header);
     }
 
     /// The HTTP client.
-    pub(super) fn http(&self) -> &'a Http {
-        self.http
+    pub(super) fn http(&self) -> &Http {
+        &self.http
     }
 
     /// The digest for a tag or digest, by a `HEAD` request, which Docker Hub does not count as a pull. `None` if the
@@ -98,26 +120,61 @@ impl<'a> Session<'a> {
         self.request(Method::GET, &format!("blobs/{digest}"), &headers).await
     }
 
-    async fn request(
+    /// A request without a body for a path below the repository.
+    pub(super) async fn request(
         &self,
         method: Method,
         path: &str,
         headers: &HeaderMap,
     ) -> Result<Response<Incoming>, Failure> {
+        Ok(self.send(method, self.url(path), headers, &Payload::Empty).await?.0)
+    }
+
+    /// The URL of a path below the repository.
+    pub(super) fn url(&self, path: &str) -> Url {
         let mut url = self.endpoint.base.clone();
         url.set_path(&format!("{}/{}/{path}", url.path().trim_end_matches('/'), self.endpoint.repository));
         if let Some(registry) = &self.endpoint.mirrors {
             // A mirror of several registries needs this to know which one is meant.
             url.query_pairs_mut().append_pair("ns", registry);
         }
+        url
+    }
+
+    /// The URL without TLS, if it is the registry's and that has none.
+    fn as_served(&self, url: &Url) -> Url {
+        let mut url = url.clone();
+        if self.is_plain.load(Ordering::Relaxed) && url.origin() == self.endpoint.base.origin() {
+            // The URL has a host, so its scheme can be changed to this one.
+            let _ = url.set_scheme("http");
+        }
+        url
+    }
+
+    /// Sends a request until it is authorized and the registry has time for it. Returns a successful response and the URL
+    /// that it came from.
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        url: Url,
+        headers: &HeaderMap,
+        payload: &Payload,
+    ) -> Result<(Response<Incoming>, Url), Failure> {
         let (mut challenged, mut tries) = (Vec::new(), 0);
         loop {
-            let (response, from) = self.follow(&method, url.clone(), headers).await?;
+            let followed = Box::pin(self.follow(&method, self.as_served(&url), headers, payload)).await;
+            let (response, from) = match followed {
+                Err(Failure::NoTls)
+                    if self.endpoint.or_plain && !self.is_plain.swap(true, Ordering::Relaxed) =>
+                {
+                    continue;
+                }
+                other => other?,
+            };
             let status = response.status();
             match status {
-                StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE => {
-                    return Ok(response);
-                }
+                StatusCode::NOT_MODIFIED | StatusCode::RANGE_NOT_SATISFIABLE => return Ok((response, from)),
+                _ if status.is_success() => return Ok((response, from)),
                 // This may also happen in the middle of a long pull, when a token expires.
                 StatusCode::UNAUTHORIZED
                     if !challenged.contains(&from.origin()) && challenged.len() <= REDIRECTS =>
@@ -129,10 +186,11 @@ impl<'a> Session<'a> {
                         ));
                     };
                     // The credentials are the registry's: a host to which it redirects gets an anonymous token.
-                    let credentials = self.credentials.as_ref().filter(|_| from.origin() == url.origin());
-                    let (repository, secure) = (&self.endpoint.repository, url.scheme() == "https");
+                    let own = self.as_served(&self.endpoint.base);
+                    let credentials = self.credentials.as_ref().filter(|_| from.origin() == own.origin());
+                    let (repository, secure) = (&self.endpoint.repository, own.scheme() == "https");
                     let answer =
-                        auth::authorization(self.http, &challenge, credentials, repository, secure).await?;
+                        auth::authorization(&self.http, &challenge, credentials, repository, secure).await?;
                     self.authorization.lock().insert(from.origin(), answer);
                 }
                 // A quota that lasts for hours is not waited for.
@@ -168,17 +226,18 @@ impl<'a> Session<'a> {
         method: &Method,
         mut url: Url,
         headers: &HeaderMap,
+        payload: &Payload,
     ) -> Result<(Response<Incoming>, Url), Failure> {
         for _ in 0..=REDIRECTS {
             let mut request = Request::builder()
                 .method(method.clone())
                 .uri(url.as_str())
-                .body(Full::default())
+                .body(())
                 .map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
             request.headers_mut().extend(headers.clone());
             let authorization = self.authorization.lock().get(&url.origin()).cloned();
             request.headers_mut().extend(authorization.map(|value| (AUTHORIZATION, value)));
-            let response = self.http.send(request).await?;
+            let response = self.http.send_payload(request, payload).await?;
             match redirect(&url, &response)? {
                 Some(next) => url = next,
                 None => return Ok((response, url)),

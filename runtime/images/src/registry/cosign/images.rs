@@ -1,0 +1,195 @@
+//! The images of a node as pods see them: one that needs a signature is there only under a digest whose signature this
+//! node has checked. This holds for every runtime and every origin of an image.
+//!
+//! The proof of each name is a file, so that a checked image starts without its registry.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
+use serde::{Deserialize, Serialize};
+
+use super::Proof;
+use crate::registry::http::Http;
+use crate::registry::{Access, Registries, Registry};
+use crate::{Digest, Reference, durable};
+
+/// Images that are restricted by the section `signatures` of `registries.yaml`.
+#[derive(Clone)]
+pub struct SignedImages {
+    inner: Arc<dyn ImageService>,
+    /// The same as `inner`, if these are the images for volumes.
+    volumes: Option<Arc<dyn ImageVolumes>>,
+    registry: Arc<Registry>,
+    file: PathBuf,
+    proofs: PathBuf,
+}
+
+/// The file with the proof of a name.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// The ID of the image, with which the file is removed.
+    id: String,
+    proof: Proof,
+}
+
+impl SignedImages {
+    /// Restricts images. `registry` reads the settings in `file`; `proofs` is a directory, created when it is needed.
+    #[must_use]
+    pub fn new(inner: Arc<dyn ImageService>, registry: Registry, file: &Path, proofs: &Path) -> Self {
+        Self {
+            inner,
+            volumes: None,
+            registry: Arc::new(registry),
+            file: file.to_owned(),
+            proofs: proofs.to_owned(),
+        }
+    }
+
+    /// The current settings. A file with a mistake stops stored images only if it may require signatures.
+    fn settings(&self) -> Result<Registries, ImageError> {
+        (self.registry.read)().or_else(|why| match sampan_util::text::read(&self.file) {
+            Ok(text) if !text.to_lowercase().contains("signature") => Ok(Registries::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Registries::default()),
+            _ => Err(ImageError::Store(format!("failed to find out which images need a signature: {why}"))),
+        })
+    }
+
+    fn record(&self, image: &Reference) -> PathBuf {
+        self.proofs.join(Digest::of(image.to_string().as_bytes()).hex())
+    }
+
+    fn save(&self, image: &Reference, record: &Record) -> io::Result<()> {
+        let (path, bytes) = (self.record(image), serde_json::to_vec(record)?);
+        if std::fs::read(&path).is_ok_and(|saved| saved == bytes) {
+            return Ok(());
+        }
+        durable::private_directory(&self.proofs)?;
+        durable::replace(&path, &bytes)
+    }
+}
+
+fn read_record(path: &Path) -> Option<Record> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+}
+
+/// The parsed name, if its image needs a signature.
+fn restricted(settings: &Registries, name: &str) -> Option<Reference> {
+    name.parse::<Reference>().ok().filter(|image| settings.signatures.applies_to(image))
+}
+
+fn is_signed(image: &ImageInfo, proof: &Proof) -> bool {
+    let suffix = format!("@{}", proof.digest);
+    image.digests.iter().any(|name| name.ends_with(&suffix))
+}
+
+fn by_digest(image: &Reference, proof: &Proof) -> String {
+    format!("{}@{}", image.repository(), proof.digest)
+}
+
+/// Refuses an image that needs a signature and was found by its ID, which matches no pattern.
+fn check_alias(settings: &Registries, name: &str, found: ImageInfo) -> Result<ImageInfo, ImageError> {
+    let digits = name.strip_prefix("sha256:").unwrap_or(name);
+    let is_id = found.id.strip_prefix("sha256:").is_some_and(|id| id.starts_with(digits));
+    if is_id && found.names.iter().chain(&found.digests).any(|own| restricted(settings, own).is_some()) {
+        let why = "the image needs a cosign signature, so it cannot be named by its ID".to_owned();
+        return Err(ImageError::Pull { name: name.to_owned(), why });
+    }
+    Ok(found)
+}
+
+#[async_trait]
+impl ImageService for SignedImages {
+    async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
+        let settings = self.settings()?;
+        let stored = self.inner.status(reference).await?;
+        let Some(image) = restricted(&settings, reference) else {
+            return stored.map(|found| check_alias(&settings, reference, found)).transpose();
+        };
+        let keys = settings.signatures.keys(&image).map_err(ImageError::Store)?.unwrap_or_default();
+        let proof = read_record(&self.record(&image)).map(|record| record.proof);
+        let Some(proof) = proof.filter(|proof| keys.iter().any(|key| key.fingerprint == proof.key)) else {
+            return Ok(None);
+        };
+        match stored.filter(|stored| is_signed(stored, &proof)) {
+            Some(stored) => Ok(Some(stored)),
+            None => self.inner.status(&by_digest(&image, &proof)).await,
+        }
+    }
+
+    async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
+        let settings = self.settings()?;
+        let Some(image) = restricted(&settings, reference) else {
+            let found = self.inner.pull(reference, credentials).await?;
+            return check_alias(&settings, reference, found);
+        };
+        let http = Arc::new(Http::new(settings, self.registry.timeouts, Access::default()));
+        let Some(proof) = super::check(&http, &image, credentials).await? else {
+            return Err(ImageError::Store("the signature was not checked".to_owned()));
+        };
+        let mut found = self.inner.pull(reference, credentials).await?;
+        if !is_signed(&found, &proof) {
+            // The tag has moved meanwhile, or names an imported image.
+            found = self.inner.pull(&by_digest(&image, &proof), credentials).await?;
+        }
+        if let Err(error) = self.save(&image, &Record { id: found.id.clone(), proof }) {
+            tracing::warn!(%image, %error, "failed to record a signature; the image's next start needs its registry");
+        }
+        Ok(found)
+    }
+
+    async fn prepare(&self, id: &str) -> Result<(), ImageError> {
+        self.inner.prepare(id).await
+    }
+
+    fn progress(&self, image: &str) -> Option<Progress> {
+        self.inner.progress(image)
+    }
+
+    async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
+        self.inner.list().await
+    }
+
+    async fn remove(&self, reference: &str) -> Result<(), ImageError> {
+        self.inner.remove(reference).await?;
+        for name in durable::names(&self.proofs).unwrap_or_default() {
+            let path = self.proofs.join(name);
+            if read_record(&path).is_some_and(|record| record.id == reference) {
+                // A proof that stays is true nevertheless.
+                let _ = std::fs::remove_file(path);
+            }
+        }
+        Ok(())
+    }
+
+    fn has_linux(&self) -> bool {
+        self.inner.has_linux()
+    }
+
+    async fn linux_directory(&self) -> Option<PathBuf> {
+        self.inner.linux_directory().await
+    }
+
+    fn of_handler(&self, handler: &str) -> Option<Arc<dyn ImageService>> {
+        Some(Arc::new(Self { inner: self.inner.of_handler(handler)?, ..self.clone() }))
+    }
+
+    fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
+        let volumes = self.inner.volumes()?;
+        let inner: Arc<dyn ImageService> = volumes.clone();
+        Some(Arc::new(Self {
+            inner,
+            volumes: Some(volumes),
+            proofs: self.proofs.join("volumes"),
+            ..self.clone()
+        }))
+    }
+}
+
+impl ImageVolumes for SignedImages {
+    fn path(&self, id: &str) -> Option<PathBuf> {
+        self.volumes.as_ref()?.path(id)
+    }
+}
