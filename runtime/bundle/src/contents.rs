@@ -71,7 +71,7 @@ pub struct CompiledCode {
     pub module: Digest,
     /// The processor, as `--compile-for` names it.
     pub processor: String,
-    /// The identifier of the engine and the settings that the code is for.
+    /// The variant of the engine that the code is for, such as `aarch64-256m`.
     pub engine: String,
     /// Its file in the bundle.
     pub path: String,

@@ -101,7 +101,21 @@ pub fn inspect(object: &Value) -> Option<Usage> {
     let malformed = walk(&mut sample, of, Goal::Sample, &mut expander).err();
     let before = mistakes(object);
     let after = if malformed.is_some() { before.clone() } else { mistakes(&sample) };
-    Some(Usage { names: expander.named, is_required: before != after, mistakes: after, malformed })
+    let is_required = before != after || has_variable_image(object);
+    Some(Usage { names: expander.named, is_required, mistakes: after, malformed })
+}
+
+/// Whether a container's image has a variable; no valid name of an image has a `$`.
+fn has_variable_image(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.iter().any(|(key, member)| {
+            let containers = member.as_array().filter(|_| ["containers", "initContainers"].contains(&key.as_str()));
+            containers.into_iter().flatten().any(|container| text(container, "/image").contains("${"))
+                || has_variable_image(member)
+        }),
+        Value::Array(items) => items.iter().any(has_variable_image),
+        _ => false,
+    }
 }
 
 fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {

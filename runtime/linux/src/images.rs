@@ -20,7 +20,7 @@ const REMOVE: Duration = Duration::from_secs(60);
 /// The runtime's images.
 #[derive(Clone, Debug)]
 pub struct LinuxImages {
-    client: Client,
+    pub(crate) client: Client,
 }
 
 impl LinuxImages {

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use sampan_bundle::Version;
+use sampan_wasm::artifact::Processor;
 
 use super::DataDirArgs;
 
@@ -22,6 +24,8 @@ pub(crate) enum BundleCommand {
     },
     /// Write manifests, and the images that they name, to one signed file.
     Make(MakeArgs),
+    /// Upload a bundle to an OCI registry, or give one that is there another tag.
+    Push(PushArgs),
     /// Verify a bundle and print its contents.
     Verify {
         /// The bundle.
@@ -54,17 +58,50 @@ pub(crate) struct KeyArgs {
 pub(crate) struct MakeArgs {
     /// The file to write; its name without the extension is the bundle's name
     pub(crate) file: PathBuf,
-    /// Manifests, directories of manifests, and projects created by `sampan new`
+    /// Manifests, directories of manifests, projects created by `sampan new`, and `-` for standard input
     #[arg(value_name = "PATH", required = true)]
     pub(crate) paths: Vec<PathBuf>,
     /// The private key to sign with
     #[arg(long, value_name = "FILE")]
     pub(crate) key: PathBuf,
+    /// The bundle's version: a number or a semantic version. A bundle without one is older than all that have one
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) version: Option<Version>,
+    /// The bundle's name, if it is not that of the file
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// The namespace of the objects that have none
+    #[arg(long, short = 'n', value_name = "NAMESPACE")]
+    pub(crate) namespace: Option<String>,
+    /// The platforms of Linux images, such as linux/arm64 [default: an image's only platform, else this machine's]
+    #[arg(long, value_name = "PLATFORM", value_delimiter = ',')]
+    pub(crate) platform: Vec<String>,
+    /// Add compiled code for these processors (aarch64, x86_64), so that their machines compile nothing
+    #[arg(long, value_name = "PROCESSOR", value_delimiter = ',')]
+    pub(crate) compile_for: Vec<Processor>,
     /// Take an image from a file instead of from this machine's images or the image's registry
     #[arg(long, value_name = "NAME=FILE")]
     pub(crate) image: Vec<String>,
     /// File with mirrors, credentials and CA certificates of image registries
     /// [default: registries.yaml in the data directory]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) private_registry: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) data: DataDirArgs,
+}
+
+/// `sampan bundle push`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct PushArgs {
+    /// The bundle, or its address in the same repository
+    pub(crate) file: PathBuf,
+    /// One or more of oci://REGISTRY/REPOSITORY:TAG; without a tag, the bundle's version is the tag
+    #[arg(value_name = "ADDRESS", required = true)]
+    pub(crate) addresses: Vec<String>,
+    /// Allow a registry without TLS on another machine
+    #[arg(long)]
+    pub(crate) insecure_registry: bool,
+    /// File with credentials and CA certificates of image registries [default: registries.yaml in the data directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) private_registry: Option<PathBuf>,
     #[command(flatten)]

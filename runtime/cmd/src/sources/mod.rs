@@ -17,7 +17,7 @@ use self::project::Project;
 use self::spin::Contribution;
 use self::stamps::Stamps;
 use crate::error::CommandError;
-use sampan_manifests::{self as manifests, Manifest, ManifestError};
+use sampan_manifests::{self as manifests, Loaded, Manifest, ManifestError};
 
 /// How often the files are checked for changes.
 const LOOK: Duration = Duration::from_millis(500);
@@ -46,18 +46,16 @@ pub(crate) struct Content {
 }
 
 impl Sources {
-    /// Builds and reads everything for the first time.
-    ///
-    /// # Errors
-    /// With the first module that cannot be built, or all mistakes in the manifests.
+    /// Sources without variables.
+    #[cfg(test)]
     pub(crate) fn new(paths: Vec<PathBuf>, watch: bool) -> Result<Self, CommandError> {
         Self::with_variables(paths, watch, Vec::new())
     }
 
-    /// The same, with an environment for the containers of Spin applications.
+    /// Builds and reads everything for the first time, with an environment for the containers of Spin applications.
     ///
     /// # Errors
-    /// As above.
+    /// With the first module that cannot be built, or all mistakes in the manifests.
     pub(crate) fn with_variables(
         paths: Vec<PathBuf>,
         watch: bool,
@@ -66,6 +64,11 @@ impl Sources {
         let mut sources = Self { paths, variables, watch, first: Content::default() };
         sources.first = sources.read()?;
         Ok(sources)
+    }
+
+    /// Builds and reads everything once. `adjust` may change the manifests and their errors before they are checked.
+    pub(crate) fn read_once(paths: Vec<PathBuf>, adjust: &mut dyn FnMut(&mut Loaded)) -> Result<Content, CommandError> {
+        Self { paths, ..Self::default() }.read_with(adjust)
     }
 
     /// Whether no path was given.
@@ -85,6 +88,10 @@ impl Sources {
 
     /// Builds and reads everything; blocks.
     pub(crate) fn read(&self) -> Result<Content, CommandError> {
+        self.read_with(&mut |_| {})
+    }
+
+    fn read_with(&self, adjust: &mut dyn FnMut(&mut Loaded)) -> Result<Content, CommandError> {
         // The stamps are taken first, so that changes during the build are detected afterwards.
         let stamps = self.stamps();
         let projects = self.paths.iter().map(|path| Project::of(path)).collect::<Result<Vec<_>, _>>()?;
@@ -108,6 +115,7 @@ impl Sources {
         let after_builds = Some(self.after_builds());
         let mut loaded = manifests::load(&to_load);
         loaded.manifests.extend(generated);
+        adjust(&mut loaded);
         if !loaded.errors.is_empty() {
             return Err(report(&loaded.errors));
         }

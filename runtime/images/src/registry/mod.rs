@@ -186,7 +186,12 @@ impl Registry {
         let _turn = self.turns.acquire().await;
         stage.set(Progress::Fetching { done: 0, total: 0 });
         let http = Arc::new(Http::new(registries, self.timeouts, Access::default()));
-        let signed = if D::STORES { cosign::check(&http, image, credentials).boxed().await? } else { None };
+        // An image that needs a signature is never reported as unreachable: an unchecked copy would stand in for it.
+        let signed = if D::STORES { cosign::check(&http, image, credentials).boxed().await } else { Ok(None) };
+        let signed = signed.map_err(|error| match error {
+            ImageError::Unreachable { name, why } => ImageError::Pull { name, why },
+            other => other,
+        })?;
         let signed = signed.map(|proof| proof.digest.to_string());
         let wanted = signed.as_deref().or(image.digest()).or(image.tag()).unwrap_or_default();
         let mut failures = Vec::new();
@@ -201,7 +206,7 @@ impl Registry {
                 Err(failure) => failures.push((endpoint.host(), failure)),
             }
         }
-        let unavailable = is_unavailable(&failures);
+        let unavailable = signed.is_none() && is_unavailable(&failures);
         let why: Vec<_> = failures.iter().map(|(host, failure)| format!("{host}: {failure}")).collect();
         let why = why.join("; ");
         Err(if unavailable { ImageError::Unreachable { name, why } } else { ImageError::Pull { name, why } })

@@ -10,6 +10,7 @@
 
 mod both;
 mod containerd;
+mod load;
 mod mock;
 mod pods;
 mod socket;

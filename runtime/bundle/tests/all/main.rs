@@ -1,0 +1,14 @@
+//! The store and the transport of bundles, with a small registry and web server on loopback.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests fail loudly"
+)]
+
+mod server;
+mod store;
+mod transport;
+mod vendor;

@@ -1,0 +1,185 @@
+//! The manifests of a new bundle: read as `sampan dev` reads them, but with variables, and as Helm and kustomize print
+//! them.
+
+use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::path::Path;
+
+use sampan_api::scheme;
+use sampan_bundle::Substitution;
+use sampan_manifests::{Loaded, Location, Manifest};
+use serde_json::{Value, json};
+
+use super::note;
+use crate::args::MakeArgs;
+use crate::error::{CommandError, Doing};
+use crate::sources::{Content, Sources};
+
+/// The path that stands for standard input.
+const STANDARD_INPUT: &str = "-";
+/// The namespaces that every cluster has.
+const BUILT_IN: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
+
+/// Builds and reads all paths. Also returns when the bundle's variables are replaced.
+pub(super) fn read(args: &MakeArgs) -> Result<(Content, Substitution), CommandError> {
+    let mut paths = args.paths.clone();
+    let input = paths.iter().any(|path| path == Path::new(STANDARD_INPUT)).then(standard_input).transpose()?;
+    let input_path = input.as_ref().map(|file| file.path());
+    for path in &mut paths {
+        if let Some(file) = input_path.filter(|_| path.as_path() == Path::new(STANDARD_INPUT)) {
+            *path = file.to_owned();
+        }
+    }
+    let mut substitution = Substitution::Never;
+    let content = Sources::read_once(paths, &mut |loaded| {
+        let manifests = loaded.manifests.iter_mut().map(|manifest| &mut manifest.location);
+        for location in manifests.chain(loaded.errors.iter_mut().map(|error| &mut error.location)) {
+            if Some(location.file.as_path()) == input_path {
+                location.file = "standard input".into();
+            }
+        }
+        drop_hooks(loaded);
+        let wanted = if args.version.is_some() { Substitution::Always } else { Substitution::IfConfigured };
+        substitution = check_variables(loaded, wanted);
+        if let Some(namespace) = &args.namespace {
+            set_namespace(&mut loaded.manifests, namespace);
+        }
+        if args.version.is_some() || args.namespace.is_some() {
+            add_namespaces(&mut loaded.manifests);
+        }
+    })?;
+    Ok((content, substitution))
+}
+
+/// Copies standard input to a file.
+fn standard_input() -> Result<tempfile::NamedTempFile, CommandError> {
+    let cannot = || "failed to read standard input".to_owned();
+    let mut bytes = Vec::new();
+    std::io::stdin().read_to_end(&mut bytes).doing(cannot)?;
+    let text = sampan_util::text::decode(&bytes).doing(cannot)?;
+    // Helm prints these lines before a chart from a registry.
+    let is_progress = |line: &&str| line.starts_with("Pulled: ") || line.starts_with("Digest: ");
+    let progress: usize = text.split_inclusive('\n').take_while(is_progress).map(str::len).sum();
+    let file = tempfile::NamedTempFile::new().doing(cannot)?;
+    std::fs::write(file.path(), text.get(progress..).unwrap_or_default()).doing(cannot)?;
+    Ok(file)
+}
+
+fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Leaves out Helm's tests, and its hooks for deletions and rollbacks: they must not run when a release is installed.
+fn drop_hooks(loaded: &mut Loaded) {
+    let Loaded { manifests, errors, .. } = loaded;
+    manifests.retain(|Manifest { location, object }| {
+        let hooks = text(object, "/metadata/annotations/helm.sh~1hook");
+        if hooks.is_empty() {
+            return true;
+        }
+        let is_kept = hooks.split(',').map(str::trim).any(|hook| hook.ends_with("-install") || hook.ends_with("-upgrade"));
+        let fate = if is_kept { "applied with the other objects" } else { "left out" };
+        note(&format!("{} is a Helm hook ({hooks}), and is {fate}", location.what));
+        errors.retain(|error| is_kept || error.location != *location);
+        is_kept
+    });
+}
+
+/// Checks objects with variables again, with the types that these will have, and returns when they are replaced.
+fn check_variables(loaded: &mut Loaded, mut wanted: Substitution) -> Substitution {
+    let used: Vec<_> = loaded.manifests.iter().filter_map(|one| Some((one, sampan_bundle::inspect(&one.object)?))).collect();
+    if used.is_empty() {
+        return Substitution::Never;
+    }
+    if used.iter().any(|(_, usage)| usage.is_required) {
+        wanted = Substitution::Always;
+    }
+    let mut names = BTreeSet::new();
+    for (manifest, usage) in used {
+        loaded.errors.retain(|error| error.location != manifest.location);
+        let malformed = usage.malformed.filter(|_| wanted == Substitution::Always);
+        loaded.errors.extend(malformed.into_iter().chain(usage.mistakes).map(|what| manifest.error(what)));
+        names.extend(usage.names);
+    }
+    if wanted == Substitution::Always && !names.is_empty() {
+        note(&format!("sites fill in these variables: {}", Vec::from_iter(names).join(", ")));
+    }
+    wanted
+}
+
+/// Puts the objects without a namespace into this one, as `helm install --namespace` does.
+fn set_namespace(manifests: &mut [Manifest], namespace: &str) {
+    let is_global = |one: &&Manifest| text(&one.object, "/spec/scope") == "Cluster";
+    let definitions: Vec<Manifest> = manifests.iter().filter(is_global).cloned().collect();
+    for manifest in manifests {
+        let resource = scheme::by_api_version(text(&manifest.object, "/apiVersion"), manifest.kind());
+        let is_namespaced = resource.is_none_or(|resource| resource.namespaced)
+            && !definitions.iter().any(|definition| definition.defines(manifest));
+        if is_namespaced
+            && text(&manifest.object, "/metadata/namespace").is_empty()
+            && let Some(Value::Object(metadata)) = manifest.object.get_mut("metadata")
+        {
+            metadata.insert("namespace".to_owned(), namespace.into());
+        }
+    }
+}
+
+/// Adds the namespaces that objects are in and that no manifest defines; `helm template` prints none. They are never
+/// pruned, because the site may have objects of its own there.
+fn add_namespaces(manifests: &mut Vec<Manifest>) {
+    let defined = manifests.iter().filter(|one| one.kind() == "Namespace");
+    let known: BTreeSet<&str> = defined.map(|one| text(&one.object, "/metadata/name")).chain(BUILT_IN).chain([""]).collect();
+    let used = manifests.iter().map(|one| text(&one.object, "/metadata/namespace"));
+    let missing: BTreeSet<String> = used.filter(|name| !known.contains(name)).map(str::to_owned).collect();
+    for name in missing {
+        let metadata = json!({"name": name, "annotations": {"helm.sh/resource-policy": "keep"}});
+        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        manifests.push(Manifest { location: Location::default(), object });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(text: &str) -> Loaded {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        sampan_manifests::load(&[file.path().to_owned()])
+    }
+
+    #[test]
+    fn a_chart_loses_its_tests_and_gets_its_namespace() {
+        let mut loaded = load(
+            "---\n# Source: a.yaml\n---\n\
+             {apiVersion: v1, kind: Pod, metadata: {name: test, annotations: {helm.sh/hook: test}}, odd: 1}\n---\n\
+             {apiVersion: v1, kind: Pod, metadata: {name: wipe, annotations: {helm.sh/hook: pre-delete}}}\n---\n\
+             {apiVersion: v1, kind: Pod, metadata: {name: init, annotations: {helm.sh/hook: 'test, post-install'}}}\n---\n\
+             {apiVersion: v1, kind: Secret, metadata: {name: own, namespace: kube-system}}\n---\n\
+             {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: role}}\n",
+        );
+        drop_hooks(&mut loaded);
+        set_namespace(&mut loaded.manifests, "shop");
+        add_namespaces(&mut loaded.manifests);
+        let objects = loaded.manifests.iter().map(|one| &one.object);
+        let names: Vec<_> = objects.map(|one| (text(one, "/metadata/namespace"), text(one, "/metadata/name"))).collect();
+        assert_eq!(names, [("shop", "init"), ("kube-system", "own"), ("", "role"), ("", "shop")]);
+        assert!(loaded.errors.is_empty(), "{:?}", loaded.errors);
+    }
+
+    #[test]
+    fn scripts_stay_as_they_are_in_a_bundle_without_a_version() {
+        let deployment = |spec: &str| format!("apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: a}}\nspec:\n  {spec}\n");
+        let script = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:\n  run: echo ${list[0]}\n".to_owned();
+        for (text, wanted, expected, errors) in [
+            (deployment("replicas: 1"), Substitution::Always, Substitution::Never, 0),
+            (deployment("replicas: ${N}"), Substitution::IfConfigured, Substitution::Always, 0),
+            (deployment("replicas: ${N}\n  odd: 1"), Substitution::Always, Substitution::Always, 1),
+            (script.clone(), Substitution::IfConfigured, Substitution::IfConfigured, 0),
+            (script, Substitution::Always, Substitution::Always, 1),
+        ] {
+            let mut loaded = load(&text);
+            assert_eq!((check_variables(&mut loaded, wanted), loaded.errors.len()), (expected, errors), "{text}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What a vendor does with bundles: collecting manifests, images and compiled code, and logging in to registries. The
+//! format, the store and the transport are in `sampan-bundle`.
+
+mod docker_config;
+mod images;
+mod manifests;
+
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::Path;
+
+use sampan_bundle::{Contents, PrivateKey};
+use serde_json::{Value, json};
+
+pub(crate) use self::docker_config::access;
+use crate::args::{DataDirArgs, MakeArgs};
+use crate::data_dir;
+use crate::error::{CommandError, Doing};
+use crate::registries::RegistriesFile;
+
+/// Writes a bundle.
+pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
+    let unusable = || format!("--key {}", args.key.display());
+    let pem = sampan_util::text::read(&args.key).doing(unusable)?;
+    let key = PrivateKey::parse(&pem).doing(unusable)?;
+    let stem = args.file.file_stem().and_then(|name| name.to_str());
+    let name = args.name.as_deref().or(stem).unwrap_or_default();
+    if let Some(mistake) = sampan_api::names::is_dns1123_label(name).first() {
+        return Err(CommandError::new(format!("invalid bundle name {name:?}: {mistake}")));
+    }
+    let mut contents = Contents::new(name, args.version.clone());
+    let (content, substitution) = manifests::read(args)?;
+    contents.substitution = substitution;
+    let staging = tempfile::tempdir().doing(|| "failed to create a temporary directory".to_owned())?;
+    let list: Vec<&Value> = content.manifests.iter().map(|manifest| &manifest.object).collect();
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": list}).to_string();
+    std::fs::write(staging.path().join(sampan_bundle::MANIFESTS), list)
+        .doing(|| "the manifests cannot be packed".to_owned())?;
+    runtime()?.block_on(Box::pin(images::gather(args, &content, staging.path(), &mut contents)))?;
+    let cannot = || format!("{} cannot be written", args.file.display());
+    let new = args.file.with_added_extension("new");
+    let written = File::create(&new).doing(cannot).and_then(|file| {
+        let contents = sampan_bundle::write(staging.path(), contents, &key, &mut BufWriter::new(&file)).doing(cannot)?;
+        file.sync_all().and_then(|()| std::fs::rename(&new, &args.file)).doing(cannot)?;
+        Ok(contents)
+    });
+    if written.is_err() {
+        // An incomplete bundle is deleted.
+        drop(std::fs::remove_file(&new));
+    }
+    written
+}
+
+/// The `registries.yaml` of a machine that may have no data directory.
+pub(crate) fn registries(named: Option<&Path>, data: &DataDirArgs) -> RegistriesFile {
+    let data_dir = data_dir::existing(data.data_dir.clone()).ok();
+    RegistriesFile::new(named.map(Path::to_owned), data_dir.as_deref().unwrap_or(Path::new("/etc/sampan")))
+}
+
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.doing(|| "failed to start the async runtime".to_owned())
+}
+
+#[allow(clippy::print_stderr, reason = "the command line's own voice")]
+fn note(text: &str) {
+    eprintln!("sampan: {text}");
+}
