@@ -1,6 +1,6 @@
 //! Bundles: manifests, images and compiled code under one signature. Nothing here applies them.
 //!
-//! A vendor [`write`]s a bundle and may [`push`] it to a registry. A machine adds it to its [`Store`] from a file, or
+//! A vendor makes a bundle with [`write()`] and may [`push`] it to a registry. A machine adds it to its [`Store`] from a file, or
 //! from a [`Source`] in three steps: [`Source::resolve`] tells cheaply whether there is a new revision,
 //! [`Source::offer`] verifies its table of [`Contents`], and [`Store::fetch`] downloads the files that the store lacks.
 //! [`Bundle::render`] returns its objects with the site's variables.

@@ -152,7 +152,7 @@ impl Store {
         if lock.try_lock().is_err() {
             return Ok(false);
         }
-        let mut needed = BTreeSet::new();
+        let mut needed: BTreeSet<String> = BTreeSet::new();
         let mut need = |list: &Path| {
             let contents = fs::read(list).ok().and_then(|list| Contents::parse(&list).ok());
             needed.extend(contents.iter().flat_map(|one| one.files.values()).map(|entry| entry.digest.hex()));

@@ -109,7 +109,8 @@ pub fn inspect(object: &Value) -> Option<Usage> {
 fn has_variable_image(value: &Value) -> bool {
     match value {
         Value::Object(members) => members.iter().any(|(key, member)| {
-            let containers = member.as_array().filter(|_| ["containers", "initContainers"].contains(&key.as_str()));
+            let containers =
+                member.as_array().filter(|_| ["containers", "initContainers"].contains(&key.as_str()));
             containers.into_iter().flatten().any(|container| text(container, "/image").contains("${"))
                 || has_variable_image(member)
         }),

@@ -10,7 +10,8 @@ const RUNTIMES: [(&str, &str); 3] = [
     ("/var/run/crio/crio.sock", "crio"),
 ];
 /// Where those programs are installed.
-pub(crate) const PROGRAM_DIRECTORIES: [&str; 4] = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"];
+pub(crate) const PROGRAM_DIRECTORIES: [&str; 4] =
+    ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"];
 
 /// A runtime's socket.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -38,10 +38,14 @@ impl LinuxImages {
         let version = within(ANSWER, "Version", client.version(cri::VersionRequest::default())).await;
         let runtime = version.map_err(|error| failed(sampan_util::error::chain(&error)))?.runtime_name;
         if runtime != "containerd" {
-            return Err(unsupported(format!("the container runtime {runtime} cannot load images from a bundle; containerd can")));
+            return Err(unsupported(format!(
+                "the container runtime {runtime} cannot load images from a bundle; containerd can"
+            )));
         }
         let Some(command) = ctr(self.client.socket()) else {
-            return Err(unsupported("containerd's program ctr, which loads images, is not installed".to_owned()));
+            return Err(unsupported(
+                "containerd's program ctr, which loads images, is not installed".to_owned(),
+            ));
         };
         import(command, archive).await.map_err(|error| failed(error.to_string()))?;
         for _ in 0..LOOKS {
@@ -59,8 +63,14 @@ fn ctr(socket: &Path) -> Option<tokio::process::Command> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories: Vec<PathBuf> =
         PROGRAM_DIRECTORIES.into_iter().map(PathBuf::from).chain(std::env::split_paths(&path)).collect();
-    let find = |name: &str| directories.iter().map(|directory| directory.join(name)).find(|file| file.is_absolute() && file.is_file());
-    let (program, first) = find("ctr").map(|file| (file, None)).or_else(|| Some((find("k3s")?, Some("ctr"))))?;
+    let find = |name: &str| {
+        directories
+            .iter()
+            .map(|directory| directory.join(name))
+            .find(|file| file.is_absolute() && file.is_file())
+    };
+    let (program, first) =
+        find("ctr").map(|file| (file, None)).or_else(|| Some((find("k3s")?, Some("ctr"))))?;
     let mut command = tokio::process::Command::new(program);
     command.args(first).arg("--address").arg(socket);
     // The runtime unpacks an image for its first container, with the snapshotter that it is configured for.
@@ -70,7 +80,8 @@ fn ctr(socket: &Path) -> Option<tokio::process::Command> {
 
 async fn import(mut command: tokio::process::Command, archive: WriteArchive) -> io::Result<()> {
     let (reader, writer) = io::pipe()?;
-    let child = command.stdin(reader).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let child =
+        command.stdin(reader).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     // This closes our copy of the reading end, so that the writer ends with the child.
     drop(command);
     let writing = tokio::task::spawn_blocking(move || {
@@ -81,6 +92,10 @@ async fn import(mut command: tokio::process::Command, archive: WriteArchive) -> 
     match writing.await.map_err(io::Error::other)? {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
         _ if output.status.success() => Ok(()),
-        _ => Err(io::Error::other(format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status))),
+        _ => Err(io::Error::other(format!(
+            "{} ({})",
+            String::from_utf8_lossy(&output.stderr).trim(),
+            output.status
+        ))),
     }
 }

@@ -50,14 +50,18 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").ok()?;
         return reader.read_to_end(&mut Vec::new()).ok().map(drop);
     }
-    let lines: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let lines: Vec<String> =
+        reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let headers: BTreeMap<&str, &str> = lines.iter().filter_map(|line| line.split_once(": ")).collect();
     let mut body = vec![0; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
     reader.read_exact(&mut body).ok()?;
     let words: Vec<&str> = lines.first()?.split(' ').collect();
     let mut state = state.lock().unwrap();
     let (status, extra, mut content) = respond(&mut state, words[0], words[1], &headers, body);
-    let head = format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n{extra}\r\n", content.len());
+    let head = format!(
+        "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n{extra}\r\n",
+        content.len()
+    );
     content.truncate(if words[0] == "HEAD" { 0 } else { state.budget.unwrap_or(usize::MAX) });
     state.budget = state.budget.map(|budget| budget - content.len());
     state.sent += content.len();
@@ -65,7 +69,13 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
     stream.write_all(&[head.into_bytes(), content].concat()).ok()
 }
 
-fn respond(state: &mut State, method: &str, path: &str, headers: &BTreeMap<&str, &str>, body: Vec<u8>) -> (u16, String, Vec<u8>) {
+fn respond(
+    state: &mut State,
+    method: &str,
+    path: &str,
+    headers: &BTreeMap<&str, &str>,
+    body: Vec<u8>,
+) -> (u16, String, Vec<u8>) {
     if state.authorization.is_some() && headers.get("authorization").copied() != state.authorization {
         return (401, "www-authenticate: Basic realm=\"test\"\r\n".to_owned(), Vec::new());
     }
@@ -98,7 +108,11 @@ fn respond(state: &mut State, method: &str, path: &str, headers: &BTreeMap<&str,
     match headers.get("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-')) {
         Some((from, to)) if !state.ignores_ranges => {
             let (from, to): (usize, usize) = (from.parse().unwrap(), to.parse().unwrap_or(file.len() - 1));
-            (206, format!("{extra}content-range: bytes {from}-{to}/{}\r\n", file.len()), file[from..=to].to_vec())
+            (
+                206,
+                format!("{extra}content-range: bytes {from}-{to}/{}\r\n", file.len()),
+                file[from..=to].to_vec(),
+            )
         }
         _ => (200, extra, file.clone()),
     }

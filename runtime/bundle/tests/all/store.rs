@@ -29,7 +29,9 @@ fn a_refused_file_leaves_nothing_and_a_damaged_bundle_is_mended() {
     let mut bytes = fs::read(&file).unwrap();
     bytes[100_000] ^= 1;
     fs::write(&file, bytes).unwrap();
-    assert!(matches!(store.add(&file, &vendor.keys), Err(BundleError::Changed(path)) if path == "images/large"));
+    assert!(
+        matches!(store.add(&file, &vendor.keys), Err(BundleError::Changed(path)) if path == "images/large")
+    );
     assert_eq!(fs::read_dir(vendor.directory.path().join("store/blobs")).unwrap().count(), 0);
 
     let bundle = store.add(&vendor.make("1"), &vendor.keys).unwrap();

@@ -102,11 +102,14 @@ async fn a_range_follows_the_highest_version_and_promotion_uploads_nothing() {
     let url = format!("oci://{}/shop", server.address);
     let mut pushed = Vec::new();
     for version in ["1.9.0", "1.10.0", "1.11.0-rc.1", "2.0.0"] {
-        pushed.push(Box::pin(sampan_bundle::push(&vendor.make(version), &url, &registry, &access)).await.unwrap());
+        pushed.push(
+            Box::pin(sampan_bundle::push(&vendor.make(version), &url, &registry, &access)).await.unwrap(),
+        );
     }
     assert!(pushed[0].uploaded > LARGE as u64 && pushed[1].uploaded < LARGE as u64 / 10);
     let stable = format!("{url}:stable");
-    let promoted = Box::pin(sampan_bundle::promote(&pushed[1].url, &stable, &registry, &access)).await.unwrap();
+    let promoted =
+        Box::pin(sampan_bundle::promote(&pushed[1].url, &stable, &registry, &access)).await.unwrap();
     assert_eq!((promoted.digest, promoted.uploaded), (pushed[1].digest, 0));
     let range = Selector::Semver("1.x".parse().unwrap());
     for selector in [range, Selector::Tag("stable".to_owned()), Selector::Digest(promoted.digest)] {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use sampan_bundle::Version;
 use sampan_wasm::artifact::Processor;
 
-use super::DataDirArgs;
+use super::{ApplyOptions, DataDirArgs};
 
 /// `sampan bundle`.
 #[derive(Args, Debug, Clone)]
@@ -40,6 +40,8 @@ pub(crate) enum BundleCommand {
         file: PathBuf,
         #[command(flatten)]
         key: KeyArgs,
+        #[command(flatten)]
+        options: ApplyOptions,
         #[command(flatten)]
         data: DataDirArgs,
     },

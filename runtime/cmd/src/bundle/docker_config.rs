@@ -28,7 +28,8 @@ fn credentials(config: Vec<u8>, reference: &Reference) -> Vec<PullCredentials> {
         "docker.io" => "https://index.docker.io/v1/",
         other => other,
     };
-    let helper = parsed.get("credHelpers").and_then(|helpers| helpers.get(server)).or(parsed.get("credsStore"));
+    let helper =
+        parsed.get("credHelpers").and_then(|helpers| helpers.get(server)).or(parsed.get("credsStore"));
     let mut found = Vec::from_iter(helper.and_then(Value::as_str).and_then(|helper| ask(helper, server)));
     // A pull secret has the same file in it.
     let secret = Secret {
@@ -44,9 +45,13 @@ fn credentials(config: Vec<u8>, reference: &Reference) -> Vec<PullCredentials> {
 fn ask(helper: &str, server: &str) -> Option<PullCredentials> {
     let program = format!("docker-credential-{helper}");
     let started = Command::new(&program).arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-    let mut child = started.inspect_err(|error| super::note(&format!("failed to run {program}: {error}"))).ok()?;
+    let mut child =
+        started.inspect_err(|error| super::note(&format!("failed to run {program}: {error}"))).ok()?;
     let sent = child.stdin.take().map(|mut input| input.write_all(server.as_bytes()));
-    let output = child.wait_with_output().ok().filter(|output| output.status.success() && matches!(sent, Some(Ok(()))))?;
+    let output = child
+        .wait_with_output()
+        .ok()
+        .filter(|output| output.status.success() && matches!(sent, Some(Ok(()))))?;
     let response: Value = serde_json::from_slice(&output.stdout).ok()?;
     let text = |key: &str| response.get(key).and_then(Value::as_str).map(str::to_owned);
     let (username, secret) = (text("Username")?, text("Secret")?);

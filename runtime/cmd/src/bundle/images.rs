@@ -66,7 +66,9 @@ pub(super) async fn gather(
         linux: directory.join(LINUX),
         platforms: &args.platform,
     };
-    fs::create_dir_all(&packer.linux).and_then(|()| fs::create_dir_all(directory.join(COMPILED))).doing(cannot)?;
+    fs::create_dir_all(&packer.linux)
+        .and_then(|()| fs::create_dir_all(directory.join(COMPILED)))
+        .doing(cannot)?;
     let processors = BTreeSet::from_iter(args.compile_for.iter().copied());
     for name in wanted {
         let image = match Box::pin(packer.pack(&name)).await.doing(|| format!("image {name}"))? {
@@ -102,7 +104,9 @@ fn wanted(content: &Content, given: &BTreeMap<String, PathBuf>) -> BTreeSet<Stri
         wanted.extend(given.keys().cloned());
         match sampan_bundle::expand(&name) {
             Some(default) => wanted.extend([default]),
-            None => note(&format!("image {name} has a variable without a default: sites pull it, unless --image adds it")),
+            None => note(&format!(
+                "image {name} has a variable without a default: sites pull it, unless --image adds it"
+            )),
         }
     }
     wanted
@@ -143,20 +147,26 @@ impl Packer<'_> {
         }
         if let Some(image) = self.library.find(name)? {
             let is_built_in = matches!(image.module.bytes, sampan_images::ModuleBytes::Embedded(_));
-            return Ok(if is_built_in { Packed::BuiltIn(Box::new(image)) } else { Packed::Wasm(Box::new(image)) });
+            return Ok(if is_built_in {
+                Packed::BuiltIn(Box::new(image))
+            } else {
+                Packed::Wasm(Box::new(image))
+            });
         }
         if let Some(own) = &self.own
             && let Some(image) = self.library.take_over(own, name)?
         {
             return Ok(Packed::Wasm(Box::new(image)));
         }
-        let (puller, access) = (Puller::new(self.pulled.clone(), Some(self.registry.clone())), super::access(name));
+        let (puller, access) =
+            (Puller::new(self.pulled.clone(), Some(self.registry.clone())), super::access(name));
         let mut pulled = Box::pin(puller.pull(name, &[])).await;
         if matches!(pulled, Err(ImageError::Pull { .. })) && !access.credentials.is_empty() {
             pulled = Box::pin(puller.pull(name, &access.credentials)).await;
         }
         if let Err(ImageError::Unsupported { why, .. }) = &pulled {
-            let image = Box::pin(LinuxImage::pull(&self.registry, name, &access, self.platforms, &self.linux)).await;
+            let image =
+                Box::pin(LinuxImage::pull(&self.registry, name, &access, self.platforms, &self.linux)).await;
             return Ok(Packed::Linux(image.map_err(|error| neither(why, &error))?));
         }
         pulled?;
@@ -177,7 +187,10 @@ async fn compile(
     compiled: &mut Vec<CompiledCode>,
 ) -> Result<(), Failure> {
     let name = processor.to_string();
-    if image.modules().all(|module| compiled.iter().any(|code| code.module == module.digest && code.processor == name)) {
+    if image
+        .modules()
+        .all(|module| compiled.iter().any(|code| code.module == module.digest && code.processor == name))
+    {
         return Ok(());
     }
     for file in Compiler::this_program().compile_image(image, processor, &directory.join(COMPILED)).await? {
@@ -201,7 +214,8 @@ mod tests {
     fn images_are_found_wherever_containers_are_and_have_their_defaults() {
         let containers = json!([{"image": "a"}, {"image": "c:${TAG:=1}"}, {"image": "d:${TAG}"}]);
         let pod = json!({"containers": containers, "initContainers": [{"image": "b"}]});
-        let object = json!({"data": {"image": "no"}, "spec": {"jobTemplate": {"spec": {"template": {"spec": pod}}}}});
+        let object =
+            json!({"data": {"image": "no"}, "spec": {"jobTemplate": {"spec": {"template": {"spec": pod}}}}});
         let mut content = Content::default();
         content.manifests.push(Manifest { location: Location::default(), object });
         let given = BTreeMap::from([("d:2".to_owned(), PathBuf::new())]);

@@ -23,7 +23,8 @@ const BUILT_IN: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node
 /// Builds and reads all paths. Also returns when the bundle's variables are replaced.
 pub(super) fn read(args: &MakeArgs) -> Result<(Content, Substitution), CommandError> {
     let mut paths = args.paths.clone();
-    let input = paths.iter().any(|path| path == Path::new(STANDARD_INPUT)).then(standard_input).transpose()?;
+    let input =
+        paths.iter().any(|path| path == Path::new(STANDARD_INPUT)).then(standard_input).transpose()?;
     let input_path = input.as_ref().map(|file| file.path());
     for path in &mut paths {
         if let Some(file) = input_path.filter(|_| path.as_path() == Path::new(STANDARD_INPUT)) {
@@ -77,7 +78,10 @@ fn drop_hooks(loaded: &mut Loaded) {
         if hooks.is_empty() {
             return true;
         }
-        let is_kept = hooks.split(',').map(str::trim).any(|hook| hook.ends_with("-install") || hook.ends_with("-upgrade"));
+        let is_kept = hooks
+            .split(',')
+            .map(str::trim)
+            .any(|hook| hook.ends_with("-install") || hook.ends_with("-upgrade"));
         let fate = if is_kept { "applied with the other objects" } else { "left out" };
         note(&format!("{} is a Helm hook ({hooks}), and is {fate}", location.what));
         errors.retain(|error| is_kept || error.location != *location);
@@ -87,7 +91,8 @@ fn drop_hooks(loaded: &mut Loaded) {
 
 /// Checks objects with variables again, with the types that these will have, and returns when they are replaced.
 fn check_variables(loaded: &mut Loaded, mut wanted: Substitution) -> Substitution {
-    let used: Vec<_> = loaded.manifests.iter().filter_map(|one| Some((one, sampan_bundle::inspect(&one.object)?))).collect();
+    let used: Vec<_> =
+        loaded.manifests.iter().filter_map(|one| Some((one, sampan_bundle::inspect(&one.object)?))).collect();
     if used.is_empty() {
         return Substitution::Never;
     }
@@ -128,7 +133,8 @@ fn set_namespace(manifests: &mut [Manifest], namespace: &str) {
 /// pruned, because the site may have objects of its own there.
 fn add_namespaces(manifests: &mut Vec<Manifest>) {
     let defined = manifests.iter().filter(|one| one.kind() == "Namespace");
-    let known: BTreeSet<&str> = defined.map(|one| text(&one.object, "/metadata/name")).chain(BUILT_IN).chain([""]).collect();
+    let known: BTreeSet<&str> =
+        defined.map(|one| text(&one.object, "/metadata/name")).chain(BUILT_IN).chain([""]).collect();
     let used = manifests.iter().map(|one| text(&one.object, "/metadata/namespace"));
     let missing: BTreeSet<String> = used.filter(|name| !known.contains(name)).map(str::to_owned).collect();
     for name in missing {
@@ -162,15 +168,19 @@ mod tests {
         set_namespace(&mut loaded.manifests, "shop");
         add_namespaces(&mut loaded.manifests);
         let objects = loaded.manifests.iter().map(|one| &one.object);
-        let names: Vec<_> = objects.map(|one| (text(one, "/metadata/namespace"), text(one, "/metadata/name"))).collect();
+        let names: Vec<_> =
+            objects.map(|one| (text(one, "/metadata/namespace"), text(one, "/metadata/name"))).collect();
         assert_eq!(names, [("shop", "init"), ("kube-system", "own"), ("", "role"), ("", "shop")]);
         assert!(loaded.errors.is_empty(), "{:?}", loaded.errors);
     }
 
     #[test]
     fn scripts_stay_as_they_are_in_a_bundle_without_a_version() {
-        let deployment = |spec: &str| format!("apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: a}}\nspec:\n  {spec}\n");
-        let script = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:\n  run: echo ${list[0]}\n".to_owned();
+        let deployment = |spec: &str| {
+            format!("apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: a}}\nspec:\n  {spec}\n")
+        };
+        let script = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:\n  run: echo ${list[0]}\n"
+            .to_owned();
         for (text, wanted, expected, errors) in [
             (deployment("replicas: 1"), Substitution::Always, Substitution::Never, 0),
             (deployment("replicas: ${N}"), Substitution::IfConfigured, Substitution::Always, 0),
@@ -179,7 +189,11 @@ mod tests {
             (script, Substitution::Always, Substitution::Always, 1),
         ] {
             let mut loaded = load(&text);
-            assert_eq!((check_variables(&mut loaded, wanted), loaded.errors.len()), (expected, errors), "{text}");
+            assert_eq!(
+                (check_variables(&mut loaded, wanted), loaded.errors.len()),
+                (expected, errors),
+                "{text}"
+            );
         }
     }
 }

@@ -40,7 +40,8 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
     let cannot = || format!("{} cannot be written", args.file.display());
     let new = args.file.with_added_extension("new");
     let written = File::create(&new).doing(cannot).and_then(|file| {
-        let contents = sampan_bundle::write(staging.path(), contents, &key, &mut BufWriter::new(&file)).doing(cannot)?;
+        let contents =
+            sampan_bundle::write(staging.path(), contents, &key, &mut BufWriter::new(&file)).doing(cannot)?;
         file.sync_all().and_then(|()| std::fs::rename(&new, &args.file)).doing(cannot)?;
         Ok(contents)
     });

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use sampan_bundle::{Access, Contents, PublicKey};
 
-use super::image;
+use super::{bundle_apply, image};
 use crate::args::{BundleArgs, BundleCommand, PushArgs};
 use crate::bundle;
 use crate::error::{CommandError, Doing};
@@ -16,9 +16,12 @@ pub(super) fn run(args: BundleArgs) -> Result<ExitCode, CommandError> {
     let text = match args.command {
         BundleCommand::Key { file } => key(&file)?,
         BundleCommand::Make(args) => describe(&bundle::make(&args)?),
-        BundleCommand::Push(args) => push(&args)?,
+        BundleCommand::Push(args) => return push(&args).map(|()| ExitCode::SUCCESS),
         BundleCommand::Verify { file, key } => describe(&verify(&file, &key.key)?),
-        BundleCommand::Apply { file, key, data } => apply(&file, &key.key, data.data_dir)?,
+        BundleCommand::Apply { file, key, options, data } => {
+            bundle_apply::run(&file, &keys(&key.key)?, data.data_dir, &options, describe)?;
+            return Ok(ExitCode::SUCCESS);
+        }
     };
     super::print(&text);
     Ok(ExitCode::SUCCESS)
@@ -29,7 +32,8 @@ fn key(file: &Path) -> Result<String, CommandError> {
         return Err(CommandError::new(format!("{} already exists", file.display())));
     }
     let public = file.with_added_extension("pub");
-    let (private_pem, public_pem) = sampan_bundle::generate().doing(|| "failed to generate a key".to_owned())?;
+    let (private_pem, public_pem) =
+        sampan_bundle::generate().doing(|| "failed to generate a key".to_owned())?;
     for (path, text, mode) in [(file, private_pem, 0o600), (public.as_path(), public_pem, 0o644)] {
         sampan_util::file::replace(path, text.as_bytes(), mode)
             .doing(|| format!("{} cannot be written", path.display()))?;
@@ -42,23 +46,30 @@ fn key(file: &Path) -> Result<String, CommandError> {
 }
 
 /// Pushes to each address in turn, and reports each at once, since a later one may fail.
-fn push(args: &PushArgs) -> Result<String, CommandError> {
+fn push(args: &PushArgs) -> Result<(), CommandError> {
     let registry = bundle::registries(args.private_registry.as_deref(), &args.data).client();
     let runtime = bundle::runtime()?;
     for address in &args.addresses {
         let access = Access { insecure: args.insecure_registry, ..bundle::access(address) };
         let pushed = match args.file.to_str().filter(|source| source.starts_with("oci://")) {
-            Some(source) => runtime.block_on(Box::pin(sampan_bundle::promote(source, address, &registry, &access))),
+            Some(source) => {
+                runtime.block_on(Box::pin(sampan_bundle::promote(source, address, &registry, &access)))
+            }
             None => runtime.block_on(Box::pin(sampan_bundle::push(&args.file, address, &registry, &access))),
         };
         let pushed = pushed.doing(|| format!("failed to push {} to {address}", args.file.display()))?;
-        super::print(&format!("{}@{}, {} uploaded\n", pushed.url, pushed.digest, image::size(pushed.uploaded)));
+        super::print(&format!(
+            "{}@{}, {} uploaded\n",
+            pushed.url,
+            pushed.digest,
+            image::size(pushed.uploaded)
+        ));
     }
-    Ok(String::new())
+    Ok(())
 }
 
 /// The public keys in a file.
-pub(super) fn keys(file: &Path) -> Result<Vec<PublicKey>, CommandError> {
+fn keys(file: &Path) -> Result<Vec<PublicKey>, CommandError> {
     let unusable = || format!("failed to load the public key {} that verifies bundles", file.display());
     PublicKey::parse_all(&sampan_util::text::read(file).doing(unusable)?).doing(unusable)
 }
@@ -69,16 +80,18 @@ fn verify(file: &Path, key: &Path) -> Result<Contents, CommandError> {
     sampan_bundle::read(&mut BufReader::new(File::open(file).doing(cannot)?), &keys).doing(cannot)
 }
 
-pub(super) fn describe(contents: &Contents) -> String {
+fn describe(contents: &Contents) -> String {
     let version = contents.version.as_ref().map(|version| format!(" {version}")).unwrap_or_default();
     let count = contents.images.len() + contents.linux_images.len();
-    let mut lines = vec![format!("{}{version}, {}, with {count} images", contents.name, image::size(contents.size()))];
+    let mut lines =
+        vec![format!("{}{version}, {}, with {count} images", contents.name, image::size(contents.size()))];
     lines.extend(contents.images.iter().map(|name| format!("  {name}")));
     for image in &contents.linux_images {
         let platforms: Vec<_> = image.platforms.iter().map(|one| one.platform.as_str()).collect();
         lines.push(format!("  {} ({})", image.name, platforms.join(", ")));
     }
-    let processors: std::collections::BTreeSet<_> = contents.compiled.iter().map(|code| code.processor.as_str()).collect();
+    let processors: std::collections::BTreeSet<_> =
+        contents.compiled.iter().map(|code| code.processor.as_str()).collect();
     if !processors.is_empty() {
         lines.push(format!("compiled for {}", Vec::from_iter(processors).join(", ")));
     }

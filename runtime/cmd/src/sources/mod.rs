@@ -67,7 +67,10 @@ impl Sources {
     }
 
     /// Builds and reads everything once. `adjust` may change the manifests and their errors before they are checked.
-    pub(crate) fn read_once(paths: Vec<PathBuf>, adjust: &mut dyn FnMut(&mut Loaded)) -> Result<Content, CommandError> {
+    pub(crate) fn read_once(
+        paths: Vec<PathBuf>,
+        adjust: &mut dyn FnMut(&mut Loaded),
+    ) -> Result<Content, CommandError> {
         Self { paths, ..Self::default() }.read_with(adjust)
     }
 

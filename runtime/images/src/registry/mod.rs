@@ -187,7 +187,8 @@ impl Registry {
         stage.set(Progress::Fetching { done: 0, total: 0 });
         let http = Arc::new(Http::new(registries, self.timeouts, Access::default()));
         // An image that needs a signature is never reported as unreachable: an unchecked copy would stand in for it.
-        let signed = if D::STORES { cosign::check(&http, image, credentials).boxed().await } else { Ok(None) };
+        let signed =
+            if D::STORES { cosign::check(&http, image, credentials).boxed().await } else { Ok(None) };
         let signed = signed.map_err(|error| match error {
             ImageError::Unreachable { name, why } => ImageError::Pull { name, why },
             other => other,

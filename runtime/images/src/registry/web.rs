@@ -48,7 +48,11 @@ impl Registry {
     pub fn web_file(&self, address: &str, access: &Access) -> Result<WebFile, TransferError> {
         let refused = |why: &str| TransferError::Refused(format!("invalid web address: {why}"));
         let base = Url::parse(address).map_err(|error| refused(&error.to_string()))?;
-        if base.scheme() != "https" && !(base.scheme() == "http" && (access.insecure || is_loopback(&base))) {
+        let is_allowed = match base.scheme() {
+            "http" => access.insecure || is_loopback(&base),
+            scheme => scheme == "https",
+        };
+        if !is_allowed {
             return Err(refused("expected https://; http:// needs a loopback address, or insecure"));
         }
         if !base.username().is_empty() || base.password().is_some() {
@@ -151,7 +155,9 @@ impl WebFile {
                 return Err(Failure::Unreachable(format!("the file ends before byte {from}")));
             }
             other => {
-                return Err(Failure::Refused(format!("the server returned {other} with the range {range:?}")));
+                return Err(Failure::Refused(format!(
+                    "the server returned {other} with the range {range:?}"
+                )));
             }
         };
         let is_whole_file = response.status() == StatusCode::OK;

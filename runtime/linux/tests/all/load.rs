@@ -15,7 +15,9 @@ async fn an_archive_is_loaded_once_and_a_broken_one_is_refused() {
     let images = LinuxImages::new(Client::new(&containerd.socket()));
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("image.tar");
+    let begun = std::time::Instant::now();
     let id = loop {
+        assert!(begun.elapsed().as_secs() < 60, "containerd does not list its images");
         match images.status(BUSYBOX).await {
             Ok(Some(found)) => break found.id,
             _ => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
