@@ -116,6 +116,7 @@ pub(crate) async fn start(
     let max_pods = most_pods(settings, &runtime);
     let (runtime, images) =
         linux::beside((Arc::new(runtime), images), settings, &network, place.cluster_cidr).await?;
+    let images = settings.registries.require_signatures(images, &settings.data_dir);
     if images.has_linux() {
         cluster.expect_linux_pods();
         guard_linux_pods(components, &policies, &cluster);

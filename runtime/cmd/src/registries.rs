@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sampan_images::{Registries, Registry};
+use sampan_cri::ImageService;
+use sampan_images::{Registries, Registry, SignedImages};
 use sampan_util::text;
 
 /// The file's name in the data directory.
@@ -28,6 +29,15 @@ impl RegistriesFile {
     pub(crate) fn client(&self) -> Registry {
         let file = self.clone();
         Registry::new(Arc::new(move || file.read()))
+    }
+
+    /// A node's images without those that lack a signature which the file requires.
+    pub(crate) fn require_signatures(
+        &self,
+        images: Arc<dyn ImageService>,
+        data_dir: &Path,
+    ) -> Arc<dyn ImageService> {
+        Arc::new(SignedImages::new(images, self.client(), &self.path, &data_dir.join("images/signatures")))
     }
 
     fn read(&self) -> Result<Registries, String> {

@@ -34,6 +34,9 @@ pub use module::{Flavor, ImageConfig, ModuleBytes, ModuleSource};
 pub use probe::is_for_wasm;
 pub use puller::{Puller, blocking};
 pub use reference::{Reference, ReferenceError};
-pub use registry::{ReadRegistries, Registries, Registry, Timeouts};
+pub use registry::{
+    Access, BlobRequest, Document, LinuxImage, LinuxPlatform, Payload, ReadRegistries, Registries, Registry,
+    Repository, SignedImages, Timeouts, TransferError, WebFile,
+};
 pub use volume_store::VolumeStore;
 pub use volumes::VolumeLibrary;

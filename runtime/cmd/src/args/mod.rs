@@ -17,7 +17,7 @@ pub(crate) use admin::{
     CertificateArgs, CertificateCommand, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand, TokenArgs,
     TokenCommand, TokenRole,
 };
-pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs};
+pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs, PushArgs};
 pub(crate) use cluster::{AgentArgs, ClusterArgs, DevArgs, JoinArgs, NodeArgs, ServerArgs};
 pub(crate) use dashboard::DashboardArgs;
 pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};

@@ -48,6 +48,7 @@ mod restart;
 mod scaling;
 mod sdk;
 mod servers;
+mod signed_content;
 mod small_machine;
 mod snapshots;
 mod unattended;

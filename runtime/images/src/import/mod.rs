@@ -105,6 +105,16 @@ pub(crate) fn read(path: &Path, wanted: &Reference, staging: &Path) -> Result<Im
     }
 }
 
+/// Unpacks the documents and blobs of an image's archive, but not its layers.
+pub(crate) fn unpack_archive(file: &Path, to: &Path) -> Result<(), ImportError> {
+    archive::unpack(file, to)
+}
+
+/// The configuration and the layers of an image in an unpacked archive of `docker save`.
+pub(crate) fn saved_files(root: &Path, wanted: &Reference) -> Result<(PathBuf, Vec<PathBuf>), ImportError> {
+    saved::open(root, wanted).map(|opened| (opened.document.path, opened.layers))
+}
+
 fn bare(path: &Path, staging: &Path) -> Result<ImportedImage, ImportError> {
     let module = Module::read(path, staging)?;
     Ok(ImportedImage {
