@@ -1,0 +1,62 @@
+//! Checks that a binary was built for this processor, by the header of its ELF file.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use crate::error::{UpgradeError, failed_to};
+
+/// Refuses a binary for another processor than that of the running program.
+pub(crate) fn check(binary: &Path) -> Result<(), UpgradeError> {
+    let [new, own] =
+        [binary, Path::new("/proc/self/exe")].map(|path| header(path).map_err(failed_to("read", path)));
+    compare(&new?, &own?).map_err(UpgradeError::Processor)
+}
+
+fn header(path: &Path) -> io::Result<Vec<u8>> {
+    let mut header = Vec::new();
+    File::open(path)?.take(20).read_to_end(&mut header)?;
+    Ok(header)
+}
+
+fn compare(new: &[u8], own: &[u8]) -> Result<(), String> {
+    match (processor(new), processor(own)) {
+        (None, _) => Err("is not a program for Linux (ELF)".to_owned()),
+        (Some(new), Some(own)) if new != own => Err(format!("is for {new}, and this machine's is for {own}")),
+        _ => Ok(()),
+    }
+}
+
+fn processor(header: &[u8]) -> Option<String> {
+    let [0x7f, b'E', b'L', b'F', class, order, .., low, high] = *header.first_chunk::<20>()? else {
+        return None;
+    };
+    Some(match (class, order, u16::from_le_bytes([low, high])) {
+        (2, 1, 62) => "x86_64".to_owned(),
+        (2, 1, 183) => "aarch64".to_owned(),
+        (2, 1, 243) => "riscv64".to_owned(),
+        (1, 1, 40) => "32-bit Arm".to_owned(),
+        (class, order, machine) => format!("ELF machine {machine} (class {class}, byte order {order})"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_binaries_for_the_own_processor_pass() {
+        let elf = |class: u8, machine: u8| [&b"\x7fELF"[..], &[class, 1], &[0; 12], &[machine, 0]].concat();
+        let own = elf(2, 183);
+        assert_eq!(compare(&own, &own), Ok(()));
+        assert_eq!(
+            compare(&elf(2, 62), &own).unwrap_err(),
+            "is for x86_64, and this machine's is for aarch64"
+        );
+        assert!(compare(&elf(1, 183), &own).is_err());
+        for other in [&b"#!/bin/sh\necho sampan 9.0.0\n"[..], b"\x7fELF", b""] {
+            assert!(compare(other, &own).unwrap_err().contains("not a program"));
+        }
+        check(&std::env::current_exe().unwrap()).unwrap();
+    }
+}

@@ -1,0 +1,175 @@
+//! Where binaries wait that are not at the installed path: beside it if possible, else in the data directory.
+//!
+//! Each has a directory that is named by its digest, and keeps the installed file's name, so that its process has the
+//! usual name. Several services may share an installed binary; each touches only the directories with its own prefix.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, StatVfsMountFlags};
+use sampan_util::{file, hex};
+
+use crate::directory::{Directory, remove};
+use crate::error::UpgradeError;
+use crate::signature::{Signed, sha256};
+
+/// The name of a binary until it is complete and verified.
+const PARTIAL: &str = ".partial";
+/// The bytes that must stay free, in addition to the new binary.
+const MARGIN: u64 = 16 << 20;
+
+/// See the module's description.
+#[derive(Clone, Debug)]
+pub(crate) struct Staging {
+    installed: PathBuf,
+    places: [PathBuf; 2],
+    prefix: String,
+}
+
+impl Staging {
+    pub(crate) fn new(directory: &Directory, installed: &Path) -> Self {
+        let digest = ring::digest::digest(&ring::digest::SHA256, directory.data_dir().as_os_str().as_bytes());
+        let prefix = format!("{}-", hex::encode(digest.as_ref().get(..4).unwrap_or_default()));
+        let places = [installed.with_file_name(".sampan-upgrade"), directory.path().join("staged")];
+        Self { installed: installed.to_owned(), places, prefix }
+    }
+
+    /// The binary's path in each place. That in the data directory has no prefix, because data directories move.
+    fn paths(&self, digest: &str) -> [PathBuf; 2] {
+        let ([beside, inside], name) = (&self.places, self.installed.file_name().unwrap_or_default());
+        [beside.join(format!("{}{digest}", self.prefix)).join(name), inside.join(digest).join(name)]
+    }
+
+    /// The staged binary with this digest, if it is intact. Blocks.
+    pub(crate) fn find(&self, digest: &str) -> Option<PathBuf> {
+        self.paths(digest).into_iter().find(|path| sha256(path).is_ok_and(|found| found == digest))
+    }
+
+    /// Chooses the path for a new binary, and creates its directory.
+    pub(crate) fn allocate(&self, signed: &Signed) -> Result<PathBuf, UpgradeError> {
+        let [beside, inside] = self.paths(&signed.sha256);
+        // The journal, the snapshot and compiled code need space as well.
+        let data = self.places[1].parent().unwrap_or(Path::new("/"));
+        let refusal = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
+        check_space(data, 0).map_err(|error| UpgradeError::NoRoom(refusal(data, error)))?;
+        let mut refusals = Vec::new();
+        for (path, place) in [beside, inside].into_iter().zip(&self.places) {
+            match prepare(&path, signed.size) {
+                Ok(()) => return Ok(path),
+                Err(error) => refusals.push(refusal(place, error)),
+            }
+        }
+        Err(UpgradeError::NoRoom(refusals.join("; ")))
+    }
+
+    /// Puts a staged binary at the installed path, atomically and durably. The staged file stays: its process uses that
+    /// path as the CNI plugin.
+    pub(crate) fn install(&self, staged: &Path) -> io::Result<()> {
+        let new = self.installed.with_file_name(format!(".sampan-{}new", self.prefix));
+        remove(&new)?;
+        let installed = fs::hard_link(staged, &new)
+            .or_else(|_| fs::copy(staged, &new).map(drop))
+            .and_then(|()| File::open(&new)?.sync_all())
+            .and_then(|()| fs::rename(&new, &self.installed));
+        drop(remove(&new));
+        installed.and_then(|()| file::sync_parent(&self.installed))
+    }
+
+    /// Removes the staged binaries except those with these digests.
+    pub(crate) fn retain(&self, digests: &[String]) {
+        self.remove_unless(&|digest, _| digests.iter().any(|kept| kept == digest));
+    }
+
+    /// The same, but keeps an incomplete download.
+    pub(crate) fn tidy(&self, digests: &[String]) {
+        self.remove_unless(&|digest, path| {
+            digests.iter().any(|kept| kept == digest) || path.join(PARTIAL).exists()
+        });
+    }
+
+    fn remove_unless(&self, is_kept: &dyn Fn(&str, &Path) -> bool) {
+        for (place, prefix) in self.places.iter().zip([self.prefix.as_str(), ""]) {
+            for entry in fs::read_dir(place).into_iter().flatten().flatten() {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                if name.strip_prefix(prefix).is_some_and(|digest| !is_kept(digest, &entry.path())) {
+                    // The next upgrade or start tries again.
+                    drop(remove(&entry.path()));
+                }
+            }
+            // This fails unless it is empty.
+            drop(fs::remove_dir(place));
+        }
+    }
+}
+
+/// The file that becomes the binary `path` once it is complete and verified.
+pub(crate) fn partial(path: &Path) -> PathBuf {
+    path.with_file_name(PARTIAL)
+}
+
+/// Creates the directory for a binary of `size` bytes, if it can be written and run there.
+fn prepare(path: &Path, size: u64) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    let nearest = directory.ancestors().find(|path| path.exists()).unwrap_or(directory);
+    rustix::fs::access(nearest, Access::WRITE_OK)?;
+    if rustix::fs::statvfs(nearest)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+        return Err(io::Error::other("the file system is mounted noexec"));
+    }
+    let present = fs::metadata(partial(path)).map_or(0, |file| file.len());
+    check_space(nearest, size.saturating_sub(present))?;
+    DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
+    directory.ancestors().take(2).try_for_each(file::sync_parent)
+}
+
+fn check_space(directory: &Path, bytes: u64) -> io::Result<()> {
+    let stat = rustix::fs::statvfs(directory)?;
+    let (free, needed) = (stat.f_bavail.saturating_mul(stat.f_frsize), bytes.saturating_add(MARGIN));
+    if free >= needed {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "not enough disk space: {} MiB are free, {} MiB are needed",
+        free >> 20,
+        needed.div_ceil(1 << 20)
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn staging(root: &Path, data: &str) -> Staging {
+        let directory = Directory::new(&root.join(data));
+        fs::create_dir_all(directory.path()).unwrap();
+        Staging::new(&directory, &root.join("sampan"))
+    }
+
+    fn signed(size: u64) -> Signed {
+        Signed { size, sha256: "ab".to_owned() }
+    }
+
+    #[test]
+    fn a_binary_that_fits_nowhere_is_refused_and_leaves_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let staging = staging(root.path(), "data");
+        let error = staging.allocate(&signed(u64::MAX)).unwrap_err().to_string();
+        assert_eq!(error.matches("not enough disk space").count(), 2, "{error}");
+        assert!(staging.places.iter().all(|place| !place.exists()));
+    }
+
+    #[test]
+    fn services_that_share_a_binary_keep_each_others_files() {
+        let root = tempfile::tempdir().unwrap();
+        let [one, other] = ["one", "other"].map(|data| staging(root.path(), data));
+        let path = one.allocate(&signed(1)).unwrap();
+        fs::write(partial(&path), "x").unwrap();
+        other.retain(&[]);
+        one.tidy(&[]);
+        assert!(partial(&path).exists());
+        one.retain(&[]);
+        assert!(!one.places[0].exists());
+    }
+}

@@ -1,0 +1,114 @@
+//! Decides whether a new version has passed its trial. Pure.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::control::{PodState, Status};
+
+/// What the new version must achieve.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Criteria {
+    /// It must be healthy within this time after its start.
+    pub(crate) timeout: Duration,
+    /// It must stay healthy for this time.
+    pub(crate) settle: Duration,
+    /// Whether an agent must connect to a server.
+    pub(crate) connected: bool,
+    /// The UIDs of the pods that were ready before. Those that are still to run here must be ready again.
+    pub(crate) pods: BTreeSet<String>,
+}
+
+impl Criteria {
+    /// Why this status is not healthy.
+    pub(crate) fn problem(&self, status: &Status) -> Option<String> {
+        if let Some(problem) = status.problems.first() {
+            return Some(problem.clone());
+        }
+        if status.offline && self.connected {
+            return Some("the agent is not connected to a server".to_owned());
+        }
+        let pod =
+            status.pods.iter().find(|pod| pod.state != PodState::Ready && self.pods.contains(&pod.uid))?;
+        Some(format!("pod {} was ready before, and is not now", pod.name))
+    }
+}
+
+/// The course of a trial.
+#[derive(Debug, Default)]
+pub(crate) struct Trial {
+    healthy_since: Option<Duration>,
+}
+
+impl Trial {
+    /// Takes an observation at the time `elapsed` after the start. Returns the verdict, once there is one.
+    pub(crate) fn observe(
+        &mut self,
+        criteria: &Criteria,
+        elapsed: Duration,
+        problem: Option<String>,
+    ) -> Option<Result<(), String>> {
+        let Some(problem) = problem else {
+            let since = *self.healthy_since.get_or_insert(elapsed);
+            return (elapsed.saturating_sub(since) >= criteria.settle).then_some(Ok(()));
+        };
+        self.healthy_since = None;
+        let limit = criteria.timeout.as_secs();
+        (elapsed >= criteria.timeout)
+            .then(|| Err(format!("the new version was not healthy after {limit} s: {problem}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::Pod;
+
+    #[test]
+    fn a_version_must_be_healthy_in_time_and_stay_so() {
+        let criteria = Criteria {
+            timeout: Duration::from_secs(4),
+            settle: Duration::from_secs(2),
+            ..Criteria::default()
+        };
+        // One observation a second; the second and the kind of the verdict.
+        for (course, expected) in [
+            ("+++", (2, true)),
+            ("---+++", (5, true)),
+            ("++-+++", (5, true)),
+            ("-----", (4, false)),
+            ("---++-", (5, false)),
+            ("+-+-++-", (6, false)),
+        ] {
+            let mut trial = Trial::default();
+            let verdict = (0..).zip(course.chars()).find_map(|(second, health)| {
+                let problem = (health == '-').then(|| "no quorum".to_owned());
+                Some((second, trial.observe(&criteria, Duration::from_secs(second), problem)?.is_ok()))
+            });
+            assert_eq!(verdict, Some(expected), "{course}");
+        }
+    }
+
+    #[test]
+    fn only_what_worked_before_must_work_again() {
+        let criteria = Criteria { pods: BTreeSet::from(["web".to_owned()]), ..Criteria::default() };
+        let with = |uid: &str, state| Status {
+            pods: vec![Pod { uid: uid.to_owned(), name: uid.to_owned(), state }],
+            ..Status::default()
+        };
+        let offline = Status { offline: true, ..Status::default() };
+        for (status, healthy) in [
+            (with("web", PodState::Ready), true),
+            (with("web", PodState::NotReady), false),
+            (with("web", PodState::Failed), false),
+            (with("broken", PodState::NotReady), true),
+            (offline.clone(), true),
+            (Status { problems: vec!["no quorum".to_owned()], ..Status::default() }, false),
+        ] {
+            assert_eq!(criteria.problem(&status).is_none(), healthy, "{status:?}");
+        }
+        assert!(Criteria { connected: true, ..criteria }.problem(&offline).is_some());
+    }
+}
