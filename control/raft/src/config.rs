@@ -1,9 +1,10 @@
 //! How a member is set up, and why it could not start.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft::SnapshotPolicy;
-use sampan_store::{ClusterId, DurableConfig};
+use sampan_store::{ClusterId, DurableConfig, Level};
 
 use crate::types::{Member, MemberId};
 
@@ -16,12 +17,17 @@ pub struct RaftConfig {
     pub member: Member,
     /// Heartbeat interval and election timeouts.
     pub timing: Timing,
+    /// Keeps the group from rising above this level until [`crate::RaftStore::release_level`], so that this member can
+    /// go back to an older build.
+    pub held_level: Option<Level>,
+    /// A file that exists only while this member is the only one; it has the cluster's id.
+    pub sole_marker: Option<PathBuf>,
 }
 
 impl RaftConfig {
     /// The defaults.
     pub fn new(store: DurableConfig, member: Member) -> Self {
-        Self { store, member, timing: Timing::default() }
+        Self { store, member, timing: Timing::default(), held_level: None, sole_marker: None }
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Directory {
     newest: Level,
     /// The group's level, by its number.
     level: AtomicU16,
+    /// The level above which this member does not let the group rise for now.
+    held: Mutex<Option<Level>>,
     /// The members that were already logged as too old.
     too_old: Mutex<BTreeSet<MemberId>>,
     known: RwLock<Known>,
@@ -69,6 +71,7 @@ impl Directory {
             id,
             newest,
             level: AtomicU16::new(Level::OLDEST.number()),
+            held: Mutex::default(),
             too_old: Mutex::default(),
             known: RwLock::new(known),
             removed: watch::Sender::new(false),
@@ -78,6 +81,18 @@ impl Directory {
     /// The newest level that this member takes part in.
     pub(crate) fn newest(&self) -> Level {
         self.newest
+    }
+
+    /// The level that this member reports as its newest. A hold lowers it, but not below the group's level: the others
+    /// would take this member for too old.
+    pub(crate) fn offered(&self) -> Level {
+        let held = *self.held.lock();
+        held.map_or(self.newest, |held| held.max(self.level()).min(self.newest))
+    }
+
+    /// Holds the group's level, or releases it.
+    pub(crate) fn hold(&self, level: Option<Level>) {
+        *self.held.lock() = level;
     }
 
     /// The group's level.
@@ -174,7 +189,16 @@ impl Directory {
     pub(crate) fn admit(&self, open: &Open, authenticated: MemberId) -> Result<(), Refusal> {
         let known = self.known.read();
         let oldest = self.level().number();
-        admit(open, authenticated, self.id, (oldest, self.newest.number()), known.cluster, &known.committed)
+        let versions = (oldest, self.newest.number());
+        admit(open, authenticated, self.id, versions, known.cluster, &known.committed).map_err(|refusal| {
+            match refusal {
+                // A leader takes this for the level that the member supports.
+                Refusal::Version { asked, oldest, .. } => {
+                    Refusal::Version { asked, oldest, newest: self.offered().number() }
+                }
+                other => other,
+            }
+        })
     }
 
     /// Notes it when a peer's error says that this member was removed, or is too old.

@@ -4,6 +4,9 @@
 //! As long as the group is below the leader's own level, the leader asks all members, and raises the
 //! group's level by a command once all understand it. From then on a member that is too old gets no
 //! entries and no streams.
+//!
+//! A member whose upgrade is not confirmed yet reports the level of its previous build, see
+//! [`crate::RaftConfig::held_level`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,11 @@ impl RaftStore {
         self.core.level()
     }
 
+    /// Ends the hold of [`crate::RaftConfig::held_level`].
+    pub fn release_level(&self) {
+        self.core.directory.hold(None);
+    }
+
     /// The newest level that this member takes part in.
     #[cfg(feature = "testing")]
     pub fn newest_level(&self) -> Level {
@@ -50,7 +58,7 @@ impl RaftStore {
         let core = &self.core;
         let others = ask_all(core, &core.directory.others()).await;
         let others = others.into_iter().map(|asked| (asked.member.id, asked.understands));
-        let mut members: Vec<_> = others.chain([(core.id, Some(core.directory.newest()))]).collect();
+        let mut members: Vec<_> = others.chain([(core.id, Some(core.directory.offered()))]).collect();
         members.sort_by_key(|(id, _)| *id);
         Levels { group: core.level(), members }
     }
@@ -160,8 +168,12 @@ pub(crate) async fn keep(core: Arc<Core>) {
 /// logged.
 async fn look(core: &Core, said: &mut Option<String>) {
     let _members = core.changes.without_newcomers().await;
-    let (group, own) = (core.level(), core.directory.newest());
-    match decide(group, own, &ask_all(core, &membership::others(core)).await) {
+    let (group, own) = (core.level(), core.directory.offered());
+    let decision = match own > group {
+        true => decide(group, own, &ask_all(core, &membership::others(core)).await),
+        false => Decision::Held("this server's upgrade is not confirmed".to_owned()),
+    };
+    match decision {
         Decision::Raise(level) => {
             match core.write(Command::Level { level: level.number() }).await {
                 Ok(_) => {

@@ -22,6 +22,7 @@ mod reads;
 mod server;
 mod session;
 mod snapshot_stream;
+mod sole;
 mod store;
 mod tick;
 mod types;

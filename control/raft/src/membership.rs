@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::forward::{self, ADMIN_WITHIN, Changed};
 use crate::level;
 use crate::quorum::NoQuorum;
+use crate::sole;
 use crate::store::{Core, RaftStore};
 use crate::types::{Member, MemberId, RaftLogId, TypeConfig};
 use crate::wire::{Admin, Answer, MemberStatus, MembershipError};
@@ -123,6 +124,11 @@ async fn here(core: &Core, admin: &Admin) -> Result<Option<Vec<MemberStatus>>, T
 async fn add(core: &Core, member: &Member) -> Result<(), Trouble> {
     let _alone = core.changes.without_newcomers().await;
     level::check_newcomer(core, member).await?;
+    if member.id != core.id {
+        sole::remove(core).map_err(|error| MembershipError::Unavailable {
+            why: format!("failed to record that this server is not the only one: {error}"),
+        })?;
+    }
     decide(core, |view: &View| plan_record(view, member), Leaving::None).await
 }
 

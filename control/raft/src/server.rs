@@ -110,7 +110,7 @@ fn serve_link<'a>(core: &'a Arc<Core>, from: MemberId, open: &'a Open, mut link:
             return;
         }
         let served = async {
-            link.outgoing.admit(Admit::Accepted { version: core.directory.newest().number() }).await?;
+            link.outgoing.admit(Admit::Accepted { version: core.directory.offered().number() }).await?;
             match open.kind {
                 Kind::Call => one_call(core, link).await,
                 Kind::Append => appends(core, link).await,

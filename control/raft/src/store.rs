@@ -85,6 +85,8 @@ pub(crate) struct Core {
     pub(crate) reads: Reads,
     pub(crate) changes: Changes,
     pub(crate) absence: Absence,
+    /// See [`crate::RaftConfig::sole_marker`].
+    pub(crate) sole_marker: Option<std::path::PathBuf>,
     /// This member's own addresses, which are newer than what others know.
     pub(crate) addresses: watch::Sender<Vec<String>>,
     pub(crate) leadership: watch::Sender<Leadership>,

@@ -29,6 +29,7 @@ use crate::peers::Peers;
 use crate::quorum::Absence;
 use crate::reads::Reads;
 use crate::snapshot_stream::Inbox;
+use crate::sole;
 use crate::tick;
 use crate::types::{Entry, Member, MemberId, from_wal, to_wal};
 use crate::volatile_batch::VolatileTurns;
@@ -100,6 +101,7 @@ impl RaftStore {
             let status = machine.status();
             let directory = Directory::new(id, status.cluster.0, newest);
             directory.set_level(status.level);
+            directory.hold(config.held_level);
             let state_machine =
                 StateMachine::new(id, Arc::clone(&machine), log.clone(), Arc::clone(&directory));
             let progress = state_machine.progress();
@@ -120,6 +122,7 @@ impl RaftStore {
                 reads: Reads::default(),
                 changes: Changes::default(),
                 absence: Absence::default(),
+                sole_marker: config.sole_marker,
                 addresses: watch::channel(config.member.addresses).0,
                 leadership: watch::channel(Leadership::default()).0,
                 progress,
@@ -144,6 +147,7 @@ impl RaftStore {
             sampan_util::spawn(keeper::purge(Arc::clone(core))),
             sampan_util::spawn(keeper::forget(Arc::clone(core))),
             sampan_util::spawn(level::keep(Arc::clone(core))),
+            sampan_util::spawn(sole::keep(Arc::clone(core))),
             sampan_util::spawn(volatile_sync::keep(Arc::clone(core))),
             sampan_util::spawn(membership::announce(Arc::clone(core))),
         ]);

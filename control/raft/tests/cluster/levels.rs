@@ -90,6 +90,54 @@ async fn the_level_goes_up_only_with_the_last_member_and_the_way_back_ends_there
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_not_confirmed_holds_the_level_and_can_go_back() {
+    let mut cluster = Cluster::at(old(), 3).await;
+    cluster.nodes[2].held = Some(old());
+    for number in [2, 1, 0] {
+        cluster.stop(number).await;
+        cluster.nodes[number].level = new();
+        cluster.restart(number).await;
+    }
+    // It holds the level as a follower and as the leader.
+    for leader in [0, 2] {
+        let (store, id) = (cluster.store(leader), cluster.id(leader));
+        eventually("the member leads", || async {
+            drop(store.transfer_leadership(Some(id)).await);
+            store.leadership().borrow().mine
+        })
+        .await;
+        put_surely(&*store, "/k", &leader.to_string()).await;
+        sleep(Duration::from_millis(1_500)).await;
+        assert_eq!(store.level(), old());
+    }
+    for level in [old(), new()] {
+        cluster.stop(2).await;
+        cluster.nodes[2].level = level;
+        cluster.restart(2).await;
+        put_surely(&*cluster.store(2), "/other", "v").await;
+        assert_eq!(get(&*cluster.store(2), "/k").await.as_deref(), Some("2"));
+    }
+    cluster.store(2).release_level();
+    reaches(&cluster, new(), &[0, 1, 2]).await;
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_sole_member_has_the_marker() {
+    let mut cluster = Cluster::alone().await;
+    let marker = cluster.nodes[0].dir.path().join("sole");
+    let id = cluster.store(0).cluster_id().to_string();
+    let is_marked = || async { std::fs::read_to_string(&marker).is_ok_and(|text| text == id) };
+    eventually("the marker is written", is_marked).await;
+    let other = cluster.add().await;
+    cluster.store(0).add_learner(cluster.nodes[other].member.clone()).await.unwrap();
+    assert!(!marker.exists() && !cluster.nodes[other].dir.path().join("sole").exists());
+    cluster.store(0).remove(cluster.id(other)).await.unwrap();
+    eventually("the marker is written again", is_marked).await;
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_level_outlives_restarts_and_comes_with_a_snapshot() {
     let mut cluster = Cluster::of(3).await;
     reaches(&cluster, new(), &[0, 1, 2]).await;

@@ -47,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) store: Option<Arc<RaftStore>>,
     /// What it understands from its next start on.
     pub(crate) level: Level,
+    /// The level that it holds from its next start on.
+    pub(crate) held: Option<Level>,
 }
 
 /// Members over a network in memory.
@@ -101,7 +103,7 @@ impl Cluster {
         let number = self.nodes.len();
         let member = member(u8::try_from(number + 1).unwrap());
         let (dir, level) = (tempfile::tempdir().unwrap(), self.level);
-        self.nodes.push(Node { member, dir, store: None, level });
+        self.nodes.push(Node { member, dir, store: None, level, held: None });
         self.start(number, if number == 0 { Start::Bootstrap } else { Start::Join }).await;
         number
     }
@@ -111,6 +113,8 @@ impl Cluster {
         let mut config = config(node.dir.path().to_owned(), node.member.clone());
         config.store.volatile_prefixes.clone_from(&self.volatile);
         config.store.level = node.level;
+        config.held_level = node.held;
+        config.sole_marker = Some(node.dir.path().join("sole"));
         let peers = self.net.peers(node.member.id);
         // Tasks that a crash left running in this process may hold the directory for a moment.
         let deadline = Instant::now() + SOON;
