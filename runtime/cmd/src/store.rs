@@ -1,14 +1,22 @@
-//! The store in the data directory: which keys are kept in memory only, which are encrypted, and the messages if
-//! it cannot be opened.
+//! The store in the data directory: which keys are kept in memory only, which are encrypted, how it is opened, and the
+//! messages if that fails.
 
 use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
+use sampan_raft::{OpenError, Peers, RaftConfig, RaftStore, Start};
 use sampan_store::{DurableConfig, Level, Machine, Revision, StorageError};
+use sampan_upgrade::Directory;
 use tokio::io::AsyncRead;
 
-use crate::cluster_keys;
 use crate::error::{CommandError, Doing};
+use crate::settings::Settings;
+use crate::{auto_restore, cluster_keys};
+
+/// How often the journal of upgrades is read while it holds the cluster's level.
+const HOLD_CHECK: Duration = Duration::from_millis(500);
 
 /// Keys in memory only: leases of nodes, events, and renewals of the etcd API's leases. They are written often and
 /// matter little after a restart.
@@ -31,6 +39,60 @@ pub(crate) fn config(data_dir: &Path) -> DurableConfig {
     config
 }
 
+/// Opens a server's store. It holds the cluster's level while this server's upgrade is undecided, and restores a
+/// damaged database if the settings allow that.
+pub(crate) async fn open(
+    settings: &Settings,
+    mut config: RaftConfig,
+    start: Start,
+    peers: Arc<dyn Peers>,
+) -> Result<Arc<RaftStore>, CommandError> {
+    let data_dir = &settings.node.data_dir;
+    let upgrades = Directory::new(data_dir);
+    config.held_level = upgrades.held_level().map(Level::of_number);
+    config.sole_marker = Some(auto_restore::sole_marker(data_dir));
+    let is_held = config.held_level.is_some();
+    // What a version on trial takes for damage may be its own fault, which a rollback mends without losing writes.
+    let may_restore = settings.snapshots.snapshot_auto_restore && !is_held;
+    if may_restore && let Some(damage) = auto_restore::interrupted(data_dir) {
+        return Box::pin(auto_restore::restore(settings, config, peers, damage)).await;
+    }
+    let store = match RaftStore::open(config.clone(), start, Arc::clone(&peers)).await {
+        Err(OpenError::Store(sampan_store::OpenError::Corrupt { path, why, .. })) if may_restore => {
+            let damage = format!("{} is damaged: {why}", path.display());
+            return Box::pin(auto_restore::restore(settings, config, peers, damage)).await;
+        }
+        opened => opened.map_err(|error| explain(error, data_dir))?,
+    };
+    auto_restore::abandon(data_dir);
+    if is_held {
+        sampan_util::spawn(release_level(upgrades, Arc::downgrade(&store)));
+    }
+    Ok(store)
+}
+
+/// Lets the cluster's level rise once this server's upgrade is confirmed.
+async fn release_level(upgrades: Directory, store: Weak<RaftStore>) {
+    while upgrades.last_upgrade().is_none_or(|upgrade| upgrade.state != sampan_upgrade::State::Confirmed) {
+        tokio::time::sleep(HOLD_CHECK).await;
+    }
+    if let Some(store) = store.upgrade() {
+        store.release_level();
+    }
+}
+
+/// Refuses a database of a newer level than `known`, without opening it: another process may have it open.
+pub(crate) fn check_format(data_dir: &Path, known: Level) -> Result<(), CommandError> {
+    let text = std::fs::read_to_string(data_dir.join("db/format")).unwrap_or_default();
+    let format = text.split_whitespace().next_back().and_then(|number| number.parse().ok());
+    match format.map(Level::of_format) {
+        Some(found) if found > known => Err(CommandError::new(format!(
+            "the database is at level {found}, and this version supports levels up to {known}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Replaces the store's state by a snapshot's; the old one is moved aside.
 pub(crate) async fn rebuild(
     data_dir: &Path,
@@ -39,6 +101,7 @@ pub(crate) async fn rebuild(
 ) -> Result<Revision, CommandError> {
     let opened = Machine::rebuild_from(config(data_dir), Path::new(name), snapshot).await;
     let opened = opened.map_err(|error| explain(error.into(), data_dir))?;
+    auto_restore::abandon(data_dir);
     let revision = opened.machine.revision();
     let machine = opened.machine;
     machine.finish().await;
@@ -63,38 +126,38 @@ fn lacks_keys(error: &StorageError) -> bool {
 }
 
 /// A message in one line that says why the store cannot be opened, and how to correct it.
-pub(crate) fn explain(error: sampan_raft::OpenError, data_dir: &Path) -> CommandError {
+pub(crate) fn explain(error: OpenError, data_dir: &Path) -> CommandError {
     use sampan_store::OpenError as Store;
     let mend = match &error {
-        sampan_raft::OpenError::Store(Store::Corrupt { last_good_snapshot: Some(snapshot), .. }) => format!(
+        OpenError::Store(Store::Corrupt { last_good_snapshot: Some(snapshot), .. }) => format!(
             "'sampan snapshot restore {} --data-dir {}' restores it",
             snapshot.display(),
             data_dir.display()
         ),
-        sampan_raft::OpenError::Store(Store::Corrupt { last_good_snapshot: None, .. }) => {
+        OpenError::Store(Store::Corrupt { last_good_snapshot: None, .. }) => {
             format!(
                 "'sampan snapshot restore FILE --data-dir {}' restores a snapshot",
                 data_dir.display()
             )
         }
-        sampan_raft::OpenError::Store(Store::Locked { .. }) => {
+        OpenError::Store(Store::Locked { .. }) => {
             "stop it, or name another directory with --data-dir".to_owned()
         }
-        sampan_raft::OpenError::Store(Store::NewerFormat { found, supported, .. }) => {
+        OpenError::Store(Store::NewerFormat { found, supported, .. }) => {
             newer_format(Level::of_format(*found), Level::of_format(*supported))
         }
-        sampan_raft::OpenError::Store(Store::Keys { .. }) => {
+        OpenError::Store(Store::Keys { .. }) => {
             "put back a copy with mode 600 (each server of the cluster has one), or restore a snapshot that was saved \
              with --passphrase-file: 'sampan snapshot restore FILE --passphrase-file FILE --on-other-keys replace'"
                 .to_owned()
         }
-        sampan_raft::OpenError::Foreign { .. } => format!(
+        OpenError::Foreign { .. } => format!(
             "{} is not the key with which this server joined: put back a copy, or run 'sampan member remove NAME' on \
              another server and join again with an empty --data-dir",
             data_dir.join("tls").join(sampan_join::KEY_FILE).display()
         ),
-        sampan_raft::OpenError::Store(Store::NoSpace { .. }) => "free some disk space".to_owned(),
-        sampan_raft::OpenError::Store(Store::Snapshot { source, .. }) if lacks_keys(source) => {
+        OpenError::Store(Store::NoSpace { .. }) => "free some disk space".to_owned(),
+        OpenError::Store(Store::Snapshot { source, .. }) if lacks_keys(source) => {
             "restore it where the keys of its cluster are, or restore one that was saved with --passphrase-file, which \
              contains them"
                 .to_owned()
@@ -102,4 +165,19 @@ pub(crate) fn explain(error: sampan_raft::OpenError, data_dir: &Path) -> Command
         _ => "name another directory with --data-dir".to_owned(),
     };
     CommandError::new(format!("{}; {mend}", sampan_util::error::chain(&error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_too_old_for_a_database_of_a_newer_level() {
+        let data = tempfile::tempdir().unwrap();
+        check_format(data.path(), Level::OLDEST).unwrap();
+        std::fs::create_dir(data.path().join("db")).unwrap();
+        std::fs::write(data.path().join("db/format"), "sampan-store 3\n").unwrap();
+        check_format(data.path(), Level::BATCHES).unwrap();
+        assert!(check_format(data.path(), Level::OLDEST).unwrap_err().to_string().contains("level 2"));
+    }
 }

@@ -3,10 +3,7 @@
 //! The init system is notified by systemd's protocol: datagrams to the socket that `NOTIFY_SOCKET` names. Without
 //! that variable nothing is sent.
 
-use std::ffi::OsStr;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -14,7 +11,10 @@ use tokio_util::sync::CancellationToken;
 use crate::components::Components;
 use crate::error::CommandError;
 use crate::stop::Stop;
-use crate::{idle_memory, logging};
+use crate::{idle_memory, logging, standalone};
+
+/// Whether the server or agent that is this whole process has started, and does not stop.
+static IS_READY: AtomicBool = AtomicBool::new(false);
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -55,8 +55,19 @@ impl Supervisor {
     /// Reports that the server or agent is ready.
     pub(crate) fn ready(&self) {
         match self {
-            Self::System => notify("READY=1\nSTATUS=ready"),
+            Self::System => {
+                IS_READY.store(true, Ordering::Relaxed);
+                notify("READY=1\nSTATUS=ready");
+            }
             Self::Program { ready, .. } => ready.cancel(),
+        }
+    }
+
+    /// Whether it was reported ready, and does not stop.
+    pub(crate) fn is_ready(&self) -> bool {
+        match self {
+            Self::System => IS_READY.load(Ordering::Relaxed),
+            Self::Program { ready, stop } => ready.is_cancelled() && !stop.is_cancelled(),
         }
     }
 
@@ -71,7 +82,13 @@ impl Supervisor {
     /// Reports that it is stopping.
     pub(crate) fn stopping(&self) {
         if self.owns_process() {
-            notify("STOPPING=1\nSTATUS=stopping");
+            IS_READY.store(false, Ordering::Relaxed);
+            // After `STOPPING=1` systemd expects the process to end.
+            notify(if standalone::is_restarting() {
+                "STATUS=restarting"
+            } else {
+                "STOPPING=1\nSTATUS=stopping"
+            });
         }
     }
 }
@@ -99,19 +116,8 @@ fn interval(microseconds: Option<String>, wanted_of: Option<String>, own: u32) -
 }
 
 fn notify(state: &str) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    let sent = address(&socket)
-        .and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address));
-    if let Err(error) = sent {
+    if let Err(error) = sampan_upgrade::notify(state) {
         tracing::warn!(%error, "the init system cannot be notified: {state:?}");
-    }
-}
-
-/// The socket's address: a path, or `@` and a name in the abstract namespace.
-fn address(socket: &OsStr) -> std::io::Result<SocketAddr> {
-    match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name),
-        None => SocketAddr::from_pathname(socket),
     }
 }
 

@@ -62,7 +62,9 @@ impl Directory {
         Self { path: data_dir.join(Self::NAME), data_dir }
     }
 
-    pub(crate) fn data_dir(&self) -> &Path {
+    /// The data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
@@ -98,6 +100,13 @@ impl Directory {
             Some(service) if self.service().as_ref() == Some(service) => Ok(()),
             Some(service) => file::replace_private(&self.path.join(SERVICE), &serde_json::to_vec(service)?),
         }
+    }
+
+    /// Removes the directory of a service that has never come into being.
+    pub fn discard(&self) {
+        drop(self.set_service(None));
+        // This fails unless it is empty.
+        drop(fs::remove_dir(&self.path));
     }
 
     pub(crate) fn service(&self) -> Option<Service> {

@@ -5,7 +5,7 @@
 //!
 //! 1. An [`Upgrader`] stages the new binary and checks it while the service runs. [`Checked::begin`] writes the journal
 //!    and asks the service to restart, over its [`control`] socket.
-//! 2. At each start, [`launch`] reads the journal. During an upgrade the process becomes a guard, which runs the new
+//! 2. At each start, [`launch()`] reads the journal. During an upgrade the process becomes a guard, which runs the new
 //!    binary as its child and confirms it or rolls it back.
 //! 3. [`Directory::last_upgrade`] has the outcome.
 //!

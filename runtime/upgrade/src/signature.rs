@@ -25,16 +25,17 @@ impl Signed {
     /// The size limit of a signature file, in bytes.
     pub const MAX_FILE: u64 = 4096;
 
-    /// Verifies the content of a signature file.
+    /// Verifies the content of a signature file, which one of the keys must have signed.
     ///
     /// # Errors
     /// [`UpgradeError::Signature`].
-    pub fn verify(text: &str, key: &PublicKey) -> Result<Self, UpgradeError> {
+    pub fn verify(text: &str, keys: &[PublicKey]) -> Result<Self, UpgradeError> {
         let invalid = |why: &str| UpgradeError::Signature(why.to_owned());
         let (signed, signature) =
             parse(text).ok_or_else(|| invalid("the file was not written by 'sampan upgrade sign'"))?;
-        key.verify(signed.message().as_bytes(), &signature)
-            .map_err(|_| invalid("it was made with another key, or was changed"))?;
+        if !keys.iter().any(|key| key.verify(signed.message().as_bytes(), &signature).is_ok()) {
+            return Err(invalid("it was made with another key, or was changed"));
+        }
         Ok(signed)
     }
 
@@ -91,9 +92,9 @@ pub(crate) fn sha256(path: &Path) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    fn keys() -> (PrivateKey, PublicKey) {
+    fn keys() -> (PrivateKey, Vec<PublicKey>) {
         let (private, public) = sampan_bundle::generate().unwrap();
-        (PrivateKey::parse(&private).unwrap(), PublicKey::parse(&public).unwrap())
+        (PrivateKey::parse(&private).unwrap(), PublicKey::parse_all(&public).unwrap())
     }
 
     #[test]

@@ -99,13 +99,18 @@ impl Upgrader {
         Ok(Self { directory, service, staging, signed, installed, _lock: lock })
     }
 
-    /// Whether the service has this very binary already.
-    #[must_use]
-    pub fn is_current(&self) -> bool {
+    /// Whether the service runs this very binary already, and will after a restart.
+    pub async fn is_current(&self) -> bool {
         let journal = self.directory.journal();
         let redirect = journal.redirect.as_ref().filter(|redirect| redirect.installed == self.installed);
-        journal.pending().is_none()
-            && *redirect.map_or(&self.installed, |redirect| &redirect.sha256) == self.signed.sha256
+        let starts = redirect.map_or(&self.installed, |redirect| &redirect.sha256);
+        if journal.pending().is_some() || *starts != self.signed.sha256 {
+            return false;
+        }
+        // The installed file may have been replaced under a running service.
+        let Ok(status) = control::call(&self.directory, Request::Status).await else { return true };
+        let running = blocking(move || sha256(Path::new(&format!("/proc/{}/exe", status.pid)))).await;
+        running.ok().is_none_or(|running| running == self.signed.sha256)
     }
 
     /// The file to which the binary is written. What an earlier attempt has written is still there.
@@ -227,6 +232,11 @@ impl Checked {
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
+    }
+
+    /// Removes the staged binary instead of beginning.
+    pub fn discard(self) {
+        self.upgrader.staging.retain(&self.upgrader.in_use());
     }
 
     /// Writes the journal, and asks a running service to restart. From here on the upgrade does not need this process.

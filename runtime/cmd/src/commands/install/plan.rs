@@ -42,6 +42,8 @@ pub(super) enum Step {
 const CONFIGURATION: &str = "/etc/sampan";
 /// The path to which the program is copied if no package installed it.
 pub(super) const PROGRAM: &str = "/usr/local/bin/sampan";
+/// The binaries of upgrades beside it.
+const STAGED: &str = "/usr/local/bin/.sampan-upgrade";
 pub(super) const UNIT: &str = "/etc/systemd/system/sampan.service";
 const DROP_INS: &str = "/etc/systemd/system/sampan.service.d";
 const WANTED: &str = "/etc/systemd/system/multi-user.target.wants/sampan.service";
@@ -99,6 +101,7 @@ pub(super) fn uninstall(init: Init, data_dir: Option<&Path>) -> Vec<Step> {
     steps.extend(
         [WANTED, UNIT, RUNLEVEL, SCRIPT, units::VARIABLES, PROGRAM].map(|path| Step::Remove(path.into())),
     );
+    steps.push(Step::RemoveAll(STAGED.into()));
     if init == Init::Systemd {
         steps.push(Step::Try(&["systemctl", "daemon-reload"]));
         steps.push(Step::Try(&["systemctl", "reset-failed", "sampan"]));
@@ -158,8 +161,12 @@ mod tests {
 
     #[test]
     fn data_goes_only_where_it_is_asked_for() {
-        let removed =
-            |steps: Vec<Step>| steps.iter().filter(|step| matches!(step, Step::RemoveAll(_))).count();
+        let removed = |steps: Vec<Step>| {
+            steps
+                .iter()
+                .filter(|step| matches!(step, Step::RemoveAll(path) if path != Path::new(STAGED)))
+                .count()
+        };
         assert_eq!(removed(uninstall(Init::Systemd, None)), 0);
         assert_eq!(removed(uninstall(Init::OpenRc, Some(Path::new("/srv/sampan")))), 3);
     }

@@ -1,0 +1,89 @@
+//! `sampan upgrade` and `sampan health`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::{DataDirArgs, values};
+
+/// `sampan upgrade`.
+#[derive(Args, Debug, Clone)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    after_help = "Exit codes: 0 upgraded, 1 refused, 2 rolled back, 3 pending."
+)]
+pub(crate) struct UpgradeArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<UpgradeCommand>,
+    /// The new binary: a file, or an http or https URL
+    #[arg(value_name = "BINARY", required = true)]
+    pub(crate) binary: Option<String>,
+    /// The binary's signature: a file or a URL [default: BINARY with .sig appended]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) signature: Option<String>,
+    /// The public key that belongs to the private key with which the binary was signed
+    #[arg(long, value_name = "FILE", default_value = "/etc/sampan/bundle.pub")]
+    pub(crate) key: PathBuf,
+    /// Time limit for the new version's self-test, and for becoming healthy after its start
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::interval)]
+    pub(crate) timeout: Duration,
+    /// How long the new version must stay healthy to be confirmed
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = values::duration)]
+    pub(crate) settle: Duration,
+    /// Accept a version that is older than the running one
+    #[arg(long)]
+    pub(crate) allow_downgrade: bool,
+    /// Confirm an agent even if it does not connect to a server
+    #[arg(long)]
+    pub(crate) allow_offline: bool,
+    /// Run all checks, and do not upgrade
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) data: DataDirArgs,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum UpgradeCommand {
+    /// Print the outcome of this machine's last upgrade, and exit with that upgrade's code.
+    Status,
+    /// Sign a binary with the key of bundles: writes FILE.sig.
+    Sign {
+        /// The binary.
+        file: PathBuf,
+        /// The private key to sign the binary with
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
+}
+
+/// `sampan upgrade-trial`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct UpgradeTrialArgs {
+    /// Compile the image with this ID instead
+    #[arg(long, value_name = "ID")]
+    pub(crate) compile: Option<String>,
+    /// The arguments of the server or agent
+    #[arg(last = true, required = true)]
+    pub(crate) arguments: Vec<OsString>,
+}
+
+/// `sampan health`.
+#[derive(Args, Debug, Clone)]
+#[command(after_help = "Exit codes: 0 healthy, 1 error, 2 not running, 3 not healthy, 4 pods are not ready.")]
+pub(crate) struct HealthArgs {
+    /// Wait until it is healthy, for at most this time; 5m without a value
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m", value_parser = values::interval)]
+    pub(crate) wait: Option<Duration>,
+    /// Count an agent as healthy even without a connection to a server
+    #[arg(long)]
+    pub(crate) allow_offline: bool,
+    /// Count the machine as healthy even if some of its pods are not ready
+    #[arg(long)]
+    pub(crate) ignore_pods: bool,
+    #[command(flatten)]
+    pub(crate) data: DataDirArgs,
+}

@@ -1,0 +1,103 @@
+//! `sampan health`: asks the running server or agent whether it is healthy; the exit code is for update tools.
+
+use std::io;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use sampan_upgrade::Directory;
+use sampan_upgrade::control::{self, PodState, Request, Status};
+
+use crate::args::HealthArgs;
+use crate::error::{CommandError, Doing};
+use crate::settings::Mode;
+use crate::{auto_restore, data_dir};
+
+const HEALTHY: u8 = 0;
+const NOT_RUNNING: u8 = 2;
+const UNHEALTHY: u8 = 3;
+const PODS_NOT_READY: u8 = 4;
+/// How often `--wait` asks.
+const POLL: Duration = Duration::from_millis(250);
+
+pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
+    let runtime = super::upgrade::runtime()?;
+    let deadline = Instant::now() + args.wait.unwrap_or_default();
+    loop {
+        // At the first boot, the service may not have created its directory yet.
+        let given = || args.data.data_dir.clone();
+        let data_dir = data_dir::existing(given()).or_else(|_| data_dir::choose(Mode::Server, given()))?;
+        let directory = Directory::new(&data_dir);
+        let (code, text) = match runtime.block_on(control::call(&directory, Request::Status)) {
+            Ok(status) => evaluate(&status, args),
+            Err(error) => match error.kind() {
+                io::ErrorKind::PermissionDenied => {
+                    return Err(error).doing(|| {
+                        format!("{} cannot be read; run this as root ('sudo')", data_dir.display())
+                    });
+                }
+                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
+                    (NOT_RUNNING, format!("not running: no server or agent uses {}", data_dir.display()))
+                }
+                _ => (UNHEALTHY, format!("not healthy: it does not respond: {error}")),
+            },
+        };
+        if code == HEALTHY || Instant::now() >= deadline {
+            let upgrade = directory.last_upgrade().map(|upgrade| upgrade.to_string());
+            let restore = auto_restore::last(&data_dir).map(|restore| restore.to_string());
+            [Some(text), upgrade, restore]
+                .iter()
+                .flatten()
+                .for_each(|line| super::print(&format!("{line}\n")));
+            return Ok(ExitCode::from(code));
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// The exit code and its reason.
+fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
+    let names = |state| status.pods.iter().filter(move |pod| pod.state == state).map(|pod| pod.name.as_str());
+    let unready: Vec<_> = names(PodState::NotReady).collect();
+    if !status.problems.is_empty() {
+        (UNHEALTHY, format!("not healthy: {}", status.problems.join("; ")))
+    } else if status.offline && !args.allow_offline {
+        (UNHEALTHY, "not healthy: the agent is not connected to a server".to_owned())
+    } else if !unready.is_empty() && !args.ignore_pods {
+        (PODS_NOT_READY, format!("pods are not ready: {}", unready.join(", ")))
+    } else {
+        let ready = names(PodState::Ready).count();
+        (
+            HEALTHY,
+            format!("healthy: version {}, {ready} of {} pods ready", status.version, ready + unready.len()),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{Command, parse};
+
+    #[test]
+    fn the_exit_code_names_the_worst_finding_that_is_not_excused() {
+        let with = |state| Status {
+            pods: vec![control::Pod { uid: "1".to_owned(), name: "default/web".to_owned(), state }],
+            ..Status::default()
+        };
+        let offline = Status { offline: true, ..with(PodState::NotReady) };
+        let starting = Status { problems: vec!["starting".to_owned()], ..Status::default() };
+        for (status, options, code) in [
+            (with(PodState::Ready), "--wait", HEALTHY),
+            (with(PodState::Failed), "--wait=3s", HEALTHY),
+            (with(PodState::NotReady), "--wait 3s", PODS_NOT_READY),
+            (offline.clone(), "--ignore-pods", UNHEALTHY),
+            (offline.clone(), "--allow-offline", PODS_NOT_READY),
+            (offline, "--allow-offline --ignore-pods", HEALTHY),
+            (starting, "--allow-offline --ignore-pods", UNHEALTHY),
+        ] {
+            let words = ["sampan", "health"].into_iter().chain(options.split(' ')).map(Into::into);
+            let Command::Health(args) = parse(words.collect()).unwrap().command else { unreachable!() };
+            assert_eq!(evaluate(&status, &args).0, code, "{options}: {status:?}");
+        }
+    }
+}

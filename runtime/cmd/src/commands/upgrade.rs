@@ -1,0 +1,218 @@
+//! `sampan upgrade`: replaces the binary of this machine's server or agent; and the checks that a new binary runs for it.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use rustix::process::{Gid, Uid};
+use sampan_bundle::{PrivateKey, PublicKey};
+use sampan_upgrade::{
+    Directory, Downgrade, Offline, Options, Signed, Source, State, Upgrade, UpgradeError, Upgrader, control,
+};
+use sampan_wasm::ImageStore;
+use sampan_wasm::artifact::ArtifactError;
+use sampan_wasm::engine::Engines;
+
+use super::print;
+use crate::args::{self, Command, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
+use crate::error::{CommandError, Doing};
+use crate::settings::{AgentSettings, NodeSettings, Settings};
+use crate::{data_dir, pod_settings, store};
+
+const ROLLED_BACK: u8 = 2;
+const PENDING: u8 = 3;
+
+pub(super) fn run(args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
+    let directory = || data_dir::existing(args.data.data_dir.clone()).map(|path| Directory::new(&path));
+    match (&args.command, &args.binary) {
+        (Some(UpgradeCommand::Sign { file, key }), _) => sign(file, key),
+        (None, Some(binary)) => upgrade(args, binary, &directory()?),
+        (Some(UpgradeCommand::Status), _) | (None, None) => Ok(report(directory()?.last_upgrade())),
+    }
+}
+
+/// A runtime that starts no thread before it is used.
+pub(super) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.doing(|| "failed to start the async runtime".to_owned())
+}
+
+fn read_key(file: &Path) -> Result<String, CommandError> {
+    sampan_util::text::read(file).doing(|| format!("failed to read the key {} (--key)", file.display()))
+}
+
+fn sign(file: &Path, key: &Path) -> Result<ExitCode, CommandError> {
+    let key = PrivateKey::parse(&read_key(key)?).doing(|| format!("--key {}", key.display()))?;
+    let signature = sampan_upgrade::sign(file, &key).doing(|| "failed to sign".to_owned())?;
+    let path = file.with_added_extension("sig");
+    sampan_util::file::replace(&path, signature.as_bytes(), 0o644)
+        .doing(|| format!("failed to write {}", path.display()))?;
+    print(&format!("{}\n", path.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn is_url(text: &str) -> bool {
+    text.starts_with("http://") || text.starts_with("https://")
+}
+
+/// The default place of a binary's signature.
+fn signature_of(binary: &str) -> String {
+    match binary.split_once('?').filter(|_| is_url(binary)) {
+        Some((path, query)) => format!("{path}.sig?{query}"),
+        None => format!("{binary}.sig"),
+    }
+}
+
+fn read_signature(path: &str) -> Result<String, CommandError> {
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(Signed::MAX_FILE).read_to_end(&mut text))
+        .doing(|| format!("failed to read the signature {path}, which 'sampan upgrade sign' writes"))?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+fn upgrade(args: &UpgradeArgs, binary: &str, directory: &Directory) -> Result<ExitCode, CommandError> {
+    let keys =
+        PublicKey::parse_all(&read_key(&args.key)?).doing(|| format!("--key {}", args.key.display()))?;
+    let source = match is_url(binary) {
+        true => Source::Url(binary.to_owned()),
+        false => Source::File(File::open(binary).doing(|| format!("failed to read {binary}"))?),
+    };
+    let place = args.signature.clone().unwrap_or_else(|| signature_of(binary));
+    let local = if is_url(&place) { None } else { Some(read_signature(&place)?) };
+    become_owner(directory.data_dir())?;
+    let upgraded = runtime()?.block_on(async {
+        let signature = match local {
+            Some(text) => text,
+            None => sampan_upgrade::fetch_signature(&place).await?,
+        };
+        Box::pin(carry_out(args, directory, Signed::verify(&signature, &keys)?, source)).await
+    });
+    upgraded.map_err(|error| {
+        let cure = match error {
+            UpgradeError::Older { .. } => "; --allow-downgrade accepts it",
+            UpgradeError::Download { .. } => "; the same command continues the download",
+            _ => "",
+        };
+        CommandError::new(format!("upgrade refused: {}{cure}", sampan_util::error::chain(&error)))
+    })
+}
+
+async fn carry_out(
+    args: &UpgradeArgs,
+    directory: &Directory,
+    signed: Signed,
+    source: Source,
+) -> Result<ExitCode, UpgradeError> {
+    let upgrader = Upgrader::new(directory.clone(), signed).await?;
+    if upgrader.is_current().await {
+        print("the service has this binary already\n");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let options = Options {
+        timeout: args.timeout,
+        settle: args.settle,
+        downgrade: if args.allow_downgrade { Downgrade::Allow } else { Downgrade::Refuse },
+        offline: if args.allow_offline { Offline::Allow } else { Offline::IfBefore },
+    };
+    print("staging and checking the new binary\n");
+    let checked = upgrader.check(source, options).await?;
+    print(&format!("version {} has passed all checks\n", checked.version()));
+    if args.dry_run {
+        checked.discard();
+        return Ok(ExitCode::SUCCESS);
+    }
+    let is_running = control::is_running(directory);
+    checked.begin().await?;
+    if !is_running {
+        return Ok(report(directory.last_upgrade()));
+    }
+    print("restarting the service; the upgrade goes on if this command is interrupted\n");
+    Ok(report(checked.outcome().await))
+}
+
+/// Prints the outcome of an upgrade; returns its exit code.
+fn report(upgrade: Option<Upgrade>) -> ExitCode {
+    let Some(upgrade) = upgrade else {
+        print("no upgrade is recorded\n");
+        return ExitCode::SUCCESS;
+    };
+    print(&format!("{upgrade}\n"));
+    match upgrade.state {
+        State::Confirmed => ExitCode::SUCCESS,
+        State::RolledBack { .. } => ExitCode::from(ROLLED_BACK),
+        State::Pending { .. } => ExitCode::from(PENDING),
+    }
+}
+
+/// Makes root the user of a service that runs without root: the files must be that user's, and root must not follow
+/// what that user has recorded. The process must have only one thread.
+fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
+    let cannot = || format!("failed to become the owner of {}", data_dir.display());
+    // The service has created this directory, unless it has never run.
+    let Ok(owner) = std::fs::symlink_metadata(data_dir.join(Directory::NAME)) else { return Ok(()) };
+    let (own, user, group) =
+        (rustix::process::geteuid(), Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+    if own == user {
+        return Ok(());
+    }
+    rustix::thread::set_thread_groups(&[group])
+        .and_then(|()| rustix::thread::set_thread_gid(group))
+        .and_then(|()| rustix::thread::set_thread_uid(user))
+        .doing(cannot)
+}
+
+/// `sampan upgrade-trial`: whether this binary can run a service, checked while the old one still does.
+pub(super) fn trial(args: UpgradeTrialArgs) -> Result<ExitCode, CommandError> {
+    let words = std::iter::once("sampan".into()).chain(args.arguments);
+    let (node, has_pods) = match args::parse(words.collect())?.command {
+        Command::Server(args) => Settings::server(args).map(|settings| (settings.node, settings.agent))?,
+        Command::Agent(args) => (AgentSettings::new(args)?.node, true),
+        _ => return Err(CommandError::new("only servers and agents are upgraded")),
+    };
+    store::check_format(&node.data_dir, node.level)?;
+    match args.compile {
+        Some(image) => runtime()?.block_on(compile(&node, &image))?,
+        None if has_pods => self_test(&node)?,
+        None => {}
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn compile(node: &NodeSettings, image: &str) -> Result<(), CommandError> {
+    let engines = Engines::new().doing(|| "WebAssembly cannot run here".to_owned())?;
+    let images = ImageStore::beside(&node.data_dir.join("images"), engines, node.compiler.clone())
+        .doing(|| "the images cannot be used".to_owned())?;
+    match images.load(image).await {
+        // It is an image for Linux, or was removed meanwhile.
+        Ok(_) | Err(ArtifactError::NotFound(_)) => Ok(()),
+        Err(error) => Err(CommandError::caused("the module cannot be compiled", error)),
+    }
+}
+
+fn self_test(node: &NodeSettings) -> Result<(), CommandError> {
+    let path = node.data_dir.join(Directory::NAME).join("self-test");
+    // An earlier test may have been killed.
+    drop(std::fs::remove_dir_all(&path));
+    sampan_util::file::make_private_dir(&path).doing(|| format!("failed to create {}", path.display()))?;
+    let budget = pod_settings::budget(&node.pods.reserved, &node.pods.eviction);
+    let tested = runtime()?.block_on(sampan_wasm::self_test(&path, node.compiler.clone(), budget));
+    drop(std::fs::remove_dir_all(&path));
+    tested.map(drop).doing(|| "failed to run a test pod".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_signature_lies_beside_the_binary() {
+        assert_eq!(signature_of("sampan-1.2?"), "sampan-1.2?.sig");
+        assert_eq!(
+            signature_of("https://example.com/sampan?arch=arm"),
+            "https://example.com/sampan.sig?arch=arm"
+        );
+    }
+}

@@ -1,0 +1,185 @@
+//! The health of this process's server or agent, and the control socket on which `sampan health` and upgrades read it.
+//! It is computed for each request; nothing runs in between.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use sampan_agent::LinkState;
+use sampan_backup::{Existing, Location, SaveOptions};
+use sampan_kubelet::manager::{PodReadiness, Readiness};
+use sampan_raft::RaftStore;
+use sampan_store::Storage as _;
+use sampan_upgrade::control::{self, Pod, PodState, Request, Response, Status};
+use sampan_upgrade::{Directory, Service};
+use sampan_util::error::chain;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::settings::NodeSettings;
+use crate::{snapshot_text, standalone};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The time limit for a read that needs a quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+/// How many requests are served at the same time.
+const MAX_CLIENTS: usize = 8;
+
+/// The parts whose health counts; each is set when it starts. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Health(Arc<Mutex<Parts>>);
+
+#[derive(Clone, Debug, Default)]
+struct Parts {
+    store: Option<Weak<RaftStore>>,
+    link: Option<watch::Receiver<LinkState>>,
+    node: Option<Readiness>,
+}
+
+impl Health {
+    pub(crate) fn set_store(&self, store: &Arc<RaftStore>) {
+        self.0.lock().store = Some(Arc::downgrade(store));
+    }
+
+    pub(crate) fn set_link(&self, link: watch::Receiver<LinkState>) {
+        self.0.lock().link = Some(link);
+    }
+
+    pub(crate) fn set_node(&self, node: Readiness) {
+        self.0.lock().node = Some(node);
+    }
+
+    fn parts(&self) -> Parts {
+        self.0.lock().clone()
+    }
+}
+
+/// Serves the control socket until it is dropped.
+pub(crate) struct ControlSocket {
+    directory: Directory,
+    task: JoinHandle<()>,
+}
+
+impl ControlSocket {
+    /// Begins to serve, and records how the service was started. The service runs even if this fails.
+    pub(crate) fn start(settings: &NodeSettings) -> Option<Self> {
+        let directory = Directory::new(&settings.data_dir);
+        let listener = match control::listen(&directory) {
+            Ok(listener) => listener,
+            // The error that follows names the other process.
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return None,
+            Err(error) => {
+                tracing::warn!(%error, "failed to create the control socket; 'sampan health' and 'sampan upgrade' will not work");
+                drop(directory.set_service(None));
+                return None;
+            }
+        };
+        let service = standalone::installed().map(|installed| {
+            Service::of_this_process(installed.to_owned(), VERSION, settings.level.number())
+        });
+        if let Err(error) = directory.set_service(service.as_ref()) {
+            tracing::warn!(%error, "failed to record how this service was started, which 'sampan upgrade' needs");
+        }
+        let task = sampan_util::spawn(serve(listener, settings.clone()));
+        Some(Self { directory, task })
+    }
+}
+
+impl Drop for ControlSocket {
+    fn drop(&mut self) {
+        self.task.abort();
+        control::remove(&self.directory);
+        // A machine that failed to join leaves its data directory empty.
+        if !self.directory.data_dir().join("tls").exists() {
+            self.directory.discard();
+        }
+    }
+}
+
+async fn serve(listener: UnixListener, settings: NodeSettings) {
+    let clients = futures::stream::poll_fn(|cx| listener.poll_accept(cx).map(Some));
+    let settings = &settings;
+    let serve = |accepted: std::io::Result<(UnixStream, _)>| async move {
+        match accepted {
+            Ok((stream, _)) => Box::pin(serve_client(stream, settings)).await,
+            // The process has no descriptors left.
+            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    };
+    clients.for_each_concurrent(MAX_CLIENTS, serve).await;
+}
+
+async fn serve_client(mut stream: UnixStream, settings: &NodeSettings) {
+    let Ok(request) = control::receive(&mut stream).await else { return };
+    let response = match request {
+        Request::Status => Ok(status(settings).await),
+        Request::Images => images(settings).await,
+        Request::Snapshot => save_snapshot(settings).await,
+        Request::Restart if standalone::installed().is_some() => Ok(Status::default()),
+        Request::Restart => Err("this process cannot be upgraded".to_owned()),
+    };
+    drop(control::respond(&mut stream, &response).await);
+    if request == Request::Restart && response.is_ok() {
+        standalone::restart();
+    }
+}
+
+async fn status(settings: &NodeSettings) -> Status {
+    let Parts { store, link, node } = settings.health.parts();
+    let mut status = Status { pid: std::process::id(), version: VERSION.to_owned(), ..Status::default() };
+    status.offline = link.is_some_and(|link| link.borrow().connected.is_none());
+    if !settings.supervisor.is_ready() {
+        status.problems.push("it is starting, waiting for other machines, or stopping".to_owned());
+    }
+    if let Some(store) = store.as_ref().and_then(Weak::upgrade) {
+        match tokio::time::timeout(QUORUM_TIMEOUT, store.current_revision()).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => status.problems.push(chain(&error)),
+            Err(_) => status.problems.push("the database does not respond".to_owned()),
+        }
+    }
+    if let Some(node) = node {
+        // Without a connection, the node has no server to report to.
+        match node.pods().filter(|_| status.offline || node.has_reported()) {
+            Some(pods) => status.pods = pods.into_iter().map(describe).collect(),
+            None => status.problems.push("the node is not ready".to_owned()),
+        }
+    }
+    status
+}
+
+fn describe(pod: PodReadiness) -> Pod {
+    let state = match pod {
+        PodReadiness { is_ready: true, .. } => PodState::Ready,
+        PodReadiness { has_failed: true, .. } => PodState::Failed,
+        PodReadiness { .. } => PodState::NotReady,
+    };
+    Pod { uid: pod.uid, name: pod.name, state }
+}
+
+async fn images(settings: &NodeSettings) -> Response {
+    let mut status = status(settings).await;
+    if let Some(node) = settings.health.parts().node {
+        status.images = node.images().await.map_err(|error| chain(&error))?;
+    }
+    Ok(status)
+}
+
+async fn save_snapshot(settings: &NodeSettings) -> Response {
+    let store = settings.health.parts().store.as_ref().and_then(Weak::upgrade);
+    let store = store.ok_or("the server is starting, or waits for a quorum")?;
+    let options = SaveOptions {
+        origin: snapshot_text::origin(store.cluster_id().to_string(), &settings.name),
+        created: Timestamp::now(),
+        seal: None,
+        private: None,
+        existing: Existing::Replace,
+    };
+    let location =
+        Location::file(&Directory::new(&settings.data_dir).snapshot()).map_err(|error| chain(&error))?;
+    sampan_backup::save(&*store, &location, &options).await.map_err(|error| chain(&error))?;
+    Ok(Status::default())
+}

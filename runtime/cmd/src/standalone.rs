@@ -1,0 +1,122 @@
+//! The `sampan` binary as opposed to a program that embeds the library: only its server or agent can be upgraded. It
+//! follows the journal of upgrades before it starts, and can restart without the init system.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+use sampan_upgrade::{Directory, Launch, Launched};
+use tokio::sync::Notify;
+
+use crate::settings::Mode;
+use crate::{config_file, data_dir};
+
+/// Why the service stops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Restart,
+    Signal,
+}
+
+static LAUNCHED: OnceLock<Launched> = OnceLock::new();
+static ENDING: Mutex<Option<Ending>> = Mutex::new(None);
+static RESTART: Notify = Notify::const_new();
+
+/// The `main` of the `sampan` binary. Other programs call [`crate::main`], and are never replaced by an upgrade.
+#[doc(hidden)]
+#[must_use]
+pub fn standalone_main() -> ExitCode {
+    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let launch =
+        service_data_dir(&arguments).and_then(|path| sampan_upgrade::launch(&Directory::new(&path)).ok());
+    let launched = match launch {
+        Some(Launch::Run(launched)) => LAUNCHED.get_or_init(|| launched),
+        Some(Launch::Exit(code)) => return code,
+        None => return crate::main(),
+    };
+    let code = crate::main();
+    if is_restarting() { launched.restart() } else { code }
+}
+
+/// The data directory, if the arguments start a server or an agent. They are not parsed in full: they may have options
+/// that only the upgraded binary knows.
+fn service_data_dir(arguments: &[OsString]) -> Option<PathBuf> {
+    let (command, options) = arguments.split_first()?;
+    let command = command.to_str().filter(|command| ["server", "agent"].contains(command))?;
+    if options.iter().any(|word| word == "--help" || word == "-h") {
+        return None;
+    }
+    let configured = || {
+        let options = config_file::load_one(&config_file::named_file(options, command)?).ok()?;
+        Some(PathBuf::from(options.get("data-dir")?.as_str()?))
+    };
+    let given = data_dir_option(options).or_else(configured);
+    data_dir::choose(Mode::Server, given.or_else(|| std::env::var_os("SAMPAN_DATA_DIR").map(PathBuf::from)))
+        .ok()
+}
+
+fn data_dir_option(options: &[OsString]) -> Option<PathBuf> {
+    options.iter().enumerate().rev().find_map(|(at, word)| match word.to_str()? {
+        "--data-dir" | "-d" => options.get(at + 1).map(PathBuf::from),
+        word => {
+            ["--data-dir=", "-d=", "-d"].iter().find_map(|name| word.strip_prefix(name)).map(PathBuf::from)
+        }
+    })
+}
+
+/// The installed binary's path, if this process is a service that can be upgraded.
+pub(crate) fn installed() -> Option<&'static Path> {
+    LAUNCHED.get().map(Launched::installed)
+}
+
+/// Makes the service stop and start again, unless it stops already.
+pub(crate) fn restart() {
+    let mut ending = ENDING.lock();
+    if ending.is_none() {
+        *ending = Some(Ending::Restart);
+        RESTART.notify_one();
+    }
+}
+
+/// Waits for a signal, or for the one call of [`restart`]. A signal cancels the restart.
+pub(crate) async fn restart_or(signal: impl Future<Output = ()>) {
+    tokio::select! {
+        () = signal => *ENDING.lock() = Some(Ending::Signal),
+        () = RESTART.notified() => tracing::info!("restarting for an upgrade"),
+    }
+}
+
+/// Whether the service starts again after it has stopped.
+pub(crate) fn is_restarting() -> bool {
+    *ENDING.lock() == Some(Ending::Restart)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_directory_is_found_among_unknown_options() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "data-dir: /file\nof-a-later-version: true\n").unwrap();
+        for (line, expected) in [
+            ("server --later x --data-dir /a", Some("/a")),
+            ("agent -d /a --data-dir=/b", Some("/b")),
+            ("server -d/a --disable-agent", Some("/a")),
+            ("server --config FILE", Some("/file")),
+            ("server --config FILE -d /a", Some("/a")),
+            ("server -d /a --help", None),
+            ("dev -d /a", None),
+        ] {
+            let words =
+                line.split(' ').map(|word| if word == "FILE" { file.path().into() } else { word.into() });
+            assert_eq!(
+                service_data_dir(&words.collect::<Vec<OsString>>()),
+                expected.map(PathBuf::from),
+                "{line}"
+            );
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! `sampan upgrade` and `sampan health` on one machine. Most new versions are small C programs, see `next_version.c`.
+
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use sampan_upgrade::control::{self, Request};
+use sampan_upgrade::{Directory, State};
+use tempfile::TempDir;
+
+use crate::agents::{create, joining, node_ready, ready, until};
+use crate::cluster::{binary, sampan};
+use crate::machine::{Build, Machine, first, reads, write};
+use crate::unattended::{gateway, web};
+
+/// A vendor's key and binaries, and the installed binary of a machine.
+struct Vendor(TempDir);
+
+impl Vendor {
+    fn new() -> Self {
+        let vendor = Self(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+        std::fs::create_dir(vendor.path("bin")).unwrap();
+        std::fs::hard_link(binary(), vendor.installed()).unwrap();
+        for name in ["key", "other"] {
+            let (private, public) = sampan_bundle::generate().unwrap();
+            std::fs::write(vendor.path(name), private).unwrap();
+            std::fs::write(vendor.path(&format!("{name}.pub")), public).unwrap();
+        }
+        vendor
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn installed(&self) -> PathBuf {
+        self.path("bin/sampan")
+    }
+
+    fn install_on(&self, mut machine: Machine) -> Machine {
+        machine.build = Build::Other(self.installed());
+        machine
+    }
+
+    async fn server(&self) -> Machine {
+        let mut server = self.install_on(Machine::server("s1", &[]));
+        server.start().await;
+        // Restarts in the same process keep the arguments, so these must name the port.
+        server.stop();
+        server.start().await;
+        server
+    }
+
+    fn sign(&self, file: &Path, key: &str) {
+        let output = sampan().args(["upgrade", "sign"]).arg(file).arg("--key").arg(self.path(key)).output();
+        ends(&output.unwrap(), 0, ".sig");
+    }
+
+    /// Builds and signs a stand-in for another version.
+    fn release(&self, version: &str, trial: &str, service: &str) -> PathBuf {
+        let file = self.path(&format!("{version}-{trial}-{service}"));
+        let mut cc = Command::new("cc");
+        cc.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/next_version.c")).arg("-o").arg(&file);
+        cc.args([format!("-DVERSION={version:?}"), format!("-DREAL={:?}", binary())]);
+        let output = cc.args([format!("-DTRIAL={trial}"), format!("-DSERVICE={service}")]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        self.sign(&file, "key");
+        file
+    }
+
+    /// Signs a copy of the binary under test, which appended bytes make another one.
+    fn copy(&self, suffix: &str) -> PathBuf {
+        let file = self.path("copy");
+        std::fs::copy(binary(), &file).unwrap();
+        std::fs::File::options().append(true).open(&file).unwrap().write_all(suffix.as_bytes()).unwrap();
+        self.sign(&file, "key");
+        file
+    }
+
+    fn command(&self, machine: &Machine, file: &Path, options: &[&str]) -> Command {
+        let mut command = sampan();
+        command.arg("upgrade").arg(file).args(options).arg("--key").arg(self.path("key.pub"));
+        command.arg("--data-dir").arg(machine.data_dir()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    fn upgrade(&self, machine: &Machine, file: &Path, options: &[&str]) -> Output {
+        self.command(machine, file, options).output().unwrap()
+    }
+
+    fn assert_unchanged(&self) {
+        assert_eq!(self.installed().metadata().unwrap().ino(), binary().metadata().unwrap().ino());
+        assert_eq!(self.path("bin").read_dir().unwrap().count(), 1, "nothing is left beside the binary");
+    }
+}
+
+#[track_caller]
+fn ends(output: &Output, code: i32, part: &str) {
+    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
+    assert!(output.status.code() == Some(code) && text.contains(part), "{}: {text}", output.status);
+}
+
+fn run(machine: &Machine, arguments: &[&str]) -> Output {
+    sampan().args(arguments).arg("--data-dir").arg(machine.data_dir()).output().unwrap()
+}
+
+/// The ID of the process that serves, once it is healthy and is not the process `before`.
+async fn serving(machine: &Machine, before: u32) -> u32 {
+    let directory = Directory::new(&machine.data_dir());
+    until("a healthy process", machine, || async {
+        let status = control::call(&directory, Request::Status).await.ok()?;
+        (status.problems.is_empty() && status.pid != before).then_some(status.pid)
+    })
+    .await
+}
+
+async fn attempt_begins(machine: &Machine, attempts: u32) {
+    let directory = Directory::new(&machine.data_dir());
+    until("the attempt", machine, || async {
+        (directory.last_upgrade()?.state == State::Pending { attempts }).then_some(())
+    })
+    .await;
+}
+
+fn parent_of(pid: u32) -> u32 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_binary_that_fails_a_check_stops_nothing() {
+    let vendor = Vendor::new();
+    let mut server = vendor.server().await;
+    let pid = serving(&server, 0).await;
+    let refused =
+        |file: &Path, part: &str| ends(&vendor.upgrade(&server, file, &["--timeout", "2s"]), 1, part);
+    let good = vendor.release("99.0.0", "pass", "real");
+    vendor.sign(&good, "other");
+    refused(&good, "another key");
+    vendor.sign(&good, "key");
+    // The number of the processor, in the ELF header.
+    let mut bytes = std::fs::read(&good).unwrap();
+    bytes[18] ^= 1;
+    std::fs::write(&good, bytes).unwrap();
+    refused(&good, "does not match its signature");
+    vendor.sign(&good, "key");
+    refused(&good, "this machine's is for");
+    refused(&vendor.release("99.0.0", "crash", "real"), "failed to pass its self-test");
+    refused(&vendor.release("99.0.0", "hang", "real"), "did not end within 2 s");
+    let older = vendor.release("0.0.1", "real", "real");
+    refused(&older, "--allow-downgrade");
+    ends(&vendor.upgrade(&server, &older, &["--allow-downgrade", "--dry-run"]), 0, "passed all checks");
+    assert!(Directory::new(&server.data_dir()).snapshot().exists());
+    assert_eq!(serving(&server, 0).await, pid);
+    ends(&run(&server, &["upgrade", "status"]), 0, "no upgrade");
+    vendor.assert_unchanged();
+
+    ends(&run(&server, &["health", "--wait"]), 0, "healthy");
+    server.kill();
+    ends(&run(&server, &["health", "--wait=1s"]), 2, "not running");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_version_that_crashes_or_hangs_is_rolled_back() {
+    let vendor = Vendor::new();
+    let server = vendor.server().await;
+    let pid = serving(&server, 0).await;
+    write(&server, "before").await;
+    for (service, reason) in [("crash", "exit status: 70"), ("hang", "not healthy after 2 s")] {
+        let file = vendor.release("99.0.0", "pass", service);
+        ends(&vendor.upgrade(&server, &file, &["--timeout", "2s"]), 2, reason);
+        ends(&run(&server, &["upgrade", "status"]), 2, reason);
+        assert_eq!(serving(&server, 0).await, pid, "the init system's process runs the old version");
+        assert!(reads(&server, "before").await);
+        vendor.assert_unchanged();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trial_that_is_killed_is_repeated_and_then_given_up() {
+    let vendor = Vendor::new();
+    let mut server = vendor.server().await;
+    write(&server, "before").await;
+    server.kill();
+    ends(&vendor.upgrade(&server, &vendor.release("99.0.0", "pass", "hang"), &[]), 3, "next start");
+    assert!(server.data_dir().join("upgrade/db-before/state.redb").exists());
+    for attempt in 1..=3 {
+        server.spawn();
+        attempt_begins(&server, attempt).await;
+        server.kill();
+    }
+    server.start().await;
+    ends(&run(&server, &["upgrade", "status"]), 2, "interrupted 3 times");
+    assert!(reads(&server, "before").await);
+    vendor.assert_unchanged();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_level_is_held_so_that_a_write_of_the_trial_survives_the_way_back() {
+    let vendor = Vendor::new();
+    // The configuration file makes the binary under test the old version, or the new one.
+    let config = vendor.path("config.yaml");
+    let emulate =
+        |version: &str| std::fs::write(&config, format!("emulated-version: {version:?}\n")).unwrap();
+    emulate("0.3");
+    let mut server = vendor.install_on(Machine::server("s1", &["--config", config.to_str().unwrap()]));
+    server.start().await;
+    let format_file = server.data_dir().join("db/format");
+    let has_format =
+        |number: u8| std::fs::read_to_string(&format_file).unwrap() == format!("sampan-store {number}\n");
+    until("the old level", &server, || async { has_format(3).then_some(()) }).await;
+    server.stop();
+    server.start().await;
+    let (guard, file) = (serving(&server, 0).await, vendor.release("99.0.0", "real", "real"));
+
+    emulate("0.4");
+    let command = vendor.command(&server, &file, &["--settle", "1h"]).spawn().unwrap();
+    let child = serving(&server, guard).await;
+    assert_eq!(parent_of(child), guard);
+    write(&server, "during").await;
+    tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
+    assert!(has_format(3));
+    emulate("0.3");
+    kill_process(Pid::from_raw(child.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+    ends(&command.wait_with_output().unwrap(), 2, "SIGKILL");
+    assert!(reads(&server, "during").await);
+    vendor.assert_unchanged();
+
+    emulate("0.4");
+    ends(&vendor.upgrade(&server, &file, &["--settle", "0"]), 0, "was confirmed");
+    assert!(std::fs::read(vendor.installed()).unwrap() == std::fs::read(&file).unwrap());
+    until("the new level", &server, || async { has_format(4).then_some(()) }).await;
+    // The child does not outlive its guard.
+    server.kill();
+    let directory = Directory::new(&server.data_dir());
+    until("the child's end", &server, || async { (!control::is_running(&directory)).then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "copies the binary several times"]
+async fn an_agent_is_upgraded_online_and_offline_and_keeps_one_guard() {
+    let (vendor, mut server) = (Vendor::new(), first(&[]).await);
+    let (mut agent, client) = (vendor.install_on(joining("edge", &server)), server.client().await);
+    agent.spawn();
+    node_ready(&client, &agent, "True").await;
+    create(&client, &agent, web()).await;
+    ready(&client, &agent, "web").await;
+    let guard = serving(&agent, 0).await;
+    ends(&vendor.upgrade(&agent, &vendor.copy("one"), &["--settle", "1s"]), 0, "was confirmed");
+    ends(&run(&agent, &["health"]), 0, "1 of 1 pods ready");
+
+    server.stop();
+    until("the agent is offline", &agent, || async {
+        (run(&agent, &["health"]).status.code() == Some(3)).then_some(())
+    })
+    .await;
+    let file = vendor.copy("two");
+    ends(&vendor.upgrade(&agent, &file, &["--settle", "1s"]), 0, "was confirmed");
+    ends(&run(&agent, &["health", "--allow-offline"]), 0, "1 of 1 pods ready");
+    ends(&vendor.upgrade(&agent, &file, &[]), 0, "already");
+    assert_eq!(parent_of(serving(&agent, guard).await), guard);
+    assert_eq!(vendor.path("bin/.sampan-upgrade").read_dir().unwrap().count(), 1);
+    agent.stop();
+    agent.spawn();
+    assert_eq!(parent_of(serving(&agent, 0).await), std::process::id());
+    assert_eq!(vendor.path("bin").read_dir().unwrap().count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute"]
+async fn a_kill_at_any_moment_leaves_one_version_with_all_data() {
+    for round in 0..12 {
+        let vendor = Vendor::new();
+        let mut server = vendor.server().await;
+        write(&server, "before").await;
+        let file = vendor.release("99.0.0", "real", "real");
+        let mut command = vendor.command(&server, &file, &["--settle", "1s"]).spawn().unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(350 * round)).await;
+        command.kill().unwrap();
+        command.wait().unwrap();
+        server.kill();
+        server.start().await;
+        let directory = Directory::new(&server.data_dir());
+        until("the outcome", &server, || async {
+            let is_new = vendor.installed().metadata().ok()?.len() == file.metadata().ok()?.len();
+            let is_confirmed = directory.last_upgrade().map(|upgrade| upgrade.state == State::Confirmed);
+            (is_confirmed == is_new.then_some(true)).then_some(())
+        })
+        .await;
+        assert!(reads(&server, "before").await, "round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, for mounts"]
+async fn a_read_only_installation_is_upgraded_once_there_is_space() {
+    let shell =
+        |line: String| assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success(), "{line}");
+    let vendor = Vendor::new();
+    let bin = vendor.path("bin");
+    shell(format!("mount --bind -o ro {bin:?} {bin:?}"));
+    let mut server = vendor.install_on(gateway(&[]));
+    server.start().await;
+    server.stop();
+    server.start().await;
+    create(&server.client().await, &server, web()).await;
+    ready(&server.client().await, &server, "web").await;
+    let (file, staged) = (vendor.copy("one"), server.data_dir().join("upgrade/staged"));
+    for (options, refusal) in [("size=1m", "not enough disk space"), ("noexec", "noexec")] {
+        shell(format!("mkdir -p {staged:?} && mount -t tmpfs -o {options} tmpfs {staged:?}"));
+        ends(&vendor.upgrade(&server, &file, &[]), 1, refusal);
+        shell(format!("umount {staged:?}"));
+    }
+    ends(&vendor.upgrade(&server, &file, &["--settle", "1s"]), 0, "was confirmed");
+    server.kill();
+    server.start().await;
+    let program = std::fs::read_link(format!("/proc/{}/exe", serving(&server, 0).await)).unwrap();
+    assert!(program.starts_with(staged.canonicalize().unwrap()), "{program:?}");
+    ends(&run(&server, &["health", "--wait"]), 0, "1 of 1 pods ready");
+    vendor.assert_unchanged();
+    server.stop();
+    shell(format!("umount {bin:?}"));
+}

@@ -1,0 +1,81 @@
+//! The readiness of the node and its pods as this process has observed it. The statuses in the API may still be those
+//! of an earlier process.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use sampan_cri::RuntimeError;
+use tokio::sync::watch;
+
+use super::{Manager, Slot};
+use crate::pod::spec;
+
+/// Reads the readiness; it does not keep the kubelet alive.
+#[derive(Clone, Debug)]
+pub struct Readiness {
+    manager: Weak<Manager>,
+    reported: watch::Receiver<bool>,
+}
+
+/// A pod that is meant to run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PodReadiness {
+    /// Its UID.
+    pub uid: String,
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// Whether it is ready.
+    pub is_ready: bool,
+    /// Whether the node has rejected or evicted it.
+    pub has_failed: bool,
+}
+
+impl Readiness {
+    pub(crate) fn new(manager: &Arc<Manager>, reported: watch::Receiver<bool>) -> Self {
+        Self { manager: Arc::downgrade(manager), reported }
+    }
+
+    /// Whether the node is registered and has reported itself ready.
+    #[must_use]
+    pub fn has_reported(&self) -> bool {
+        *self.reported.borrow()
+    }
+
+    /// The pods that have neither completed nor been deleted; `None` until the node knows all its pods.
+    #[must_use]
+    pub fn pods(&self) -> Option<Vec<PodReadiness>> {
+        let manager = self.manager.upgrade().filter(|manager| manager.mirrors().is_some())?;
+        Some(manager.all().iter().filter_map(|slot| describe(slot)).collect())
+    }
+
+    /// The IDs of the images of these pods' containers.
+    ///
+    /// # Errors
+    /// When the runtime cannot list its containers.
+    pub async fn images(&self) -> Result<Vec<String>, RuntimeError> {
+        let Some(manager) = self.manager.upgrade() else { return Ok(Vec::new()) };
+        let pods: BTreeSet<String> =
+            manager.all().iter().filter_map(|slot| describe(slot)).map(|pod| pod.uid).collect();
+        let containers = manager.context().config.runtime.list_containers(None).await?;
+        let own = containers.into_iter().filter(|container| pods.contains(container.pod.uid.as_str()));
+        Ok(own.map(|container| container.image_id).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+}
+
+fn describe(slot: &Slot) -> Option<PodReadiness> {
+    let inner = slot.inner.lock();
+    let (pod, own) = (&inner.pod, inner.reported.as_ref());
+    let phase = own.and_then(|status| status.phase.as_deref()).unwrap_or(spec::reported_phase(pod));
+    let policy = spec::spec(pod).and_then(|spec| spec.restart_policy.as_deref());
+    let has_completed = spec::is_terminal(phase) && policy.is_some_and(|policy| policy != "Always");
+    if has_completed || inner.state.gone || spec::is_deleted(pod) {
+        return None;
+    }
+    let mut conditions = own.into_iter().flat_map(|status| status.conditions.iter().flatten());
+    Some(PodReadiness {
+        uid: spec::uid(pod).to_owned(),
+        name: format!("{}/{}", spec::namespace(pod), spec::name(pod)),
+        is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+        has_failed: spec::is_terminal(phase),
+    })
+}
