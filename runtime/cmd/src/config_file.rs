@@ -43,7 +43,7 @@ fn subcommand<'a>(arguments: &[OsString], command: &'a clap::Command) -> Option<
 }
 
 /// The file in `--config` or in the environment.
-fn named_file(given: &[OsString], subcommand: &str) -> Option<PathBuf> {
+pub(crate) fn named_file(given: &[OsString], subcommand: &str) -> Option<PathBuf> {
     let mut arguments = given.iter();
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();

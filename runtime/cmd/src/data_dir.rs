@@ -7,6 +7,7 @@
 //! runtime/     containers: records          server     the API's URL
 //! agent/       the node's mirror            snapshots/ scheduled snapshots
 //! manifests/   objects that the server applies
+//! upgrade/     the control socket, the journal of upgrades
 //! replaced-…/  keys and databases that were replaced by those of a snapshot
 //! ```
 //!
@@ -102,6 +103,7 @@ pub(crate) fn stray_entry(path: &Path) -> Result<Option<String>, CommandError> {
     // A crash may leave `NAME.new` beside a file that was being replaced.
     let is_known = |name: &str| {
         ENTRIES.contains(&name.trim_end_matches(".new")) || name.starts_with(cluster_keys::REPLACED)
+            || name == sampan_upgrade::Directory::NAME
     };
     Ok(names.find(|name| !is_known(name)))
 }

@@ -3,6 +3,7 @@
 //! [`Cluster`] runs a server or an agent inside another program; [`main`] is the `sampan` command.
 
 mod args;
+mod auto_restore;
 mod bring_up;
 mod bundle;
 mod cluster_facts;
@@ -14,6 +15,7 @@ mod data_dir;
 mod embedded;
 mod error;
 mod features;
+mod health;
 mod idle_memory;
 mod kubeconfig_file;
 mod leading;
@@ -32,6 +34,7 @@ mod services;
 mod settings;
 mod snapshot_text;
 mod sources;
+mod standalone;
 mod static_pods;
 mod stop;
 mod store;
@@ -42,6 +45,8 @@ use std::process::ExitCode;
 
 pub use embedded::{Builder, Cluster, Error, run_child_process};
 pub use sampan_wasm::CountingAllocator;
+#[doc(hidden)]
+pub use standalone::standalone_main;
 /// The versions of the client library and of the API's types that [`Cluster::client`] uses.
 pub use {k8s_openapi, kube};
 

@@ -6,5 +6,5 @@ static ALLOCATOR: sampan::CountingAllocator<mimalloc::MiMalloc> =
     sampan::CountingAllocator(mimalloc::MiMalloc);
 
 fn main() -> std::process::ExitCode {
-    sampan::main()
+    sampan::standalone_main()
 }

@@ -156,6 +156,7 @@ async fn start_kubelet(
     }
     reached.connect(kubelet.server());
     reached.open_pods(kubelet.is_pod());
+    settings.health.set_node(kubelet.readiness());
     components.start("node", time_to_stop(settings), |shutdown| async move {
         // Pods start only after the node has read the network policies: before, connections that these forbid would
         // be possible.

@@ -77,6 +77,7 @@ pub(crate) struct NodeSettings {
     pub(crate) pods: PodSettings,
     pub(crate) compiler: Compiler,
     pub(crate) supervisor: Supervisor,
+    pub(crate) health: crate::health::Health,
 }
 
 impl NodeSettings {
@@ -102,6 +103,7 @@ impl NodeSettings {
             data_dir,
             compiler: Compiler::this_program(),
             supervisor: Supervisor::System,
+            health: crate::health::Health::default(),
             ips: node_ips(args.node_ip)?,
             resolv_conf: args.resolv_conf,
             labels: labels(&args.node_label)?,

@@ -7,7 +7,7 @@ use crate::error::{CommandError, Doing};
 
 /// Where the requests come from.
 pub(crate) enum Stop {
-    /// SIGINT (Ctrl-C) and SIGTERM.
+    /// SIGINT (Ctrl-C), SIGTERM, and the restart for an upgrade.
     Signals { interrupt: Signal, terminate: Signal },
     /// The program that embeds sampan; `None` after its one request.
     Token(Option<CancellationToken>),
@@ -26,10 +26,15 @@ impl Stop {
     /// Waits for the next request to stop.
     pub(crate) async fn asked(&mut self) {
         match self {
-            Self::Signals { interrupt, terminate } => tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            },
+            Self::Signals { interrupt, terminate } => {
+                let signal = async {
+                    tokio::select! {
+                        _ = interrupt.recv() => {}
+                        _ = terminate.recv() => {}
+                    }
+                };
+                crate::standalone::restart_or(signal).await;
+            }
             Self::Token(Some(token)) => {
                 token.cancelled().await;
                 *self = Self::Token(None);

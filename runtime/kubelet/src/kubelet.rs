@@ -142,6 +142,11 @@ impl Kubelet {
         })
     }
 
+    /// Reads the readiness of the node and its pods.
+    pub fn readiness(&self) -> crate::manager::Readiness {
+        crate::manager::Readiness::new(&self.manager, self.ready())
+    }
+
     /// Becomes true when the node is registered and has reported itself ready.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.subscribe()

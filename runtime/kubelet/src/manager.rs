@@ -8,6 +8,7 @@
 mod halt;
 mod perform;
 mod probing;
+mod readiness;
 mod slots;
 mod statics;
 
@@ -34,6 +35,7 @@ use crate::server::counters::NodeCounters;
 use crate::server::rates::Rates;
 use crate::timers::Timers;
 
+pub use readiness::{PodReadiness, Readiness};
 use slots::{Inner, Slots};
 pub use slots::{Inventory, Slot};
 use statics::Mirrors;

@@ -11,6 +11,7 @@ mod new;
 mod oidc;
 mod pods;
 mod snapshot;
+mod upgrade;
 mod values;
 
 pub(crate) use admin::{
@@ -27,6 +28,7 @@ pub(crate) use pods::{LogStorageArg, PodArgs};
 pub(crate) use snapshot::{
     BucketLookupType, OnOtherKeys, S3Args, SnapshotArgs, SnapshotCommand, SnapshotTargetArgs,
 };
+pub(crate) use upgrade::{HealthArgs, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -58,6 +60,13 @@ pub(crate) enum Command {
     Install(InstallArgs),
     /// Remove the service that `sampan install` created, and keep its data.
     Uninstall(UninstallArgs),
+    /// Replace the binary of this machine's server or agent, and go back to the old one if the new one fails.
+    Upgrade(UpgradeArgs),
+    /// Checks that this binary can run a server or agent; an upgrade runs this before it stops anything.
+    #[command(name = sampan_upgrade::TRIAL_COMMAND, hide = true)]
+    UpgradeTrial(UpgradeTrialArgs),
+    /// Tell by the exit code whether this machine's server or agent is healthy.
+    Health(HealthArgs),
     /// Manage the tokens with which machines join.
     Token(TokenArgs),
     /// Manage the servers that replicate the database.

@@ -25,6 +25,9 @@ pub(crate) struct SnapshotTargetArgs {
     /// Leave the cluster's keys out of encrypted snapshots, which contain them otherwise
     #[arg(long, requires = "snapshot_passphrase_file")]
     pub(crate) snapshot_without_keys: bool,
+    /// If the database is damaged and this is the only server, restore the newest intact snapshot at the start
+    #[arg(long)]
+    pub(crate) snapshot_auto_restore: bool,
     #[command(flatten)]
     pub(crate) s3: S3Args,
 }

@@ -40,6 +40,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
     data_dir::prepare(&settings.node.data_dir)?;
+    let _control = crate::health::ControlSocket::start(&settings.node);
     let manifests = settings.node.data_dir.join(sampan_manifests::DIRECTORY);
     if manifests.exists() {
         tracing::warn!(path = %manifests.display(), "manifests are ignored: only servers apply them");
@@ -72,6 +73,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
         .await
         .doing(|| "the agent cannot start".to_owned())?;
     local_kubeconfig(settings, &agent)?;
+    settings.node.health.set_link(agent.link());
     let mut components = Components::default();
     settings.node.supervisor.start_components(&mut components);
     machine.renew(&mut components, joined, agent.link());

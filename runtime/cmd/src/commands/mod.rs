@@ -9,11 +9,13 @@ mod dashboard;
 mod dev;
 mod enrollment;
 mod etcd_snapshot;
+mod health;
 mod image;
 mod install;
 mod kubeconfig;
 mod new;
 mod snapshot;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -32,6 +34,9 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Agent(args) => agent::run(AgentSettings::new(args)?),
         Command::Install(args) => install::install(args),
         Command::Uninstall(args) => install::uninstall(args),
+        Command::Upgrade(args) => upgrade::run(&args),
+        Command::UpgradeTrial(args) => upgrade::trial(args),
+        Command::Health(args) => health::run(&args),
         Command::Token(args) => admin::token(args),
         Command::Member(args) => admin::member(args),
         Command::Node(args) => admin::node(args),

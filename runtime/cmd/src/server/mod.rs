@@ -68,6 +68,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
         None => settings.port,
     };
     data_dir::prepare(&settings.node.data_dir)?;
+    let _control = crate::health::ControlSocket::start(&settings.node);
     let mut node = OwnNode::start(settings, port)?;
     let prepare = async {
         let listener = match listener {
@@ -92,6 +93,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
         }
     };
     node.router.set_server_pki(Arc::clone(&setup.pki));
+    settings.node.health.set_store(&setup.store);
     if let Some(machines) = &setup.machines {
         node.clock.set(&machines.clock);
     }
@@ -184,6 +186,7 @@ async fn attach(
 ) -> Result<(), CommandError> {
     let service = control_plane.api.service(UserInfo::node(&settings.node.name));
     node.attach(setup.place(settings, port), service).await?;
+    crate::auto_restore::announce(settings, &control_plane.api);
     let url = names::url(settings, port);
     kubeconfig_file::write(settings, &url, &setup.pki.admin_kubeconfig(&url))?;
     announce::ready(settings, &url, control_plane.join.as_ref()).await

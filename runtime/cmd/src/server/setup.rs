@@ -236,8 +236,7 @@ impl Opening<'_> {
         start: Start,
         peers: Arc<dyn Peers>,
     ) -> Result<Arc<RaftStore>, CommandError> {
-        let opened = RaftStore::open(config, start, peers).await;
-        opened.map_err(|error| store::explain(error, &self.settings.node.data_dir))
+        Box::pin(store::open(self.settings, config, start, peers)).await
     }
 
     /// `sampan dev`: a store without other members.

@@ -11,6 +11,7 @@
 mod agents;
 mod api;
 mod application;
+mod auto_restore;
 mod bundles;
 mod clocks;
 mod cluster;
@@ -47,6 +48,7 @@ mod request;
 mod restart;
 mod scaling;
 mod sdk;
+mod self_upgrade;
 mod servers;
 mod small_machine;
 mod snapshots;
