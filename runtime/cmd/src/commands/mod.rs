@@ -9,6 +9,7 @@ mod dashboard;
 mod dev;
 mod enrollment;
 mod etcd_snapshot;
+mod health;
 mod image;
 mod install;
 mod kubeconfig;
@@ -16,6 +17,7 @@ mod new;
 mod proxy_variables;
 mod snapshot;
 mod support_bundle;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -34,6 +36,9 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Agent(args) => agent::run(AgentSettings::new(args)?),
         Command::Install(args) => install::install(args),
         Command::Uninstall(args) => install::uninstall(args),
+        Command::Upgrade(args) => upgrade::run(&args),
+        Command::UpgradeTrial(args) => upgrade::trial(args),
+        Command::Health(args) => health::run(&args),
         Command::Token(args) => admin::token(args),
         Command::Member(args) => admin::member(args),
         Command::Node(args) => admin::node(args),

@@ -70,6 +70,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     };
     data_dir::prepare(&settings.node.data_dir)?;
     crate::diagnosis::start(&settings.node)?;
+    let _control = crate::health::ControlSocket::start(&settings.node);
     let mut node = OwnNode::start(settings, port)?;
     let prepare = async {
         let listener = match listener {
@@ -94,6 +95,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
         }
     };
     node.router.set_server_pki(Arc::clone(&setup.pki));
+    settings.node.health.set_store(&setup.store);
     if let Some(machines) = &setup.machines {
         node.clock.set(&machines.clock);
     }
@@ -186,6 +188,7 @@ async fn attach(
 ) -> Result<(), CommandError> {
     let service = control_plane.api.service(UserInfo::node(&settings.node.name));
     node.attach(setup.place(settings, port), service).await?;
+    crate::auto_restore::announce(settings, &control_plane.api);
     let url = names::url(settings, port);
     kubeconfig_file::write(settings, &url, &setup.pki.admin_kubeconfig(&url))?;
     announce::ready(settings, &url, control_plane.join.as_ref()).await

@@ -11,6 +11,7 @@
 mod agents;
 mod api;
 mod application;
+mod auto_restore;
 mod bundles;
 mod clocks;
 mod cluster;
@@ -51,6 +52,7 @@ mod request;
 mod restart;
 mod scaling;
 mod sdk;
+mod self_upgrade;
 mod servers;
 mod signed_content;
 mod small_machine;
