@@ -225,7 +225,7 @@ impl Worker {
     async fn run(&mut self, delay: Duration, stop: &CancellationToken) {
         while !stop.is_cancelled() {
             if !self.round(Round::Ordinary).await {
-                drop(stop.run_until_cancelled(tokio::time::timeout(delay, self.inbox.wake.notified())).await);
+                stop.run_until_cancelled(tokio::time::timeout(delay, self.inbox.wake.notified())).await;
             }
         }
         self.round(Round::Last).await;

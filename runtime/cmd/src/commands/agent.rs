@@ -41,7 +41,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
     data_dir::prepare(&settings.node.data_dir)?;
-    crate::diagnosis::start(&settings.node)?;
+    crate::diagnosis::start(&settings.node);
     let _control = crate::health::ControlSocket::start(&settings.node);
     let manifests = settings.node.data_dir.join(sampan_manifests::DIRECTORY);
     if manifests.exists() {

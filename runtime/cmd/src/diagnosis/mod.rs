@@ -21,7 +21,7 @@ use sampan_telemetry::{Config, Exporter, Options, Telemetry};
 use tokio::sync::watch;
 
 use crate::components::Components;
-use crate::error::{CommandError, Doing};
+use crate::error::CommandError;
 use crate::settings::NodeSettings;
 use log_file::LogFile;
 
@@ -41,15 +41,15 @@ pub(crate) fn record_log(message: &str) {
 }
 
 /// Begins, once the data directory exists.
-///
-/// # Errors
-/// When an `OTEL_` variable is invalid.
-pub(crate) fn start(settings: &NodeSettings) -> Result<(), CommandError> {
+pub(crate) fn start(settings: &NodeSettings) {
     if !settings.supervisor.owns_process() {
-        return Ok(());
+        return;
     }
-    let config = Config::from_variables(&|name| std::env::var(name).ok())
-        .doing(|| "invalid OTLP settings".to_owned())?;
+    // The variables may be set for the whole machine, and meant for other programs.
+    let config = Config::from_variables(&|name| std::env::var(name).ok()).unwrap_or_else(|error| {
+        tracing::error!(error = sampan_util::error::chain(&error), "invalid OTLP settings; nothing is exported");
+        None
+    });
     let directory = settings.data_dir.join("logs");
     let mut log_roots: Vec<PathBuf> = Paths::new(&settings.data_dir.join("kubelet")).all_logs().collect();
     if settings.pods.log_storage == LogStorage::Disk {
@@ -59,7 +59,7 @@ pub(crate) fn start(settings: &NodeSettings) -> Result<(), CommandError> {
     if let Err(error) = open_files(&directory, &settings.name, &log_roots) {
         tracing::warn!(path = %directory.display(), %error, "support bundles may lack this process's log and events");
         if error.kind() == std::io::ErrorKind::WouldBlock {
-            return Ok(());
+            return;
         }
     }
     if let Some(config) = config {
@@ -71,7 +71,6 @@ pub(crate) fn start(settings: &NodeSettings) -> Result<(), CommandError> {
         log_roots.iter().for_each(|root| drop(remove_tree(&unsent_logs::beside(root))));
     }
     event_tap::install(Tap { observe: Box::new(record_event), exports });
-    Ok(())
 }
 
 /// Fails with `WouldBlock` if another process uses the directory.

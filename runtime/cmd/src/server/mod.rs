@@ -69,7 +69,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
         None => settings.port,
     };
     data_dir::prepare(&settings.node.data_dir)?;
-    crate::diagnosis::start(&settings.node)?;
+    crate::diagnosis::start(&settings.node);
     let _control = crate::health::ControlSocket::start(&settings.node);
     let mut node = OwnNode::start(settings, port)?;
     let prepare = async {

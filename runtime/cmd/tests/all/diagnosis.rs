@@ -242,7 +242,9 @@ async fn the_export_catches_up_on_a_pod_that_was_deleted_before_a_restart() {
         ]
     };
     server.set_environment(variables("grpc"));
-    assert!(server.refused().contains("\"grpc\" is not supported"));
+    server.start().await;
+    assert!(server.errors().contains("is not supported"), "{}", server.errors());
+    server.stop();
     server.set_environment(variables("http/json"));
     server.start().await;
     let client = server.client().await;
