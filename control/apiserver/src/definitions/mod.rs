@@ -4,10 +4,11 @@
 //! ([`ServerState::define`]). A request for an unknown resource first waits until all definitions that
 //! exist by now are served: so once a definition was accepted, its resource is never unknown. The
 //! leading server writes the definitions' statuses (`names`), and empties a definition that is being
-//! deleted (`cleanup`).
+//! deleted (`cleanup`). The definitions of this project's own kinds (`own`) are served the same way.
 
 mod cleanup;
 mod names;
+mod own;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -85,6 +86,7 @@ pub(crate) async fn start(state: &Arc<ServerState>, leading: Option<watch::Recei
     let mut keeper = Keeper {
         state: Arc::clone(state),
         definitions,
+        own: own::definitions(),
         known: HashMap::new(),
         leading,
         cleanups: Cleanups::default(),
@@ -100,6 +102,8 @@ pub(crate) async fn start(state: &Arc<ServerState>, leading: Option<watch::Recei
 struct Keeper {
     state: Arc<ServerState>,
     definitions: Arc<Cacher>,
+    /// The embedded definitions.
+    own: Vec<Definition>,
     known: HashMap<String, Known>,
     leading: Option<watch::Receiver<bool>>,
     cleanups: Cleanups,
@@ -160,8 +164,9 @@ impl Keeper {
         for object in &objects {
             self.read(object);
         }
+        let stored = self.known.values().filter_map(|known| Some(&known.read.as_ref()?.1));
         let all: Vec<Definition> =
-            self.known.values().filter_map(|known| Some(known.read.as_ref()?.1.clone())).collect();
+            self.own.iter().chain(stored.filter(|stored| !self.is_own(&stored.place))).cloned().collect();
         if let Err(error) = self.state.define(&all).await {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
@@ -171,6 +176,11 @@ impl Keeper {
         }
         self.state.defined.send_replace(newest);
         true
+    }
+
+    /// Whether a place belongs to an embedded definition. A stored one neither replaces nor empties it.
+    fn is_own(&self, place: &str) -> bool {
+        self.own.iter().any(|own| own.place == place)
     }
 
     /// Takes note of a definition, if it changed.
@@ -212,6 +222,7 @@ impl Keeper {
         for (name, known) in &self.known {
             if known.subject.is_deleting() {
                 let place = known.read.as_ref().map(|(_, definition)| definition.place.clone());
+                let place = place.filter(|place| !self.is_own(place));
                 self.cleanups.begin(&self.state, name, place);
             } else if known.subject.next_status(Timestamp::now()).is_some() {
                 written &= write_status(&self.state, name, &known.subject.verdict()).await;

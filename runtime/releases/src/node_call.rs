@@ -1,0 +1,96 @@
+//! Requests from the leader to a component of a node.
+//!
+//! A request is a `POST` of JSON through the API's `nodes/NAME/proxy`, so it reaches the node over whichever server that
+//! is connected to. It needs the permission `create` on `nodes/proxy`, which nodes and scrapers of metrics do not have.
+//! The node merges the component's [`route`]s into the kubelet's router; the kubelet port does not serve them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{Request, StatusCode};
+use http_body_util::BodyExt as _;
+use kube::client::Body;
+use serde_json::Value;
+
+/// The time limit of a call. Longer work goes on in the background, and the caller asks again.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum size of a response, in bytes.
+const MAX_RESPONSE: usize = 1 << 20;
+
+/// Why a call has no result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The node's version does not have the route.
+    #[error("the node runs an older version of sampan")]
+    Unsupported,
+    /// The node is not connected, or the call failed there; it may be repeated.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Answers a call on a node; an error is a message for the caller.
+pub type Handler = Arc<dyn Fn(Value) -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
+
+/// The node's route for the calls with this name, such as `releases/prepare`.
+pub fn route(name: &str, handler: Handler) -> Router {
+    let serve = move |body: Bytes| {
+        let response = serde_json::from_slice::<Value>(&body).map(|request| handler(request));
+        async move {
+            match response {
+                Err(error) => (StatusCode::BAD_REQUEST, error.to_string()),
+                Ok(response) => match response.await {
+                    Ok(value) => (StatusCode::OK, value.to_string()),
+                    Err(why) => (StatusCode::INTERNAL_SERVER_ERROR, why),
+                },
+            }
+        }
+    };
+    Router::new().route(&format!("/sampan/v1/{name}"), axum::routing::post(serve))
+}
+
+/// Calls the [`route`] with this name on a node.
+///
+/// # Errors
+/// See [`CallError`].
+pub async fn call(
+    client: &kube::Client,
+    node: &str,
+    name: &str,
+    request: &Value,
+) -> Result<Value, CallError> {
+    let failed = |error: &dyn std::error::Error| CallError::Failed(sampan_util::error::chain(error));
+    let request = Request::post(format!("/api/v1/nodes/{node}/proxy/sampan/v1/{name}"))
+        .header(http::header::CONTENT_TYPE, "application/json")
+        .body(Body::from(request.to_string().into_bytes()))
+        .map_err(|error| failed(&error))?;
+    let exchange = async {
+        let (head, body) = client.send(request).await.map_err(|error| failed(&error))?.into_parts();
+        let mut body = Box::pin(body);
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            if let Ok(data) = frame.map_err(|error| failed(&error))?.into_data() {
+                bytes.extend_from_slice(&data);
+            }
+            if bytes.len() > MAX_RESPONSE {
+                return Err(CallError::Failed("the node's response is too large".to_owned()));
+            }
+        }
+        Ok((head.status, bytes))
+    };
+    let exchanged = tokio::time::timeout(TIMEOUT, Box::pin(exchange)).await;
+    let (status, bytes) =
+        exchanged.map_err(|_| CallError::Failed("the node does not respond".to_owned()))??;
+    let parsed = serde_json::from_slice::<Value>(&bytes);
+    match status {
+        StatusCode::OK => parsed.map_err(|error| failed(&error)),
+        // The API's own errors have a body.
+        StatusCode::NOT_FOUND if parsed.is_err() => Err(CallError::Unsupported),
+        _ => {
+            let message = parsed.ok().and_then(|status| Some(status.get("message")?.as_str()?.to_owned()));
+            Err(CallError::Failed(message.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned())))
+        }
+    }
+}
