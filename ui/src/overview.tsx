@@ -3,6 +3,7 @@ import { type Json, type Kind, get, path, pods } from "./api";
 import { amount, bytes, cores } from "./figures";
 import { usage } from "./list";
 import { Bar, Card, Loading, Problem, State, address, useCurrent } from "./parts";
+import { Releases } from "./releases";
 
 const nodes: Kind = { ...pods, plural: "nodes", kind: "Node", namespaced: false };
 
@@ -55,6 +56,7 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
           </a>
         ))}
       </div>
+      <Releases />
       {troubled.length > 0 && (
         <Card title="Not ready">
           {troubled.slice(0, 20).map((pod) => (

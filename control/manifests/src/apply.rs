@@ -24,6 +24,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Kinds whose objects can hardly be changed; they are deleted and created again instead.
 const REPLACED: [&str; 2] = ["Pod", "Job"];
 
+/// The reason of the error for a kind that the API does not serve.
+const UNKNOWN_KIND: &str = "UnknownKind";
+
 /// An object by its address in the API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -110,6 +113,22 @@ impl ApplyError {
         Self { code: 0, reason: String::new(), message: message.into() }
     }
 
+    /// The HTTP status of the API's response; 0 if there was none.
+    pub fn code(&self) -> u16 {
+        self.code
+    }
+
+    /// Whether the API has refused the object itself, so that sending it again would not help.
+    pub fn is_refusal(&self) -> bool {
+        self.reason == UNKNOWN_KIND
+            || (matches!(self.code, 400 | 402..=407 | 409..=499) && !self.is_transient())
+    }
+
+    /// Whether the API does not serve the object's kind.
+    pub fn is_unknown_kind(&self) -> bool {
+        self.reason == UNKNOWN_KIND
+    }
+
     /// Whether the error may be temporary.
     fn is_transient(&self) -> bool {
         matches!(self.code, 429 | 500..)
@@ -159,18 +178,30 @@ impl Applier {
     /// # Errors
     /// With the reason for the refusal.
     pub async fn check(&self, object: &Value) -> Result<(), ApplyError> {
+        match self.dry_run(object).await {
+            Err(refusal) if !matches!(refusal.code, 0 | 400 | 422) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Applies the object as a dry run; returns every error, also those about objects that it needs.
+    pub async fn dry_run(&self, object: &Value) -> Result<(), ApplyError> {
         let target = self.target(object).await?;
-        let annotated = annotated(object);
-        let answer = match self.get(&target).await? {
-            None => self.write(Method::POST, &target.collection(), &annotated, "&dryRun=All").await,
-            // Objects of these kinds are replaced if they cannot be changed.
-            Some(_) if REPLACED.contains(&target.kind.as_str()) => return Ok(()),
+        // Objects of some kinds are replaced if they cannot be changed.
+        match self.get(&target).await?.filter(|_| !REPLACED.contains(&target.kind.as_str())) {
+            None => self.dry_run_as_new(object).await,
             Some(live) => {
-                self.write(Method::PUT, &target.path(), &merged(&annotated, &live), "&dryRun=All").await
+                let wanted = merged(&annotated(object), &live);
+                self.write(Method::PUT, &target.path(), &wanted, "&dryRun=All").await.map(drop)
             }
-        };
-        match answer {
-            Err(refusal) if matches!(refusal.code, 400 | 422) => Err(refusal),
+        }
+    }
+
+    /// Creates the object as a dry run. That its name is taken is no error: the API validates an object first.
+    pub async fn dry_run_as_new(&self, object: &Value) -> Result<(), ApplyError> {
+        let target = self.target(object).await?;
+        match self.write(Method::POST, &target.collection(), &annotated(object), "&dryRun=All").await {
+            Err(refusal) if refusal.reason != "AlreadyExists" => Err(refusal),
             _ => Ok(()),
         }
     }
@@ -272,7 +303,7 @@ impl Applier {
     }
 
     /// Finds an object's address in the API.
-    pub(super) async fn target(&self, object: &Value) -> Result<Target, ApplyError> {
+    pub async fn target(&self, object: &Value) -> Result<Target, ApplyError> {
         let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (api_version, kind, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
         let resource = self.resource(&api_version, &kind).await?;
@@ -303,7 +334,15 @@ impl Applier {
         };
         let found = of_kind(&all);
         self.resources.lock().insert(api_version.to_owned(), all);
-        found.ok_or_else(|| ApplyError::new(format!("no kind {kind:?} in version {api_version:?} here")))
+        found.ok_or_else(|| ApplyError {
+            reason: UNKNOWN_KIND.to_owned(),
+            ..ApplyError::new(format!("no kind {kind:?} in version {api_version:?} here"))
+        })
+    }
+
+    /// Sends any request to the API, with a body of JSON; returns the response's object.
+    pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, ApplyError> {
+        Ok(self.call(method, path, body).await?.object)
     }
 
     async fn call(

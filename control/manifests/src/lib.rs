@@ -1,6 +1,6 @@
 //! Manifests: parsed, validated, sorted, and applied as `kubectl apply` does.
 //!
-//! Used by `sampan dev PATH`, and for the data directory's subdirectory `manifests`.
+//! Used by `sampan dev PATH`, by releases, and for the data directory's subdirectory `manifests`.
 
 mod apply;
 mod directory;
@@ -17,7 +17,7 @@ pub use directory::{DIRECTORY, DirectorySync};
 pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_documents};
 pub use files::{Loaded, load};
 pub use inventory::{Applied, Inventory, superfluous, union};
-pub use order::sort;
+pub use order::{rank, sort};
 
 impl Manifest {
     /// The object's kind.

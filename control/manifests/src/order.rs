@@ -38,8 +38,8 @@ pub fn sort(manifests: &mut [Manifest]) {
     manifests.sort_by_key(|manifest| rank(manifest.kind()));
 }
 
-/// The position of a kind in that order.
-pub(super) fn rank(kind: &str) -> usize {
+/// The position of a kind in the order in which objects are applied.
+pub fn rank(kind: &str) -> usize {
     let first = FIRST.iter().position(|known| *known == kind);
     let last = || LAST.iter().position(|known| *known == kind).map(|at| FIRST.len() + 1 + at);
     first.or_else(last).unwrap_or(FIRST.len())

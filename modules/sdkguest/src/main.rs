@@ -7,7 +7,7 @@ mod others;
 
 use std::time::Duration;
 
-use sampan_guest::{Store, config, logging, readiness, shutdown};
+use sampan_guest::{Store, config, logging, readiness, shutdown, updates};
 
 type Outcome = Result<String, Box<dyn std::error::Error>>;
 
@@ -39,6 +39,7 @@ fn call(words: &[&str]) -> Outcome {
             shown(())
         }
         ["ready", ready] => shown(ready.parse().map(readiness::set)?),
+        ["hold", held] => shown(held.parse().map(updates::hold)?),
         ["grace"] => shown(shutdown::grace_left().map(|left| left.as_secs() / 60)),
         ["stop"] => shown(shutdown::within(Duration::MAX)),
         ["get", key] => shown(store()?.get(key)?.map(String::from_utf8).transpose()?),

@@ -248,6 +248,20 @@ impl WasmRuntime {
         HandlerCall::new(self.inner.handler_addresses.find(to)?, self.inner.threads.http())
     }
 
+    /// The pods with a running container that holds updates of the site, as `namespace/name`.
+    #[must_use]
+    pub fn update_holders(&self) -> Vec<String> {
+        let tables = self.inner.tables.lock();
+        let holder = |known: &Known| {
+            let Known::Current(container) = known else { return None };
+            let holds = container.host.as_ref()?.lifecycle.holds_updates()
+                && matches!(container.state(), ContainerState::Running { .. });
+            let record = holds.then(|| container.record())?;
+            Some(format!("{}/{}", record.pod().namespace, record.pod().name))
+        };
+        tables.containers.values().filter_map(holder).collect()
+    }
+
     /// The engines into which artifacts are loaded.
     #[must_use]
     pub fn engines(&self) -> &Engines {

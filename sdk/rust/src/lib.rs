@@ -31,6 +31,7 @@ pub mod readiness;
 mod reuse;
 pub mod shutdown;
 mod store;
+pub mod updates;
 
 pub use config::Config;
 pub use store::Store;

@@ -1,6 +1,7 @@
 //! `sampan:lifecycle`: notifies a guest of the request to end its container (WASI has no signals), and lets it
-//! declare whether it is ready.
+//! declare whether it is ready and whether it holds updates.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use wasmtime::Result;
 use wasmtime::component::{Accessor, HasSelf, Resource};
 use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
 
-use super::bindings::sdk::sampan::lifecycle::{readiness, shutdown};
+use super::bindings::sdk::sampan::lifecycle::{readiness, shutdown, updates};
 use crate::container::Container;
 use crate::guest::Guest;
 
@@ -22,6 +23,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// A container's declared readiness and the end of its grace period.
 pub(crate) struct Lifecycle {
     state: Mutex<State>,
+    holds_updates: AtomicBool,
     events: broadcast::Sender<ContainerEvent>,
 }
 
@@ -45,7 +47,13 @@ impl State {
 
 impl Lifecycle {
     pub(super) fn new(ready: bool, events: broadcast::Sender<ContainerEvent>) -> Self {
-        Self { state: Mutex::new(State { ready, report_at: None, killed_at: None }), events }
+        let state = Mutex::new(State { ready, report_at: None, killed_at: None });
+        Self { state, holds_updates: AtomicBool::new(false), events }
+    }
+
+    /// Whether the guest has asked that updates of the site wait.
+    pub(crate) fn holds_updates(&self) -> bool {
+        self.holds_updates.load(Ordering::Relaxed)
     }
 
     /// What the guest has declared last.
@@ -114,6 +122,16 @@ impl readiness::Host for Guest {
             wasmtime::bail!("the container's own program does not import sampan:lifecycle/readiness");
         };
         host.lifecycle.declare(ready, container);
+        Ok(())
+    }
+}
+
+impl updates::Host for Guest {
+    async fn hold(&mut self, held: bool) -> Result<()> {
+        let Some(host) = &self.container().host else {
+            wasmtime::bail!("the container's own program does not import sampan:lifecycle/updates");
+        };
+        host.lifecycle.holds_updates.store(held, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -62,6 +62,7 @@ const INTERFACES: &[(&str, Define)] = &[
             sampan::lifecycle::shutdown::LinkOptions::default().wasip3(true)
         ),
     ),
+    ("sampan:lifecycle/updates@0.1.0", define!(sampan::lifecycle::updates)),
     ("sampan:tls/client@0.1.0", define!(sampan::tls::client)),
     ("sampan:toolbox/container", define!(bindings::toolbox::sampan::toolbox::container)),
     ("spin:key-value/key-value@3.0.0", define!(spin::key_value::key_value)),

@@ -134,6 +134,30 @@ async fn guests_follow_their_configuration_declare_readiness_and_know_their_grac
 }
 
 #[tokio::test]
+async fn a_guest_holds_updates_until_it_lets_go_or_ends() {
+    let mut guest = Guest::new().mount("config", "/etc/config");
+    let steps =
+        ["hold true", "await go 1", "hold false", "await go 2", "hold true", "stop"];
+    let id = guest.start(&steps).await;
+    let runtime = guest.node.runtime.clone();
+    let holders = async |count: usize| {
+        let settled = async {
+            while runtime.update_holders().len() != count {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(TEST_TIMEOUT, settled).await.unwrap();
+    };
+    holders(1).await;
+    guest.write("config/go", "1");
+    holders(0).await;
+    guest.write("config/go", "2");
+    holders(1).await;
+    runtime.stop_container(&id, Duration::from_secs(60)).await.unwrap();
+    holders(0).await;
+}
+
+#[tokio::test]
 async fn guests_of_spins_sdk_have_variables_stores_and_databases() {
     let node = Node::new();
     let mut config = container(&node.guest("spinguest.wasm"));

@@ -1,0 +1,203 @@
+//! One Release in the API: reading it, changing its status, and the objects that it refers to.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::Method;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::{Api, ApiResource, DynamicObject};
+use sampan_client::{EventType, Recorder};
+use sampan_manifests::{Applier, ApplyError};
+use serde_json::{Value, json};
+
+use crate::spec::{ObjectRef, Spec};
+use crate::state::{Notice, Status};
+use crate::workloads::text;
+
+const API_VERSION: &str = "sampan.dev/v1";
+const KIND: &str = "Release";
+const COLLECTION: &str = "/apis/sampan.dev/v1/releases";
+/// The field manager, and the source of events.
+pub(crate) const COMPONENT: &str = "sampan-releases";
+/// How often a change of the status is tried while others change the object.
+const ATTEMPTS: usize = 10;
+
+/// A Release, with a client that may do everything.
+pub(crate) struct Release {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) generation: i64,
+    pub(crate) spec: Spec,
+    pub(crate) client: kube::Client,
+    pub(crate) applier: Applier,
+    recorder: Recorder,
+}
+
+/// The objects of a resource, for watches.
+pub(crate) fn resource(client: &kube::Client, (group, kind, plural): (&str, &str, &str), namespace: Option<&str>) -> Api<DynamicObject> {
+    let gvk = kube::core::GroupVersionKind::gvk(group, "v1", kind);
+    let resource = ApiResource::from_gvk_with_plural(&gvk, plural);
+    match namespace {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
+        None => Api::all_with(client.clone(), &resource),
+    }
+}
+
+/// All Releases, for watches.
+pub(crate) fn releases(client: &kube::Client) -> Api<DynamicObject> {
+    resource(client, ("sampan.dev", KIND, "releases"), None)
+}
+
+/// The status of a Release.
+pub(crate) fn status_of(object: &Value) -> Result<Status, String> {
+    let status = object.get("status").map_or_else(|| Ok(Status::default()), sampan_client::from_json);
+    status.map_err(|error| format!("the status of the Release cannot be read: {error}"))
+}
+
+/// `None` for an object that does not exist.
+pub(crate) fn optional(response: Result<Value, ApplyError>) -> Result<Option<Value>, String> {
+    match response {
+        Ok(object) => Ok(Some(object)),
+        Err(error) if error.code() == 404 => Ok(None),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// The Release with this name, if it exists.
+pub(crate) async fn get(applier: &Applier, name: &str) -> Result<Option<Value>, String> {
+    optional(applier.request(Method::GET, &format!("{COLLECTION}/{name}"), None).await)
+}
+
+impl Release {
+    /// Reads the Release with this name. One that is created has no URL.
+    pub(crate) async fn open(client: &kube::Client, name: &str, absent: Absent) -> Result<Self, String> {
+        let applier = Applier::new(client.clone(), COMPONENT);
+        let object = match (get(&applier, name).await?, absent) {
+            (Some(object), _) => object,
+            (None, Absent::Fail) => return Err("the Release does not exist".to_owned()),
+            (None, Absent::Create) => {
+                let new = json!({"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}, "spec": {}});
+                applier.request(Method::POST, COLLECTION, Some(&new)).await.map_err(|error| error.to_string())?
+            }
+        };
+        let spec = object.get("spec").map_or_else(|| Ok(Spec::default()), sampan_client::from_json);
+        Ok(Self {
+            name: name.to_owned(),
+            uid: text(&object, "/metadata/uid").to_owned(),
+            generation: object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default(),
+            spec: spec.map_err(|error| format!("the spec of the Release cannot be read: {error}"))?,
+            client: client.clone(),
+            applier,
+            recorder: Recorder::new(client.clone(), COMPONENT, ""),
+        })
+    }
+
+    /// A reference that makes this Release the owner of an object.
+    pub(crate) fn as_owner(&self) -> Value {
+        json!({"apiVersion": API_VERSION, "kind": KIND, "name": self.name, "uid": self.uid})
+    }
+
+    /// Changes the latest status, writes it if it differs, and then records the events. Returns the new status.
+    pub(crate) async fn update(&self, change: &mut (dyn FnMut(&mut Status, Timestamp) -> Vec<Notice> + Send)) -> Result<Status, String> {
+        for _ in 0..ATTEMPTS {
+            let object = get(&self.applier, &self.name).await?;
+            let object = object.filter(|object| text(object, "/metadata/uid") == self.uid);
+            let mut object = object.ok_or("the Release was deleted")?;
+            let before = status_of(&object)?;
+            let (mut status, now) = (before.clone(), Timestamp::now());
+            let notices = change(&mut status, now);
+            status.summarize(now);
+            if status == before {
+                return Ok(status);
+            }
+            if let Some(members) = object.as_object_mut() {
+                let mut written = json!(status);
+                drop_nulls(&mut written);
+                members.insert("status".to_owned(), written);
+            }
+            let path = format!("{COLLECTION}/{}/status", self.name);
+            match self.applier.request(Method::PUT, &path, Some(&object)).await {
+                Err(error) if error.code() == 409 => continue,
+                Err(error) => return Err(error.to_string()),
+                Ok(_) => notices.into_iter().for_each(|notice| self.record(notice)),
+            }
+            return Ok(status);
+        }
+        Err("the Release changes too often".to_owned())
+    }
+
+    /// Records an event, and logs it.
+    pub(crate) fn record(&self, notice: Notice) {
+        let kind = if notice.is_warning {
+            tracing::warn!(release = self.name, "{}", notice.message);
+            EventType::Warning
+        } else {
+            tracing::info!(release = self.name, "{}", notice.message);
+            EventType::Normal
+        };
+        let object = ObjectReference {
+            api_version: Some(API_VERSION.to_owned()),
+            kind: Some(KIND.to_owned()),
+            name: Some(self.name.clone()),
+            uid: Some(self.uid.clone()),
+            ..ObjectReference::default()
+        };
+        self.recorder.event(&object, kind, notice.reason, notice.message);
+    }
+
+    /// The items of the list at a path.
+    pub(crate) async fn list(&self, path: &str) -> Result<Vec<Value>, String> {
+        let mut list = self.applier.request(Method::GET, path, None).await.map_err(|error| error.to_string())?;
+        match list.get_mut("items").map(Value::take) {
+            Some(Value::Array(items)) => Ok(items),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// The Secret or ConfigMap that the spec refers to; `None` if it is optional and missing.
+    pub(crate) async fn referenced(&self, reference: &ObjectRef) -> Result<Option<Value>, String> {
+        let (namespace, name) = (escape(reference.namespace()), escape(&reference.name));
+        let path = format!("/api/v1/namespaces/{namespace}/{}/{name}", reference.plural());
+        match optional(self.applier.request(Method::GET, &path, None).await)? {
+            None if !reference.optional => Err(format!("{reference} does not exist")),
+            found => Ok(found),
+        }
+    }
+
+    /// The data of the Secret or ConfigMap that the spec refers to.
+    pub(crate) async fn data(&self, reference: &ObjectRef) -> Result<BTreeMap<String, String>, String> {
+        let object = self.referenced(reference).await?.unwrap_or_default();
+        let decode = |value: &str| match reference.kind() {
+            "Secret" => String::from_utf8_lossy(&STANDARD.decode(value).unwrap_or_default()).into_owned(),
+            _ => value.to_owned(),
+        };
+        let data = object.get("data").and_then(Value::as_object).into_iter().flatten();
+        Ok(data.map(|(key, value)| (key.clone(), decode(value.as_str().unwrap_or_default()))).collect())
+    }
+}
+
+/// What to do if a Release does not exist.
+#[derive(Clone, Copy)]
+pub(crate) enum Absent {
+    Fail,
+    Create,
+}
+
+/// Percent-encodes a segment of a path, or a value of a query.
+pub(crate) fn escape(text: &str) -> String {
+    const RESERVED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+    percent_encoding::utf8_percent_encode(text, RESERVED).to_string()
+}
+
+fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(members) => {
+            members.retain(|_, member| !member.is_null());
+            members.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
+        _ => {}
+    }
+}

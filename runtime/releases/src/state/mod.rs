@@ -1,0 +1,382 @@
+//! The state machine of a Release. Pure: the time comes in as data.
+//!
+//! Its whole state is the object's `status`. A step is written before its work begins, and the work of every step can be
+//! repeated, so a new leader goes on where the last one was killed. Nothing that runs is touched before
+//! [`Step::Applying`]; from there on an update ends only by [`Step::Pruning`] or by [`Step::Restoring`].
+
+mod offer;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use offer::Permission;
+pub(crate) use offer::UNVERSIONED;
+pub(crate) use summary::Progress;
+
+/// How many failures are remembered.
+const MAX_FAILURES: usize = 16;
+/// After this time a rejected update is checked again: the cluster may have changed.
+pub(crate) const REJECTION_TTL: Duration = Duration::from_secs(600);
+
+/// The `status` of a Release.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Status {
+    /// The release that runs; during an update, the one to go back to.
+    pub(crate) current: Option<Revision>,
+    /// The update in progress.
+    pub(crate) next: Option<Update>,
+    /// The verified bundle that is to run.
+    pub(crate) available: Option<Bundle>,
+    /// Updates that are not tried again, the latest first.
+    pub(crate) failed: Vec<Failure>,
+    /// Updates that were refused before they touched anything.
+    pub(crate) rejected: Vec<Failure>,
+    /// Whether the latest update has failed.
+    pub(crate) last_update_failed: bool,
+    /// Why the URL has given no acceptable bundle.
+    pub(crate) source_error: Option<String>,
+    /// Why the variables cannot be read.
+    pub(crate) variables_error: Option<String>,
+    pub(crate) observed_generation: i64,
+    /// These three are derived from the rest.
+    pub(crate) phase: String,
+    pub(crate) message: String,
+    pub(crate) conditions: Vec<Value>,
+}
+
+/// A verified bundle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bundle {
+    pub(crate) version: String,
+    /// Identifies its content, whichever way it came.
+    pub(crate) digest: String,
+    /// The key of the record with its manifests and the names of its images.
+    pub(crate) record: String,
+    pub(crate) origin: Origin,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Origin {
+    Url,
+    File,
+}
+
+/// A bundle with the site's values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Revision {
+    #[serde(flatten)]
+    pub(crate) bundle: Bundle,
+    /// The key of the record with the variables; empty if the manifests are applied as they are.
+    pub(crate) variables: String,
+    pub(crate) naming: Naming,
+}
+
+/// How workloads name the bundle's images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Naming {
+    /// By names that never get other content.
+    Pinned,
+    /// As the manifests do; the tags are moved at the switch. For nodes that know no pinned names.
+    Tags,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Update {
+    #[serde(flatten)]
+    pub(crate) revision: Revision,
+    pub(crate) step: Step,
+    /// When the step began.
+    pub(crate) since: Timestamp,
+    /// What the step waits for.
+    #[serde(default)]
+    pub(crate) message: String,
+    /// When a pod first held the update.
+    #[serde(default)]
+    pub(crate) held_since: Option<Timestamp>,
+    /// The key of the record with the objects that existed before, and were not part of the previous release.
+    #[serde(default)]
+    pub(crate) snapshot: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Nodes fetch and compile the images.
+    Preparing,
+    /// The manifests go through a dry run.
+    Checking,
+    /// The window is closed, or pods hold the update.
+    Waiting,
+    Applying,
+    /// The workloads must get ready.
+    Verifying,
+    /// Objects that the release no longer has are deleted.
+    Pruning,
+    /// The previous release's objects are put back.
+    RollingBack,
+    /// Its workloads get ready again.
+    Restoring,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Failure {
+    pub(crate) version: String,
+    pub(crate) digest: String,
+    /// The variables with which it failed; `None`: the bundle itself is to blame.
+    #[serde(default)]
+    pub(crate) variables: Option<String>,
+    pub(crate) message: String,
+    pub(crate) time: Timestamp,
+}
+
+/// What the work of a step has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Report {
+    /// The step is not complete, for a reason that may pass.
+    Pending(String),
+    /// Pods hold the update.
+    Held(String),
+    /// The nodes have the images.
+    Prepared(Naming),
+    /// Nodes and cluster may have changed during the wait.
+    Stale,
+    /// Nothing delays the switch; with the key of the snapshot.
+    Cleared(String),
+    /// Any other step is complete.
+    Done,
+    /// The release is at fault.
+    Failed(String),
+}
+
+/// An event to record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Notice {
+    pub(crate) is_warning: bool,
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Notice {
+    fn normal(reason: &'static str, message: String) -> Vec<Self> {
+        vec![Self { is_warning: false, reason, message }]
+    }
+
+    fn warning(reason: &'static str, message: String) -> Vec<Self> {
+        vec![Self { is_warning: true, reason, message }]
+    }
+}
+
+/// What the Release's `spec` asks for.
+pub(crate) struct Wanted {
+    pub(crate) generation: i64,
+    pub(crate) suspended: bool,
+    /// The key of the site's variables, or why they cannot be read.
+    pub(crate) variables: Result<String, String>,
+}
+
+impl Revision {
+    /// Whether both have the same manifests and variables.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.bundle.digest == other.bundle.digest && self.variables == other.variables
+    }
+}
+
+impl Update {
+    fn new(revision: Revision, step: Step, since: Timestamp) -> Self {
+        Self { revision, step, since, message: String::new(), held_since: None, snapshot: String::new() }
+    }
+
+    fn has_switched(&self) -> bool {
+        self.step >= Step::Applying
+    }
+}
+
+impl Failure {
+    fn concerns(&self, revision: &Revision) -> bool {
+        self.digest == revision.bundle.digest
+            && self.variables.as_ref().is_none_or(|variables| *variables == revision.variables)
+    }
+}
+
+/// The time since `then`; zero if the clock was set back.
+pub(crate) fn elapsed(then: Timestamp, now: Timestamp) -> Duration {
+    Duration::try_from(now.duration_since(then)).unwrap_or_default()
+}
+
+impl Status {
+    /// The release that the update in progress would go back to.
+    pub(crate) fn previous(&self) -> Option<&Revision> {
+        let next = &self.next.as_ref()?.revision;
+        self.current.as_ref().filter(|current| !current.is_same(next))
+    }
+
+    /// Whether the update in progress applies the running release again.
+    pub(crate) fn is_repeat(&self) -> bool {
+        self.current.is_some() && self.next.is_some() && self.previous().is_none()
+    }
+
+    /// The bundles whose images and records must be kept.
+    pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
+        let revisions = self.current.iter().chain(self.next.iter().map(|next| &next.revision));
+        revisions.map(|revision| &revision.bundle).chain(&self.available)
+    }
+
+    /// Takes over a bundle that was applied without a Release; returns whether there was no release yet.
+    pub(crate) fn adopt(&mut self, bundle: Bundle, now: Timestamp) -> bool {
+        let is_first = self.current.is_none() && !self.next.as_ref().is_some_and(Update::has_switched);
+        if is_first {
+            let revision = Revision { bundle, variables: String::new(), naming: Naming::Tags };
+            self.current = Some(revision.clone());
+            // The server may not have applied the file yet.
+            self.next = Some(Update::new(revision, Step::Applying, now));
+        }
+        is_first
+    }
+
+    /// Begins, replaces or drops the update, as far as it has not touched anything.
+    pub(crate) fn plan(&mut self, wanted: &Wanted, now: Timestamp) -> Vec<Notice> {
+        if std::mem::replace(&mut self.observed_generation, wanted.generation) != wanted.generation {
+            self.rejected.clear();
+        }
+        self.rejected.retain(|rejected| now.duration_since(rejected.time).unsigned_abs() < REJECTION_TTL);
+        self.variables_error = wanted.variables.clone().err();
+        let revision = wanted.variables.as_ref().ok().and_then(|variables| self.choose(variables, wanted));
+        match &self.next {
+            Some(next) if revision.as_ref().is_some_and(|revision| revision.is_same(&next.revision)) => {
+                return Vec::new();
+            }
+            // Without a previous release there is no verdict to wait for.
+            Some(next) if next.step == Step::Verifying && self.previous().is_none() && revision.is_some() => {
+                self.current = Some(next.revision.clone());
+            }
+            Some(next) if next.has_switched() => return Vec::new(),
+            _ => {}
+        }
+        self.next = revision.map(|revision| Update::new(revision, Step::Preparing, now));
+        let begun = self.next.as_ref().map(|next| format!("Preparing {}", self.describe(&next.revision)));
+        begun.map(|message| Notice::normal("Preparing", message)).unwrap_or_default()
+    }
+
+    /// The available bundle, or else the running one if its variables have changed.
+    fn choose(&self, variables: &str, wanted: &Wanted) -> Option<Revision> {
+        let with = |bundle: &Bundle| Revision {
+            bundle: bundle.clone(),
+            variables: variables.to_owned(),
+            naming: Naming::Pinned,
+        };
+        let available = self.available.iter().filter(|bundle| !wanted.suspended || bundle.origin == Origin::File);
+        let changed = self.current.iter().filter(|current| !wanted.suspended && current.variables != variables);
+        let failed = self.failed.iter().filter(|failure| failure.variables.is_some());
+        let refused: Vec<&Failure> = failed.chain(&self.rejected).collect();
+        let mut candidates = available.chain(changed.map(|current| &current.bundle)).map(with);
+        candidates.find(|revision| !refused.iter().any(|failure| failure.concerns(revision)))
+    }
+
+    /// Records what the work of `seen` has found. It has no effect if that is no longer the step in progress.
+    pub(crate) fn advance(&mut self, seen: &Update, report: &Report, now: Timestamp) -> Vec<Notice> {
+        let name = self.describe(&seen.revision);
+        let is_seen = |next: &&mut Update| next.step == seen.step && next.revision.is_same(&seen.revision);
+        let Some(next) = self.next.as_mut().filter(is_seen) else { return Vec::new() };
+        let (step, notices) = match (next.step, report) {
+            (_, Report::Pending(message)) => {
+                next.message.clone_from(message);
+                return Vec::new();
+            }
+            (_, Report::Held(message)) => {
+                next.message.clone_from(message);
+                let is_first = next.held_since.is_none();
+                next.held_since = Some(next.held_since.map_or(now, |since| since.min(now)));
+                return if is_first { Notice::normal("Held", format!("{name} waits: {message}")) } else { Vec::new() };
+            }
+            (_, Report::Failed(why)) => return self.fail(seen, why, now),
+            (Step::Preparing, Report::Prepared(naming)) => {
+                next.revision.naming = *naming;
+                (Step::Checking, Vec::new())
+            }
+            (Step::Checking, Report::Done) => (Step::Waiting, Vec::new()),
+            (Step::Waiting, Report::Stale) => (Step::Preparing, Vec::new()),
+            (Step::Waiting, Report::Cleared(snapshot)) => {
+                next.snapshot.clone_from(snapshot);
+                (Step::Applying, Notice::normal("Applying", format!("Applying {name}")))
+            }
+            (Step::Applying, Report::Done) => (Step::Verifying, Vec::new()),
+            (Step::Verifying, Report::Done) => (Step::Pruning, Vec::new()),
+            (Step::RollingBack, Report::Done) => (Step::Restoring, Vec::new()),
+            (Step::Pruning, Report::Done) => {
+                self.failed.retain(|failure| !failure.concerns(&seen.revision));
+                self.take_available(&seen.revision);
+                self.rejected.retain(|rejected| rejected.digest != seen.revision.bundle.digest);
+                (self.current, self.next) = (Some(seen.revision.clone()), None);
+                self.last_update_failed = false;
+                return Notice::normal("Ready", format!("{name} is ready"));
+            }
+            (Step::Restoring, Report::Done) => {
+                self.next = None;
+                let to = self.current.as_ref().map(|current| format!(" to version {}", current.bundle.version));
+                return Notice::warning("RolledBack", format!("Rolled back {name}{}", to.unwrap_or_default()));
+            }
+            _ => return Vec::new(),
+        };
+        (next.step, next.since, next.message) = (step, now, String::new());
+        notices
+    }
+
+    fn fail(&mut self, update: &Update, why: &str, now: Timestamp) -> Vec<Notice> {
+        let (revision, name) = (&update.revision, self.describe(&update.revision));
+        let mut failure = Failure {
+            version: revision.bundle.version.clone(),
+            digest: revision.bundle.digest.clone(),
+            variables: Some(revision.variables.clone()),
+            message: why.to_owned(),
+            time: now,
+        };
+        if !update.has_switched() {
+            self.rejected.insert(0, failure);
+            self.rejected.truncate(MAX_FAILURES);
+            self.next = None;
+            return Notice::warning("Rejected", format!("Rejected {name}: {why}"));
+        }
+        if update.step > Step::Verifying {
+            // The verdict is final; these steps are repeated until they are complete.
+            return self.advance(update, &Report::Pending(why.to_owned()), now);
+        }
+        if self.previous().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
+            failure.variables = None;
+        }
+        let is_known = self.last_update_failed && self.failed.first().is_some_and(|last| last.concerns(revision));
+        self.failed.retain(|earlier| !earlier.concerns(revision));
+        if let Some(next) = &mut self.next {
+            next.message = why.to_owned();
+        }
+        self.failed.insert(0, failure);
+        self.failed.truncate(MAX_FAILURES);
+        self.last_update_failed = true;
+        self.take_available(revision);
+        if self.previous().is_none() && (update.step == Step::Verifying || self.is_repeat()) {
+            // There is nothing to go back to. The release stays, and may still get ready.
+            self.current = Some(revision.clone());
+        } else if let Some(next) = &mut self.next {
+            (next.step, next.since) = (Step::RollingBack, now);
+        }
+        if is_known { Vec::new() } else { Notice::warning("Failed", format!("{name} failed: {why}")) }
+    }
+
+    /// Forgets the available bundle if it is this one, and not a later offer.
+    fn take_available(&mut self, revision: &Revision) {
+        self.available.take_if(|available| available.digest == revision.bundle.digest);
+    }
+
+    /// A revision in messages.
+    fn describe(&self, revision: &Revision) -> String {
+        let differs = |current: &Revision| current.bundle.digest == revision.bundle.digest && !current.is_same(revision);
+        let variables = if self.current.as_ref().is_some_and(differs) { " with changed variables" } else { "" };
+        format!("version {}{variables}", revision.bundle.version)
+    }
+}

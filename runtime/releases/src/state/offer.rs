@@ -1,0 +1,86 @@
+//! Which verified bundles a Release accepts.
+
+use std::cmp::Ordering;
+
+use super::{Bundle, Origin, Status, Step};
+
+/// The version of a bundle that states none. It is lower than all others.
+pub(crate) const UNVERSIONED: &str = "unversioned";
+
+/// Which bundles may replace the running one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Permission {
+    /// Those with a higher version that have not failed.
+    Newer,
+    /// Those that have not failed.
+    AnyVersion,
+    /// All.
+    Any,
+}
+
+fn compare(one: &Bundle, other: &Bundle) -> Ordering {
+    let parse = |bundle: &Bundle| bundle.version.parse::<sampan_bundle::Version>().ok();
+    parse(one).cmp(&parse(other))
+}
+
+impl Status {
+    /// Makes a bundle the available one. The running bundle is applied again if it comes from a file.
+    ///
+    /// # Errors
+    /// With the reason why it is refused; nothing has changed then.
+    pub(crate) fn offer(&mut self, bundle: Bundle, permission: Permission) -> Result<(), String> {
+        let version = &bundle.version;
+        let is_running = self.current.as_ref().is_some_and(|current| current.bundle.digest == bundle.digest);
+        let mut failures = self.failed.iter().filter(|failure| failure.variables.is_none());
+        if let Some(failure) = failures.find(|failure| failure.digest == bundle.digest)
+            && !is_running
+            && permission != Permission::Any
+        {
+            return Err(format!("version {version} has failed here and is not tried again: {}", failure.message));
+        }
+        let switched = self.next.as_ref().filter(|next| next.has_switched()).map(|next| &next.revision);
+        if is_running && bundle.origin == Origin::Url {
+            // The vendor has taken back a later release.
+            let is_installing = |later: &Bundle| switched.is_some_and(|next| next.bundle.digest == later.digest);
+            self.available.take_if(|later| later.origin == Origin::Url && !is_installing(later));
+            return Ok(());
+        }
+        if permission == Permission::Newer {
+            for running in self.current.iter().chain(switched).map(|revision| &revision.bundle) {
+                match compare(&bundle, running) {
+                    Ordering::Less => {
+                        return Err(format!("version {version} is older than the running version {}", running.version));
+                    }
+                    Ordering::Equal if running.digest != bundle.digest && version != UNVERSIONED => {
+                        return Err(format!("version {version} already runs with other content"));
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(pending) = self.pending(bundle.origin).filter(|pending| compare(&bundle, pending).is_lt()) {
+                return Err(format!("version {version} is older than the pending version {}", pending.version));
+            }
+        }
+        let is_known = self.available.as_ref().is_some_and(|known| known.digest == bundle.digest);
+        if is_known && bundle.origin == Origin::Url {
+            return Ok(());
+        }
+        if permission == Permission::Any || is_running {
+            self.failed.retain(|failure| failure.digest != bundle.digest);
+        }
+        if is_running && self.is_repeat() {
+            // Whoever applies the running bundle again wants its objects applied anew.
+            self.next.take_if(|next| next.step == Step::Verifying);
+        }
+        self.rejected.clear();
+        self.available = Some(bundle);
+        Ok(())
+    }
+
+    /// The available bundle, if an older one from `origin` must not displace it. A URL may change its mind.
+    fn pending(&self, origin: Origin) -> Option<&Bundle> {
+        let available = self.available.as_ref()?;
+        let is_rejected = self.rejected.iter().any(|rejected| rejected.digest == available.digest);
+        (!is_rejected && (origin == Origin::File || available.origin == Origin::File)).then_some(available)
+    }
+}

@@ -1,0 +1,92 @@
+//! What a status tells its readers: the phase, a message, the condition `Ready`, and the fate of one bundle.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::{Status, Step};
+
+/// What has become of a bundle that was offered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    UnderWay(String),
+    Ready,
+    Failed(String),
+}
+
+impl Status {
+    /// Derives the phase, the message and the conditions.
+    pub(crate) fn summarize(&mut self, now: Timestamp) {
+        (self.phase, self.message) = self.phase_and_message();
+        let status = if self.phase == "Ready" { "True" } else { "False" };
+        let before = self.conditions.first().filter(|before| before.get("status") == Some(&json!(status)));
+        let since = before.and_then(|before| before.get("lastTransitionTime")).cloned();
+        self.conditions = vec![json!({
+            "type": "Ready",
+            "status": status,
+            "reason": self.phase,
+            "message": self.message,
+            "observedGeneration": self.observed_generation,
+            "lastTransitionTime": since.unwrap_or_else(|| Value::from(sampan_api::time::format_seconds(now))),
+        })];
+    }
+
+    fn phase_and_message(&self) -> (String, String) {
+        let failure = self.failed.first().filter(|_| self.last_update_failed);
+        let failed = failure.map(|failure| format!("version {} failed: {}", failure.version, failure.message));
+        if let Some(next) = &self.next {
+            return match failed {
+                Some(failed) if self.is_overdue() => ("Failed".to_owned(), failed),
+                Some(failed) if next.step >= Step::RollingBack => ("RollingBack".to_owned(), failed),
+                _ => (format!("{:?}", next.step), next.message.clone()),
+            };
+        }
+        let rejected = self.rejected.first();
+        let rejected = rejected.map(|rejected| format!("version {} was rejected: {}", rejected.version, rejected.message));
+        // The URL usually still has the bundle that failed.
+        let source = self.source_error.clone().filter(|_| failed.is_none() || !self.is_source_failed());
+        let rolled_back = if self.current.is_some() { "RolledBack" } else { "Failed" };
+        let troubles = [
+            ("VariablesError", self.variables_error.clone()),
+            ("Rejected", rejected),
+            ("SourceError", source),
+            (rolled_back, failed),
+        ];
+        let trouble = troubles.into_iter().find_map(|(phase, message)| Some((phase, message?)));
+        let (phase, message) = trouble.unwrap_or_else(|| match (&self.available, &self.current) {
+            (Some(available), _) => ("Pending", format!("version {} is available", available.version)),
+            (None, Some(current)) => ("Ready", format!("version {} is ready", current.bundle.version)),
+            (None, None) => ("Pending", "there is no bundle yet".to_owned()),
+        });
+        (phase.to_owned(), message)
+    }
+
+    /// Whether the URL's error is only that it has the release that failed last.
+    fn is_source_failed(&self) -> bool {
+        let (error, failure) = (self.source_error.as_deref().unwrap_or_default(), self.failed.first());
+        failure.is_some_and(|failure| error.ends_with(&failure.message))
+    }
+
+    /// Whether a release without a previous one has missed its time limit, and is still being watched.
+    pub(crate) fn is_overdue(&self) -> bool {
+        let (Some(next), Some(failure)) = (&self.next, self.failed.first()) else { return false };
+        next.step <= Step::Verifying && next.has_switched() && self.is_repeat() && failure.concerns(&next.revision)
+    }
+
+    /// What has become of the bundle with this digest, which was the available one.
+    pub(crate) fn progress(&self, digest: &str) -> Progress {
+        let is_next = self.next.as_ref().is_some_and(|next| next.revision.bundle.digest == digest);
+        let is_available = self.available.as_ref().is_some_and(|available| available.digest == digest);
+        let under_way = || Progress::UnderWay(format!("{}: {}", self.phase, self.message));
+        if is_next && !self.is_overdue() {
+            under_way()
+        } else if let Some(failure) = self.rejected.iter().chain(&self.failed).find(|failure| failure.digest == digest) {
+            Progress::Failed(failure.message.clone())
+        } else if is_available {
+            self.variables_error.clone().map_or_else(under_way, Progress::Failed)
+        } else if self.current.as_ref().is_some_and(|current| current.bundle.digest == digest) {
+            Progress::Ready
+        } else {
+            Progress::Failed("another bundle has taken its place".to_owned())
+        }
+    }
+}

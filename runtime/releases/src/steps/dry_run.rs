@@ -1,0 +1,112 @@
+//! Checks a release's objects without changing anything, also those that need a namespace or a definition which the
+//! release itself brings.
+
+use sampan_api::custom::Definition;
+use sampan_manifests::{Applier, ApplyError};
+use serde_json::Value;
+
+use super::objects::{describe, fault};
+use crate::state::Report;
+use crate::workloads::text;
+
+/// The kinds that the API looks up when it admits a pod.
+const NEEDED_BY_PODS: [&str; 3] = ["ServiceAccount", "PriorityClass", "RuntimeClass"];
+
+pub(super) async fn check(applier: &Applier, objects: &[Value]) -> Result<(), Report> {
+    let of_kind = |kind: &'static str| objects.iter().filter(move |object| text(object, "/kind") == kind);
+    let definitions: Vec<Definition> = of_kind("CustomResourceDefinition").filter_map(Definition::read).collect();
+    let mut new_namespaces = Vec::new();
+    for namespace in objects {
+        if text(namespace, "/kind") == "Namespace" {
+            let target = applier.target(namespace).await.map_err(|error| fault(namespace, &error))?;
+            let live = applier.get(&target).await.map_err(|error| fault(namespace, &error))?;
+            if live.is_none_or(|live| live.pointer("/metadata/deletionTimestamp").is_some()) {
+                new_namespaces.push(target.name);
+            }
+        }
+    }
+    for object in objects {
+        if let Some(checked) = check_custom(&definitions, object) {
+            checked.map_err(|why| Report::Failed(format!("{}: {why}", describe(object))))?;
+            continue;
+        }
+        let checked = if new_namespaces.iter().any(|name| name == text(object, "/metadata/namespace")) {
+            check_elsewhere(applier, object).await
+        } else {
+            applier.dry_run(object).await
+        };
+        if let Err(error) = checked
+            && !is_premature(objects, object, &error)
+        {
+            return Err(fault(object, &error));
+        }
+    }
+    Ok(())
+}
+
+/// Validates an object against a definition of the release, if one is for its kind.
+fn check_custom(definitions: &[Definition], object: &Value) -> Option<Result<(), String>> {
+    let mut served = definitions.iter().flat_map(|definition| &definition.served);
+    let resource =
+        served.find(|resource| resource.kind == text(object, "/kind") && resource.api_version() == text(object, "/apiVersion"))?;
+    let schema = &resource.custom.as_ref()?.schema;
+    let mut object = object.clone();
+    let mut mistakes: Vec<String> = match sampan_api::structural::conform(schema, &mut object) {
+        Ok(unknown) => unknown.iter().map(|field| format!("unknown field {field}")).collect(),
+        Err(error) => vec![error.to_string()],
+    };
+    mistakes.extend(sampan_kinds::custom_resource::validate_new(schema, &object).iter().map(ToString::to_string));
+    Some(if mistakes.is_empty() { Ok(()) } else { Err(mistakes.join("; ")) })
+}
+
+/// Validates an object of a namespace that does not exist yet in one that does, whose policies do not count.
+async fn check_elsewhere(applier: &Applier, object: &Value) -> Result<(), ApplyError> {
+    let mut moved = object.clone();
+    if let Some(namespace) = moved.pointer_mut("/metadata/namespace") {
+        *namespace = "default".into();
+    }
+    match applier.dry_run_as_new(&moved).await {
+        Err(error) if error.code() == 403 => Ok(()),
+        checked => checked,
+    }
+}
+
+/// Whether a pod was refused only for what applying the release will change.
+fn is_premature(objects: &[Value], object: &Value, error: &ApplyError) -> bool {
+    let message = error.to_string();
+    let is_named = |other: &Value| {
+        NEEDED_BY_PODS.contains(&text(other, "/kind")) && message.contains(text(other, "/metadata/name"))
+    };
+    // A pod that replaces another one is counted beside it.
+    error.code() == 403
+        && text(object, "/kind") == "Pod"
+        && (message.contains("exceeded quota") || objects.iter().any(is_named))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn custom_resources_are_checked_against_the_definitions_of_their_release() {
+        let spec = json!({"type": "object", "properties": {"masts": {"type": "integer", "maximum": 3}}});
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+        let definition = json!({"spec": {
+            "group": "a.example",
+            "scope": "Cluster",
+            "names": {"kind": "Boat", "plural": "boats"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        }});
+        let definitions = [Definition::read(&definition).unwrap()];
+        let check = |kind: &str, spec: Value| {
+            let object = json!({"apiVersion": "a.example/v1", "kind": kind, "metadata": {"name": "b"}, "spec": spec});
+            check_custom(&definitions, &object)
+        };
+        assert_eq!(check("Boat", json!({"masts": 2})), Some(Ok(())));
+        assert!(check("Boat", json!({"masts": 4})).unwrap().unwrap_err().contains("spec.masts"));
+        assert!(check("Boat", json!({"sails": 1})).unwrap().unwrap_err().contains("unknown field"));
+        assert_eq!(check("Car", json!({})), None);
+    }
+}

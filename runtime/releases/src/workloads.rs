@@ -1,0 +1,158 @@
+//! The pod templates in manifests: their images, and the nodes on which they can run. Pure.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Taint, Toleration};
+use sampan_api::selector::LabelSelector;
+use sampan_scheduler::plugins::tolerates_taint;
+use serde_json::{Value, json};
+
+/// The members of a pod's spec that list containers.
+const CONTAINERS: [&str; 2] = ["containers", "initContainers"];
+/// The prefix of the taints that Kubernetes sets for a node's passing states.
+const STATE_TAINTS: &str = "node.kubernetes.io/";
+const CORDONED: &str = "node.kubernetes.io/unschedulable";
+
+/// The string at a JSON pointer; empty if there is none.
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The elements of the array at a JSON pointer.
+pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+    object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+}
+
+/// An object's condition of this type.
+pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    items(object, "/status/conditions").iter().find(|condition| text(condition, "/type") == kind)
+}
+
+/// Whether an object's condition of this type is true.
+pub(crate) fn is(object: &Value, kind: &str) -> bool {
+    condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
+}
+
+/// Replaces the images of containers, wherever an object has them.
+pub(crate) fn rename_images(value: &mut Value, rename: &dyn Fn(&str) -> Option<String>) {
+    match value {
+        Value::Object(members) => {
+            for (key, member) in members {
+                let containers = member.as_array_mut().filter(|_| CONTAINERS.contains(&key.as_str()));
+                for image in containers.into_iter().flatten().filter_map(|container| container.get_mut("image")) {
+                    if let Some(name) = image.as_str().and_then(rename) {
+                        *image = name.into();
+                    }
+                }
+                rename_images(member, rename);
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| rename_images(item, rename)),
+        _ => {}
+    }
+}
+
+/// Collects the specs of pods, wherever an object has them.
+fn pod_specs<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
+    match value {
+        Value::Object(members) if CONTAINERS.iter().any(|key| members.get(*key).is_some_and(Value::is_array)) => {
+            found.push(value);
+        }
+        Value::Object(members) => members.values().for_each(|member| pod_specs(member, found)),
+        Value::Array(items) => items.iter().for_each(|item| pod_specs(item, found)),
+        _ => {}
+    }
+}
+
+/// The images of the pods that may run on a node. `runs` says whether the node has a runtime for an image.
+pub(crate) fn images_for(objects: &[Value], node: &Value, runs: &dyn Fn(&str) -> bool) -> BTreeSet<String> {
+    let mut images = BTreeSet::new();
+    for object in objects {
+        let mut specs = Vec::new();
+        pod_specs(object, &mut specs);
+        for spec in specs.into_iter().filter(|spec| fits(text(object, "/kind"), spec, node)) {
+            let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
+            let names: Vec<&str> =
+                containers.map(|container| text(container, "/image")).filter(|name| !name.is_empty()).collect();
+            if names.iter().all(|name| runs(name)) {
+                images.extend(names.into_iter().map(str::to_owned));
+            }
+        }
+    }
+    images
+}
+
+/// Whether a pod may run on a node, by what does not change from moment to moment.
+fn fits(kind: &str, spec: &Value, node: &Value) -> bool {
+    let name = text(node, "/metadata/name");
+    if !text(spec, "/nodeName").is_empty() {
+        return text(spec, "/nodeName") == name;
+    }
+    let label = |key: &str| node.pointer("/metadata/labels")?.get(key)?.as_str();
+    let selects = |selector: &Value| LabelSelector::from_json(Some(selector)).map_or(true, |s| s.matches_by(label));
+    let is_term_met = |term: &Value| {
+        let is_named = |field: &Value| {
+            items(field, "/values").contains(&json!(name)) == (text(field, "/operator") == "In")
+        };
+        selects(&json!({"matchExpressions": items(term, "/matchExpressions")}))
+            && items(term, "/matchFields").iter().all(is_named)
+    };
+    let terms = items(spec, "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms");
+    let tolerations: Vec<Toleration> =
+        items(spec, "/tolerations").iter().filter_map(|one| sampan_client::from_json(one).ok()).collect();
+    let repels = |taint: Taint| {
+        let is_passing = taint.key.starts_with(STATE_TAINTS) && (taint.key != CORDONED || kind == "DaemonSet");
+        taint.effect != "PreferNoSchedule"
+            && !is_passing
+            && !tolerations.iter().any(|toleration| tolerates_taint(toleration, &taint))
+    };
+    selects(&json!({"matchLabels": spec.get("nodeSelector")}))
+        && (terms.is_empty() || terms.iter().any(is_term_met))
+        && (kind == "DaemonSet" || node.pointer("/spec/unschedulable") != Some(&Value::Bool(true)))
+        && !items(node, "/spec/taints").iter().filter_map(|taint| sampan_client::from_json(taint).ok()).any(repels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_needs_the_images_of_the_pods_that_may_run_on_it() {
+        let taint = |key: &str| json!({"taints": [{"key": key, "effect": "NoSchedule"}]});
+        let affinity = |term: Value| {
+            let required = json!({"nodeSelectorTerms": [term]});
+            json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}})
+        };
+        let site = |operator| json!({"matchExpressions": [{"key": "site", "operator": operator, "values": ["a"]}]});
+        for (kind, mut pod, node, needed) in [
+            ("Deployment", json!({}), json!({}), true),
+            ("Deployment", json!({"nodeName": "other"}), json!({}), false),
+            ("Deployment", json!({"nodeSelector": {"site": "a"}}), json!({}), true),
+            ("Deployment", json!({"nodeSelector": {"site": "b"}}), json!({}), false),
+            ("Deployment", affinity(site("In")), json!({}), true),
+            ("Deployment", affinity(site("NotIn")), json!({}), false),
+            ("Deployment", json!({}), taint("special"), false),
+            ("Deployment", json!({"tolerations": [{"operator": "Exists"}]}), taint("special"), true),
+            ("Deployment", json!({}), taint("node.kubernetes.io/unreachable"), true),
+            ("Deployment", json!({}), json!({"unschedulable": true}), false),
+            ("DaemonSet", json!({}), taint(CORDONED), true),
+            ("Deployment", json!({"initContainers": [{"image": "linux"}]}), json!({}), false),
+        ] {
+            pod["containers"] = json!([{"image": "app"}]);
+            let object = json!({"kind": kind, "spec": {"template": {"spec": pod}}});
+            let node = json!({"metadata": {"name": "n", "labels": {"site": "a"}}, "spec": node});
+            let images = images_for(std::slice::from_ref(&object), &node, &|image| image != "linux");
+            assert_eq!(images.contains("app"), needed, "{object} on {node}");
+        }
+    }
+
+    #[test]
+    fn only_the_images_of_containers_are_renamed() {
+        let with = |image: &str| {
+            json!({"data": {"image": "a"}, "spec": {"initContainers": [{"image": image}], "containers": [{"image": "b"}]}})
+        };
+        let mut object = with("a");
+        rename_images(&mut object, &|image| (image == "a").then(|| "a:pinned".to_owned()));
+        assert_eq!(object, with("a:pinned"));
+    }
+}
