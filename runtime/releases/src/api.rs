@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::spec::{ObjectRef, Spec};
 use crate::state::{Notice, Status};
-use crate::workloads::text;
+use crate::workloads::{items, text};
 
 const API_VERSION: &str = "sampan.dev/v1";
 const KIND: &str = "Release";
@@ -51,7 +51,7 @@ pub(crate) fn releases(client: &kube::Client) -> Api<DynamicObject> {
 }
 
 /// The status of a Release.
-pub(crate) fn status_of(object: &Value) -> Result<Status, String> {
+fn status_of(object: &Value) -> Result<Status, String> {
     let status = object.get("status").map_or_else(|| Ok(Status::default()), sampan_client::from_json);
     status.map_err(|error| format!("the status of the Release cannot be read: {error}"))
 }
@@ -66,8 +66,15 @@ pub(crate) fn optional(response: Result<Value, ApplyError>) -> Result<Option<Val
 }
 
 /// The Release with this name, if it exists.
-pub(crate) async fn get(applier: &Applier, name: &str) -> Result<Option<Value>, String> {
+async fn get(applier: &Applier, name: &str) -> Result<Option<Value>, String> {
     optional(applier.request(Method::GET, &format!("{COLLECTION}/{name}"), None).await)
+}
+
+/// The statuses of all Releases, by their names.
+pub(crate) async fn statuses(applier: &Applier) -> Result<Vec<(String, Status)>, String> {
+    let list = applier.request(Method::GET, COLLECTION, None).await.map_err(|error| error.to_string())?;
+    let of = |object: &Value| Ok((text(object, "/metadata/name").to_owned(), status_of(object)?));
+    items(&list, "/items").iter().map(of).collect()
 }
 
 impl Release {

@@ -1,6 +1,34 @@
-//! Releases.
+//! Releases: a site installs signed bundles whole or not at all, and goes back to the previous one by itself.
+//!
+//! ```text
+//! sampan bundle apply ─ inbox ─ intake (every server) ─┐
+//!                                                      ├─ status of the Release (state) ─ steps (leader) ─ installer (nodes)
+//! registry or web server ─ follow (leader) ────────────┘
+//! ```
+//!
+//! [`Window`] and [`node_call`] know nothing of bundles, and serve other kinds of updates too.
 
+mod api;
+pub mod controller;
+mod follow;
+mod grants;
+mod health;
+mod inbox;
+mod installer;
+pub mod intake;
+mod machine;
 pub mod node_call;
+mod package;
+mod records;
+mod spec;
+mod state;
+mod steps;
 mod window;
+mod workloads;
 
+pub use grants::Grants;
+pub use inbox::Inbox;
+pub use installer::{Installer, LoadLinuxImage};
+pub use machine::{Machine, store};
+pub use state::Permission;
 pub use window::{Window, WindowError};

@@ -11,8 +11,9 @@ use sampan_images::Digest;
 use serde_json::{Value, json};
 
 use crate::api::{Release, optional};
+use crate::package::{Package, Rendering};
 use crate::spec::NAMESPACE;
-use crate::state::{Report, Status, elapsed};
+use crate::state::{Bundle, Report, Revision, Status, elapsed};
 use crate::workloads::text;
 
 /// The label with the UID of the Release.
@@ -22,7 +23,7 @@ const KEY: &str = "sampan.dev/record";
 /// The size of the part of a record in one Secret, in bytes. A shorter part is the last.
 const PART: usize = 512 << 10;
 /// Maximum size of a record before compression, in bytes.
-const MAX_SIZE: usize = 16 << 20;
+const MAX_SIZE: u64 = 16 << 20;
 /// A record is written before the status that refers to it; so long it is kept without one.
 const MIN_AGE: std::time::Duration = std::time::Duration::from_secs(600);
 
@@ -32,12 +33,16 @@ pub(crate) fn key(content: &Value) -> String {
 }
 
 /// Refuses content that is too large for a record.
-pub(crate) fn check_size(size: usize) -> Result<(), String> {
+pub(crate) fn check_size(size: u64) -> Result<(), String> {
     if size > MAX_SIZE { Err(format!("the manifests are larger than {} MiB", MAX_SIZE >> 20)) } else { Ok(()) }
 }
 
 fn collection() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/secrets")
+}
+
+fn unreadable(error: serde_json::Error) -> Report {
+    Report::Failed(format!("a record cannot be read: {error}"))
 }
 
 impl Release {
@@ -93,11 +98,24 @@ impl Release {
         content.ok_or_else(|| Report::Failed(format!("the record {key} is damaged")))
     }
 
+    pub(crate) async fn package(&self, bundle: &Bundle) -> Result<Package, Report> {
+        serde_json::from_value(self.load(&bundle.record).await?).map_err(unreadable)
+    }
+
+    /// A revision's objects as they are applied, and its images.
+    pub(crate) async fn render(&self, revision: &Revision) -> Result<Rendering, Report> {
+        let variables: Option<sampan_bundle::Variables> = match revision.variables.as_str() {
+            "" => None,
+            key => Some(serde_json::from_value(self.load(key).await?).map_err(unreadable)?),
+        };
+        self.package(&revision.bundle).await?.render(variables.as_ref(), revision.naming).map_err(Report::Failed)
+    }
+
     /// Deletes the records that the status does not refer to.
     pub(crate) async fn collect_records(&self, status: &Status) -> Result<(), String> {
         let revisions = status.current.iter().chain(status.next.iter().map(|next| &next.revision));
         let mut kept: Vec<&str> = revisions.map(|revision| revision.variables.as_str()).collect();
-        kept.extend(status.bundles().map(|bundle| bundle.record.as_str()));
+        kept.extend(status.bundles().chain(&status.previous).map(|bundle| bundle.record.as_str()));
         kept.extend(status.next.iter().map(|next| next.snapshot.as_str()));
         for secret in self.list(&format!("{}?labelSelector={OWNER}%3D{}", collection(), self.uid)).await? {
             let key = secret.pointer("/metadata/labels").and_then(|labels| labels.get(KEY)?.as_str());

@@ -33,15 +33,18 @@ pub(crate) fn is(object: &Value, kind: &str) -> bool {
     condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
 }
 
-/// Replaces the images of containers, wherever an object has them.
+/// Replaces the images of containers, wherever an object has them. No registry is asked for the new names.
 pub(crate) fn rename_images(value: &mut Value, rename: &dyn Fn(&str) -> Option<String>) {
     match value {
         Value::Object(members) => {
             for (key, member) in members {
                 let containers = member.as_array_mut().filter(|_| CONTAINERS.contains(&key.as_str()));
-                for image in containers.into_iter().flatten().filter_map(|container| container.get_mut("image")) {
-                    if let Some(name) = image.as_str().and_then(rename) {
-                        *image = name.into();
+                for container in containers.into_iter().flatten() {
+                    let Some(name) = rename(text(container, "/image")) else { continue };
+                    let policy = if text(container, "/imagePullPolicy") == "Never" { "Never" } else { "IfNotPresent" };
+                    if let Some(members) = container.as_object_mut() {
+                        members.insert("image".to_owned(), name.into());
+                        members.insert("imagePullPolicy".to_owned(), policy.into());
                     }
                 }
                 rename_images(member, rename);
@@ -148,11 +151,11 @@ mod tests {
 
     #[test]
     fn only_the_images_of_containers_are_renamed() {
-        let with = |image: &str| {
-            json!({"data": {"image": "a"}, "spec": {"initContainers": [{"image": image}], "containers": [{"image": "b"}]}})
+        let with = |container: Value| {
+            json!({"data": {"image": "a"}, "spec": {"initContainers": [container], "containers": [{"image": "b"}]}})
         };
-        let mut object = with("a");
+        let mut object = with(json!({"image": "a", "imagePullPolicy": "Always"}));
         rename_images(&mut object, &|image| (image == "a").then(|| "a:pinned".to_owned()));
-        assert_eq!(object, with("a:pinned"));
+        assert_eq!(object, with(json!({"image": "a:pinned", "imagePullPolicy": "IfNotPresent"})));
     }
 }

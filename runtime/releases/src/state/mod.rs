@@ -32,6 +32,8 @@ pub(crate) struct Status {
     pub(crate) current: Option<Revision>,
     /// The update in progress.
     pub(crate) next: Option<Update>,
+    /// The bundle that ran before the current one. Nodes keep its images.
+    pub(crate) previous: Option<Bundle>,
     /// The verified bundle that is to run.
     pub(crate) available: Option<Bundle>,
     /// Updates that are not tried again, the latest first.
@@ -40,6 +42,8 @@ pub(crate) struct Status {
     pub(crate) rejected: Vec<Failure>,
     /// Whether the latest update has failed.
     pub(crate) last_update_failed: bool,
+    /// The version that is being downloaded.
+    pub(crate) fetching: Option<String>,
     /// Why the URL has given no acceptable bundle.
     pub(crate) source_error: Option<String>,
     /// Why the variables cannot be read.
@@ -212,17 +216,17 @@ pub(crate) fn elapsed(then: Timestamp, now: Timestamp) -> Duration {
 
 impl Status {
     /// The release that the update in progress would go back to.
-    pub(crate) fn previous(&self) -> Option<&Revision> {
+    pub(crate) fn fallback(&self) -> Option<&Revision> {
         let next = &self.next.as_ref()?.revision;
         self.current.as_ref().filter(|current| !current.is_same(next))
     }
 
     /// Whether the update in progress applies the running release again.
     pub(crate) fn is_repeat(&self) -> bool {
-        self.current.is_some() && self.next.is_some() && self.previous().is_none()
+        self.current.is_some() && self.next.is_some() && self.fallback().is_none()
     }
 
-    /// The bundles whose images and records must be kept.
+    /// The bundles that run or may run soon.
     pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
         let revisions = self.current.iter().chain(self.next.iter().map(|next| &next.revision));
         revisions.map(|revision| &revision.bundle).chain(&self.available)
@@ -253,7 +257,7 @@ impl Status {
                 return Vec::new();
             }
             // Without a previous release there is no verdict to wait for.
-            Some(next) if next.step == Step::Verifying && self.previous().is_none() && revision.is_some() => {
+            Some(next) if next.step == Step::Verifying && self.fallback().is_none() && revision.is_some() => {
                 self.current = Some(next.revision.clone());
             }
             Some(next) if next.has_switched() => return Vec::new(),
@@ -313,7 +317,9 @@ impl Status {
                 self.failed.retain(|failure| !failure.concerns(&seen.revision));
                 self.take_available(&seen.revision);
                 self.rejected.retain(|rejected| rejected.digest != seen.revision.bundle.digest);
-                (self.current, self.next) = (Some(seen.revision.clone()), None);
+                let replaced = self.current.replace(seen.revision.clone()).map(|current| current.bundle);
+                let replaced = replaced.filter(|replaced| replaced.digest != seen.revision.bundle.digest);
+                (self.previous, self.next) = (replaced.or(self.previous.take()), None);
                 self.last_update_failed = false;
                 return Notice::normal("Ready", format!("{name} is ready"));
             }
@@ -347,7 +353,7 @@ impl Status {
             // The verdict is final; these steps are repeated until they are complete.
             return self.advance(update, &Report::Pending(why.to_owned()), now);
         }
-        if self.previous().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
+        if self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
             failure.variables = None;
         }
         let is_known = self.last_update_failed && self.failed.first().is_some_and(|last| last.concerns(revision));
@@ -359,7 +365,7 @@ impl Status {
         self.failed.truncate(MAX_FAILURES);
         self.last_update_failed = true;
         self.take_available(revision);
-        if self.previous().is_none() && (update.step == Step::Verifying || self.is_repeat()) {
+        if self.fallback().is_none() && (update.step == Step::Verifying || self.is_repeat()) {
             // There is nothing to go back to. The release stays, and may still get ready.
             self.current = Some(revision.clone());
         } else if let Some(next) = &mut self.next {

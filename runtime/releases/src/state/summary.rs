@@ -46,6 +46,7 @@ impl Status {
         let source = self.source_error.clone().filter(|_| failed.is_none() || !self.is_source_failed());
         let rolled_back = if self.current.is_some() { "RolledBack" } else { "Failed" };
         let troubles = [
+            ("Fetching", self.fetching.as_ref().map(|version| format!("downloading version {version}"))),
             ("VariablesError", self.variables_error.clone()),
             ("Rejected", rejected),
             ("SourceError", source),

@@ -1,0 +1,215 @@
+//! Follows a Release's URL on the leader: verifies and downloads a new bundle, and offers it to the state machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Secret;
+use sampan_bundle::{Access, Bundle, BundleError, Digest, Offer, PublicKey, Revision, Selector, Source};
+use sampan_cri::PullCredentials;
+use sampan_images::Timeouts;
+use sampan_util::backoff::Backoff;
+use sampan_util::error::chain;
+use serde_json::json;
+
+use crate::api::Release;
+use crate::machine::{Machine, blocking};
+use crate::package::version_of;
+use crate::state::{self, Notice, Origin, Permission};
+
+/// The public keys of a Release that names none.
+const KEY_FILE: &str = "/etc/sampan/bundle.pub";
+/// After a file has arrived with wrong content, so many intervals pass before it is downloaded again.
+const INTERVALS_AFTER_DAMAGE: u32 = 4;
+
+/// Why a check has brought no bundle.
+enum Trouble {
+    /// It is checked again soon.
+    Transient(String),
+    /// It is checked again after the interval.
+    Refused(String),
+    /// The source has a file that the signature does not cover.
+    Damaged(String),
+}
+
+impl From<BundleError> for Trouble {
+    fn from(error: BundleError) -> Self {
+        let why = chain(&error);
+        match error {
+            BundleError::Io(_) | BundleError::DiskFull(_) | BundleError::Unreachable(_) => Self::Transient(why),
+            BundleError::Changed(_) => Self::Damaged(why),
+            _ => Self::Refused(why),
+        }
+    }
+}
+
+struct Follower<'a> {
+    release: &'a Release,
+    machine: &'a Arc<Machine>,
+    url: &'a str,
+    /// The source's last revision, and the verified bundle that it is.
+    known: Option<(Revision, Digest, state::Bundle)>,
+}
+
+/// Checks the URL at the Release's interval. Ends if there is nothing to follow.
+pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
+    let interval = release.spec.interval();
+    let mut backoff = Backoff::new(Duration::from_secs(1), interval);
+    let url = release.spec.url.as_deref().filter(|_| !release.spec.suspend);
+    let mut follower = url.map(|url| Follower { release, machine, url, known: None });
+    loop {
+        let checked = match &mut follower {
+            Some(follower) => Box::pin(follower.check()).await,
+            None => Ok(()),
+        };
+        let (error, pause) = match checked {
+            Ok(()) => (None, Some(interval)),
+            Err(Trouble::Transient(why)) => (Some(why), None),
+            Err(Trouble::Refused(why)) => (Some(why), Some(interval)),
+            Err(Trouble::Damaged(why)) => (Some(why), Some(interval * INTERVALS_AFTER_DAMAGE)),
+        };
+        let reported = release.update(&mut |status, _| {
+            status.fetching = None;
+            let is_new = std::mem::replace(&mut status.source_error, error.clone()) != error;
+            let notice = |message| Notice { is_warning: true, reason: "SourceError", message };
+            Vec::from_iter(error.clone().filter(|_| is_new).map(notice))
+        })
+        .await;
+        match pause.filter(|_| reported.is_ok()) {
+            Some(_) if follower.is_none() => return,
+            Some(pause) => {
+                backoff.reset();
+                tokio::time::sleep(pause).await;
+            }
+            None => tokio::time::sleep(backoff.failed()).await,
+        }
+    }
+}
+
+impl Follower<'_> {
+    async fn check(&mut self) -> Result<(), Trouble> {
+        let (release, source) = (self.release, self.source().await?);
+        let revision = Box::pin(source.resolve(self.known.as_ref().map(|(known, ..)| known))).await?;
+        let (mut offer, known) = (None, self.known.take().filter(|(known, ..)| known.digest == revision.digest));
+        let (digest, mut bundle) = match known {
+            Some((_, digest, bundle)) => (digest, bundle),
+            None => {
+                let offer = offer.insert(self.verify(&source, &revision).await?);
+                let (version, digest) = (version_of(offer.contents()), offer.digest());
+                (digest, state::Bundle { version, digest: digest.to_string(), record: String::new(), origin: Origin::Url })
+            }
+        };
+        self.known = Some((revision.clone(), digest, bundle.clone()));
+        let permission = if release.spec.allow_downgrade { Permission::AnyVersion } else { Permission::Newer };
+        // Nothing is downloaded of a bundle that would be refused.
+        let before = release.update(&mut |_, _| Vec::new()).await.map_err(Trouble::Transient)?;
+        let mut after = before.clone();
+        after.offer(bundle.clone(), permission).map_err(Trouble::Refused)?;
+        // A new leader downloads the running bundle too, for nodes that join later.
+        let stored = match self.machine.store().get(&digest) {
+            Ok(Some(stored)) => stored,
+            _ => {
+                let offer = match offer {
+                    Some(offer) => offer,
+                    None => self.verify(&source, &revision).await?,
+                };
+                self.fetch(&offer).await?
+            }
+        };
+        if after.available == before.available {
+            return Ok(());
+        }
+        let machine = Arc::clone(self.machine);
+        let package = blocking(move || machine.package(&stored)).await.map_err(Trouble::Refused)?;
+        bundle.record = release.put(&json!(package)).await.map_err(Trouble::Transient)?;
+        let mut accepted = Ok(());
+        let mut offer = |status: &mut state::Status, _| {
+            accepted = status.offer(bundle.clone(), permission);
+            (status.fetching, status.source_error) = (None, None);
+            Vec::new()
+        };
+        release.update(&mut offer).await.map_err(Trouble::Transient)?;
+        accepted.map_err(Trouble::Refused)
+    }
+
+    /// Downloads the table of contents, and checks its signature and the bundle's name.
+    async fn verify(&self, source: &Source, revision: &Revision) -> Result<Offer, Trouble> {
+        let offer = Box::pin(source.offer(revision, &self.keys().await?)).await?;
+        let (name, wanted) = (&offer.contents().name, &self.release.name);
+        if name != wanted {
+            return Err(Trouble::Refused(format!("the bundle is named {name:?}, but this Release is for {wanted:?}")));
+        }
+        Ok(offer)
+    }
+
+    async fn fetch(&self, offer: &Offer) -> Result<Bundle, Trouble> {
+        let version = version_of(offer.contents());
+        let mut begin = |status: &mut state::Status, _| {
+            // While downloads keep failing, the error says more.
+            status.fetching = status.source_error.is_none().then(|| version.clone());
+            Vec::new()
+        };
+        self.release.update(&mut begin).await.map_err(Trouble::Transient)?;
+        Ok(Box::pin(self.machine.store().fetch(offer, &|_, _| {})).await?)
+    }
+
+    /// The keys that may sign the bundle; at least one.
+    async fn keys(&self) -> Result<Vec<PublicKey>, Trouble> {
+        let (place, pem) = match &self.release.spec.verify.secret_ref {
+            Some(reference) => {
+                let data = self.release.data(reference).await.map_err(Trouble::Transient)?;
+                let keys: Vec<String> = data.into_iter().filter(|(name, _)| name.ends_with(".pub")).map(|(_, key)| key).collect();
+                (format!("the *.pub of {reference}"), keys.join("\n"))
+            }
+            None => {
+                let file = std::path::Path::new(KEY_FILE);
+                let unreadable = |error| Trouble::Transient(format!("failed to read the public key {}: {error}", file.display()));
+                (file.display().to_string(), sampan_util::text::read(file).map_err(unreadable)?)
+            }
+        };
+        PublicKey::parse_all(&pem).map_err(|error| Trouble::Refused(format!("{place}: {}", chain(&error))))
+    }
+
+    async fn source(&self) -> Result<Source, Trouble> {
+        let spec = &self.release.spec;
+        let selector = match (&spec.reference.digest, &spec.reference.semver, &spec.reference.tag) {
+            (Some(digest), ..) => {
+                Selector::Digest(digest.parse().map_err(|error| Trouble::Refused(format!("ref.digest: {error}")))?)
+            }
+            (None, Some(range), _) => Selector::Semver(range.parse()?),
+            (None, None, Some(tag)) => Selector::Tag(tag.clone()),
+            (None, None, None) => Selector::Address,
+        };
+        let access = Box::pin(self.access()).await.map_err(Trouble::Transient)?;
+        let timeouts = Timeouts { answer: spec.timeout(), silence: spec.timeout(), ..Timeouts::default() };
+        Ok(Source::new(self.url, selector, &self.machine.registry().with_timeouts(timeouts), &access)?)
+    }
+
+    /// The credentials and certificates in the Secrets that the spec names.
+    async fn access(&self) -> Result<Access, String> {
+        let (release, spec) = (self.release, &self.release.spec);
+        let mut access = Access { insecure: spec.insecure, ..Access::default() };
+        if let Some(reference) = &spec.secret_ref {
+            let secret = release.referenced(reference).await?.unwrap_or_default();
+            let secret: Secret = sampan_client::from_json(&secret).map_err(|error| error.to_string())?;
+            let repository = self.url.split_once("://").map_or(self.url, |(_, rest)| rest);
+            access.credentials = sampan_kubelet::act::credentials::from_secret(&secret, repository);
+            let mut data = release.data(reference).await?;
+            let [username, password, identity_token] =
+                ["username", "password", "bearerToken"].map(|key| data.remove(key).unwrap_or_default());
+            let plain = PullCredentials { username, password, identity_token };
+            access.credentials.extend((plain != PullCredentials::default()).then_some(plain));
+            if access.credentials.is_empty() {
+                return Err(format!("{reference} has no credentials for {repository}"));
+            }
+        }
+        if let Some(reference) = &spec.cert_secret_ref {
+            let mut data = release.data(reference).await?;
+            let [ca, certificate, key] = ["ca.crt", "tls.crt", "tls.key"].map(|key| data.remove(key).map(String::into_bytes));
+            if certificate.is_some() != key.is_some() || (ca.is_none() && key.is_none()) {
+                return Err(format!("{reference} must have ca.crt, or tls.crt and tls.key, or all three"));
+            }
+            (access.ca, access.identity) = (ca, certificate.zip(key));
+        }
+        Ok(access)
+    }
+}

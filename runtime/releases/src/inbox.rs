@@ -1,0 +1,168 @@
+//! The files through which `sampan bundle apply` and a server talk, whether the server runs or not:
+//!
+//! ```text
+//! releases/inbox/NAME.json     the bundle that the command offers; the server removes the file when the Release has it
+//! releases/status/NAME.json    the server's copy of the Release's status
+//! ```
+//!
+//! The bundles themselves are in the machine's store. Everything here blocks.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sampan_bundle::Bundle;
+use sampan_images::Digest;
+use sampan_util::file;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::package::version_of;
+use crate::state::{self, Origin, Permission, Progress, Status};
+
+/// How often a waiting command reads the status.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The inbox in a data directory.
+#[derive(Clone)]
+pub struct Inbox {
+    directory: PathBuf,
+}
+
+/// The content of a file in the inbox.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Offered {
+    pub(crate) digest: Digest,
+    version: String,
+    pub(crate) permission: Permission,
+}
+
+impl Offered {
+    /// The bundle for the state machine, without its record.
+    pub(crate) fn bundle(&self) -> state::Bundle {
+        let (version, digest) = (self.version.clone(), self.digest.to_string());
+        state::Bundle { version, digest, record: String::new(), origin: Origin::File }
+    }
+
+    fn of(bundle: &Bundle, permission: Permission) -> Self {
+        Self { digest: bundle.digest, version: version_of(&bundle.contents), permission }
+    }
+}
+
+fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+}
+
+/// Replaces a file if it has other content.
+fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    if std::fs::read(path).is_ok_and(|present| present == content) {
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), file::make_private_dir)?;
+    file::replace_private(path, content)
+}
+
+/// The names of the files `NAME.json` in a directory.
+fn names(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned())).collect()
+}
+
+impl Inbox {
+    /// The inbox of the server with this data directory.
+    #[must_use]
+    pub fn new(data_dir: &Path) -> Self {
+        Self { directory: data_dir.join("releases") }
+    }
+
+    pub(crate) fn offers_directory(&self) -> PathBuf {
+        self.directory.join("inbox")
+    }
+
+    fn offer_file(&self, name: &str) -> PathBuf {
+        self.offers_directory().join(format!("{name}.json"))
+    }
+
+    fn status_file(&self, name: &str) -> PathBuf {
+        self.directory.join("status").join(format!("{name}.json"))
+    }
+
+    /// Checks that the bundle's Release would accept it, by what this server last knew.
+    ///
+    /// # Errors
+    /// With the reason for the refusal.
+    pub fn check(&self, bundle: &Bundle, permission: Permission) -> Result<(), String> {
+        let name = &bundle.contents.name;
+        if let Some(mistake) = sampan_api::names::is_dns1123_label(name).first() {
+            return Err(format!("invalid bundle name {name:?}: {mistake}"));
+        }
+        let waiting = read::<Offered>(&self.offer_file(name));
+        let mut status: Status = read(&self.status_file(name)).unwrap_or_default();
+        if let Some(waiting) = waiting {
+            drop(status.offer(waiting.bundle(), waiting.permission));
+        }
+        status.offer(Offered::of(bundle, permission).bundle(), permission)
+    }
+
+    /// Offers a bundle of the machine's store to its Release, now or when the server starts.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn offer(&self, bundle: &Bundle, permission: Permission) -> io::Result<()> {
+        write(&self.offer_file(&bundle.contents.name), &serde_json::to_vec(&Offered::of(bundle, permission))?)
+    }
+
+    /// Waits until an offered bundle is ready, and passes each new state to `report`.
+    ///
+    /// # Errors
+    /// With the reason why the bundle does not run.
+    pub fn wait(&self, bundle: &Bundle, report: &mut dyn FnMut(&str)) -> Result<(), String> {
+        let (name, mut last) = (&bundle.contents.name, String::new());
+        loop {
+            let progress = if self.offer_file(name).exists() {
+                Progress::UnderWay("Waiting for the server".to_owned())
+            } else {
+                read::<Status>(&self.status_file(name)).unwrap_or_default().progress(&bundle.digest.to_string())
+            };
+            match progress {
+                Progress::Ready => return Ok(()),
+                Progress::Failed(why) => return Err(why),
+                Progress::UnderWay(state) if state != last => {
+                    report(state.trim_end_matches([':', ' ']));
+                    last = state;
+                }
+                Progress::UnderWay(_) => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// The bundles that wait, by their names.
+    pub(crate) fn offers(&self) -> Vec<(String, Offered)> {
+        let with_content = |name: String| read(&self.offer_file(&name)).map(|offered| (name, offered));
+        names(&self.offers_directory()).into_iter().filter_map(with_content).collect()
+    }
+
+    /// Removes an offer, unless a later one has replaced it.
+    pub(crate) fn take(&self, name: &str, offered: &Offered) -> io::Result<()> {
+        let path = self.offer_file(name);
+        if read::<Offered>(&path).as_ref() != Some(offered) {
+            return Ok(());
+        }
+        std::fs::remove_file(&path)?;
+        file::sync_parent(&path)
+    }
+
+    pub(crate) fn keep_status(&self, name: &str, status: &Status) -> io::Result<()> {
+        write(&self.status_file(name), &serde_json::to_vec(status)?)
+    }
+
+    /// Keeps copies of these statuses, and of no others.
+    pub(crate) fn keep_statuses(&self, statuses: &[(String, Status)]) -> io::Result<()> {
+        for name in names(&self.directory.join("status")) {
+            if !statuses.iter().any(|(known, _)| *known == name) {
+                std::fs::remove_file(self.status_file(&name))?;
+            }
+        }
+        statuses.iter().try_for_each(|(name, status)| self.keep_status(name, status))
+    }
+}

@@ -1,0 +1,49 @@
+//! What releases use of the machine that they run on: its store of bundles, its images, and its settings.
+
+use std::path::{Path, PathBuf};
+
+use sampan_bundle::{Bundle, Store};
+use sampan_images::{Libraries, Registry};
+
+use crate::package::Package;
+
+/// The store of bundles in a data directory.
+#[must_use]
+pub fn store(data_dir: &Path) -> Store {
+    Store::new(&data_dir.join("bundles"))
+}
+
+/// A server.
+pub struct Machine {
+    pub(crate) data_dir: PathBuf,
+    registry: Box<dyn Fn() -> Registry + Send + Sync>,
+}
+
+impl Machine {
+    /// The server with this data directory. `registry` makes a client with the server's `registries.yaml`.
+    #[must_use]
+    pub fn new(data_dir: PathBuf, registry: Box<dyn Fn() -> Registry + Send + Sync>) -> Self {
+        Self { data_dir, registry }
+    }
+
+    pub(crate) fn store(&self) -> Store {
+        store(&self.data_dir)
+    }
+
+    pub(crate) fn registry(&self) -> Registry {
+        (self.registry)()
+    }
+
+    /// Reads a bundle of the store. Blocks.
+    pub(crate) fn package(&self, bundle: &Bundle) -> Result<Package, String> {
+        Package::of(bundle, &Libraries::open(&self.data_dir.join("images")).map_err(|error| error.full())?)
+    }
+}
+
+/// Runs work on files on a thread that may block.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let work: Box<dyn FnOnce() -> Result<T, String> + Send> = Box::new(work);
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}

@@ -1,0 +1,224 @@
+//! What the cluster keeps of a verified bundle: its objects, and descriptions of its images. The images' files stay in the
+//! store of the server that got the bundle.
+//!
+//! Workloads refer to an image by a pinned name, `REPOSITORY:TAG.RELEASE.ID`, which never gets other content. So a new
+//! image with an old tag reaches no pod before the switch, rolls out at it, and goes back with the objects.
+
+use std::sync::Arc;
+
+use sampan_bundle::{Bundle, CompiledCode, Contents, MANIFESTS, Substitution, Variables};
+use sampan_images::{Digest, ImageDescription, ImageKind, Libraries, Library, LinuxImage, Reference};
+use sampan_util::error::chain;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::records;
+use crate::state::{Naming, UNVERSIONED};
+use crate::workloads::{items, rename_images, text};
+
+/// The number of digits of an image's ID in its pinned name.
+const ID_DIGITS: usize = 12;
+/// So much of a tag is kept: with the longest name of a release it stays within 128 characters.
+const TAG_LENGTH: usize = 48;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Package {
+    pub(crate) objects: Vec<Value>,
+    substitution: Substitution,
+    images: Vec<Image>,
+    code: Vec<Code>,
+}
+
+/// An image of a bundle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Image {
+    /// Its complete name in the manifests.
+    pub(crate) name: String,
+    pub(crate) pinned: String,
+    pub(crate) content: Content,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    Wasm { description: ImageDescription, blobs: Vec<Digest> },
+    Linux(LinuxImage),
+}
+
+/// A file with compiled code.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Code {
+    pub(crate) module: Digest,
+    /// The kind of machine that it is for.
+    pub(crate) variant: String,
+    pub(crate) file: Digest,
+}
+
+/// A package with the site's variables.
+pub(crate) struct Rendering {
+    /// The objects in the order in which they are applied.
+    pub(crate) objects: Vec<Value>,
+    pub(crate) images: Vec<Image>,
+    pub(crate) code: Vec<Code>,
+    /// The variables without a value.
+    pub(crate) undefined: Vec<String>,
+}
+
+/// A bundle's version in a status.
+pub(crate) fn version_of(contents: &Contents) -> String {
+    contents.version.as_ref().map_or_else(|| UNVERSIONED.to_owned(), ToString::to_string)
+}
+
+/// The complete form of an image's name.
+pub(crate) fn complete(name: &str) -> String {
+    name.parse::<Reference>().map_or_else(|_| name.to_owned(), |name| name.to_string())
+}
+
+/// The pinned form of an image's name. A name with a digest is its own.
+fn pin(name: &Reference, release: &str, id: &Digest) -> String {
+    if name.digest().is_some() {
+        return name.to_string();
+    }
+    let tag: String = name.tag().unwrap_or_default().chars().take(TAG_LENGTH).collect();
+    let id: String = id.hex().chars().take(ID_DIGITS).collect();
+    format!("{}:{tag}.{release}.{id}", name.repository())
+}
+
+/// The name from which a release has made this pinned one; `None` if it is none of that release.
+pub(crate) fn unpin<'a>(name: &'a str, release: &str) -> Option<&'a str> {
+    let (rest, id) = name.rsplit_once('.')?;
+    let is_id = id.len() == ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    rest.strip_suffix(release)?.strip_suffix('.').filter(|_| is_id)
+}
+
+impl Image {
+    fn new(name: &Reference, release: &str, id: &Digest, content: Content) -> Self {
+        Self { name: name.to_string(), pinned: pin(name, release, id), content }
+    }
+
+    /// Whether a node that runs it needs the file with this digest.
+    pub(crate) fn has_file(&self, digest: &Digest) -> bool {
+        match &self.content {
+            Content::Wasm { blobs, .. } => blobs.contains(digest),
+            Content::Linux(image) => image.digest == *digest || image.platforms.iter().any(|one| one.blobs.contains(digest)),
+        }
+    }
+}
+
+impl Package {
+    /// Reads a bundle of the store; `own` are the machine's images. Blocks.
+    pub(crate) fn of(bundle: &Bundle, own: &Libraries) -> Result<Self, String> {
+        let contents = &bundle.contents;
+        let entry = contents.files.get(MANIFESTS).ok_or("the bundle has no manifests")?;
+        records::check_size(entry.size)?;
+        let manifests = std::fs::read(bundle.path(MANIFESTS)).map_err(|error| error.to_string())?;
+        if Digest::of(&manifests) != entry.digest {
+            return Err("the stored manifests do not match the bundle's signature".to_owned());
+        }
+        let mut package = Self { substitution: contents.substitution, ..Self::of_manifests(&manifests)? };
+        let parse = |name: &str| name.parse::<Reference>().map_err(|error| format!("image {name}: {error}"));
+        for name in &contents.images {
+            let programs = Arc::new(bundle.library().map_err(|error| chain(&error))?);
+            let (packed, name) = (Libraries { programs, ..own.clone() }, parse(name)?);
+            let description = packed.describe(ImageKind::Program, &name).map_err(|error| error.full())?;
+            let description = description.ok_or_else(|| format!("image {name} is not in the bundle"))?;
+            let (id, blobs) = (description.id, Library::blobs_of(&description).map_err(|error| error.full())?);
+            package.images.push(Image::new(&name, &contents.name, &id, Content::Wasm { description, blobs }));
+        }
+        for image in &contents.linux_images {
+            let content = Content::Linux(image.clone());
+            package.images.push(Image::new(&parse(&image.name)?, &contents.name, &image.digest, content));
+        }
+        let code = |code: &CompiledCode| {
+            Some(Code { module: code.module, variant: code.engine.clone(), file: contents.files.get(&code.path)?.digest })
+        };
+        package.code = contents.compiled.iter().filter_map(code).collect();
+        Ok(package)
+    }
+
+    /// A package without images, from a `List` in JSON.
+    pub(crate) fn of_manifests(list: &[u8]) -> Result<Self, String> {
+        records::check_size(list.len() as u64)?;
+        let list: Value = serde_json::from_slice(list).unwrap_or_default();
+        if text(&list, "/kind") != "List" {
+            return Err("the manifests are not a list of objects".to_owned());
+        }
+        Ok(Self { objects: items(&list, "/items").to_vec(), ..Self::default() })
+    }
+
+    /// The names of its images, plain and pinned.
+    pub(crate) fn image_names(self) -> impl Iterator<Item = String> {
+        self.images.into_iter().flat_map(|image| [image.name, image.pinned])
+    }
+
+    /// Fills in the variables, and names the images.
+    pub(crate) fn render(self, variables: Option<&Variables>, naming: Naming) -> Result<Rendering, String> {
+        let Self { mut objects, substitution, images, code } = self;
+        let (none, mut undefined) = (Variables::new(), Vec::new());
+        let variables = match substitution {
+            Substitution::Never => None,
+            Substitution::IfConfigured => variables,
+            Substitution::Always => variables.or(Some(&none)),
+        };
+        if let Some(variables) = variables {
+            let rendered = sampan_bundle::substitute(objects, variables).map_err(|error| chain(&error))?;
+            (objects, undefined) = (rendered.objects, rendered.undefined.into_iter().collect());
+        }
+        let pinned = |name: &str| {
+            let name = complete(name);
+            images.iter().find(|image| image.name == name).map(|image| image.pinned.clone())
+        };
+        if naming == Naming::Pinned {
+            objects.iter_mut().for_each(|object| rename_images(object, &pinned));
+        }
+        objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
+        Ok(Rendering { objects, images, code, undefined })
+    }
+}
+
+impl Rendering {
+    /// The bundle's image with a name, plain or pinned.
+    pub(crate) fn image(&self, name: &str) -> Option<&Image> {
+        let name = complete(name);
+        self.images.iter().find(|image| image.name == name || image.pinned == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pinned_name_is_valid_and_belongs_to_one_release() {
+        let id = Digest::from_hex(&"ab".repeat(32)).unwrap();
+        let pinned = pin(&"orders:1.2".parse().unwrap(), "shop", &id);
+        assert_eq!(pinned, "docker.io/library/orders:1.2.shop.abababababab");
+        assert_eq!(unpin(&pinned, "shop"), Some("docker.io/library/orders:1.2"));
+        assert_eq!((unpin(&pinned, "hop"), unpin("a:1.shop.latest", "shop")), (None, None));
+        let longest = pin(&format!("a:{}", "t".repeat(128)).parse().unwrap(), &"r".repeat(63), &id);
+        assert_eq!(complete(&longest), longest);
+        longest.parse::<Reference>().unwrap();
+        let by_digest = format!("example.com/a@{id}");
+        assert_eq!(pin(&by_digest.parse().unwrap(), "shop", &id), by_digest);
+    }
+
+    #[test]
+    fn images_are_pinned_after_the_variables_are_filled_in() {
+        let id = Digest::of(b"image");
+        let content = Content::Linux(LinuxImage { name: "app:1".into(), digest: id, platforms: Vec::new() });
+        let image = Image::new(&"app:1".parse().unwrap(), "shop", &id, content);
+        let spec = json!({"containers": [{"name": "c", "image": "app:${TAG}"}]});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
+        let variables = Variables::from([("TAG".to_owned(), "1".to_owned())]);
+        for (substitution, naming, expected) in [
+            (Substitution::Always, Naming::Pinned, image.pinned.as_str()),
+            (Substitution::Always, Naming::Tags, "app:1"),
+            (Substitution::Never, Naming::Pinned, "app:${TAG}"),
+        ] {
+            let package = Package { objects: vec![pod.clone()], substitution, images: vec![image.clone()], code: Vec::new() };
+            let rendering = package.render(Some(&variables), naming).unwrap();
+            assert_eq!(text(&rendering.objects[0], "/spec/containers/0/image"), expected);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Whole courses of updates. Between any two steps the status is written and read again, as after a crash.
+
+use super::*;
+
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+fn bundle(version: &str, origin: Origin) -> Bundle {
+    Bundle { version: version.into(), digest: format!("digest of {version}"), record: "r".into(), origin }
+}
+
+fn offer(status: &mut Status, version: &str) -> Result<(), String> {
+    status.offer(bundle(version, Origin::Url), Permission::Newer)
+}
+
+fn wanted(variables: &str) -> Wanted {
+    Wanted { generation: 0, suspended: false, variables: Ok(variables.into()) }
+}
+
+/// Runs until nothing is left to do, or a first release is overdue. Returns the steps, and the reasons of the events.
+fn run(status: &mut Status, variables: &str, fails_at: Option<Step>) -> (Vec<Step>, Vec<&'static str>) {
+    let (mut steps, mut notices) = (Vec::new(), Vec::new());
+    loop {
+        notices.extend(status.plan(&wanted(variables), NOW));
+        status.summarize(NOW);
+        *status = serde_json::from_str(&serde_json::to_string(status).unwrap()).unwrap();
+        let Some(next) = status.next.clone().filter(|_| fails_at.is_none() || !status.is_overdue()) else {
+            return (steps, notices.iter().map(|notice| notice.reason).collect());
+        };
+        let report = match next.step {
+            step if Some(step) == fails_at => Report::Failed("it broke".into()),
+            Step::Preparing => Report::Prepared(Naming::Pinned),
+            Step::Waiting => Report::Cleared("snapshot".into()),
+            _ => Report::Done,
+        };
+        steps.push(next.step);
+        assert!(steps.len() < 30, "{steps:?}");
+        notices.extend(status.advance(&next, &report, NOW));
+    }
+}
+
+fn running(version: &str) -> Status {
+    let mut status = Status::default();
+    offer(&mut status, version).unwrap();
+    run(&mut status, "", None);
+    status
+}
+
+fn version(status: &Status) -> Option<&str> {
+    status.current.as_ref().map(|current| current.bundle.version.as_str())
+}
+
+#[test]
+fn an_update_switches_after_all_checks_and_prunes_last() {
+    use Step::*;
+    let mut status = running("1");
+    offer(&mut status, "2").unwrap();
+    let (steps, events) = run(&mut status, "", None);
+    assert_eq!(steps, [Preparing, Checking, Waiting, Applying, Verifying, Pruning]);
+    assert_eq!(events, ["Preparing", "Applying", "Ready"]);
+    assert_eq!((version(&status), status.phase.as_str()), (Some("2"), "Ready"));
+    assert_eq!(status.previous, Some(bundle("1", Origin::Url)));
+    assert_eq!(status.progress("digest of 2"), Progress::Ready);
+}
+
+#[test]
+fn a_release_that_fails_after_the_switch_is_rolled_back_and_not_tried_again() {
+    for step in [Step::Applying, Step::Verifying] {
+        let mut status = running("1");
+        offer(&mut status, "2").unwrap();
+        let (steps, events) = run(&mut status, "", Some(step));
+        assert!(steps.ends_with(&[step, Step::RollingBack, Step::Restoring]), "{steps:?}");
+        assert_eq!(events, ["Preparing", "Applying", "Failed", "RolledBack"]);
+        status.source_error = Some(offer(&mut status, "2").unwrap_err());
+        assert!(run(&mut status, "", None).0.is_empty());
+        assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "RolledBack"));
+        assert_eq!(status.progress("digest of 2"), Progress::Failed("it broke".into()));
+        assert!(status.offer(bundle("2", Origin::Url), Permission::AnyVersion).is_err());
+        // Other variables go to the release that runs.
+        run(&mut status, "other", None);
+        assert_eq!(version(&status), Some("1"));
+        status.offer(bundle("2", Origin::File), Permission::Any).unwrap();
+        run(&mut status, "other", None);
+        assert_eq!((version(&status), status.failed.len()), (Some("2"), 0));
+    }
+}
+
+#[test]
+fn a_rejected_release_touches_nothing_and_is_checked_again_later() {
+    let mut status = running("1");
+    offer(&mut status, "2").unwrap();
+    let (steps, events) = run(&mut status, "", Some(Step::Checking));
+    assert_eq!((steps, events), (vec![Step::Preparing, Step::Checking], vec!["Preparing", "Rejected"]));
+    assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "Rejected"));
+    for (wanted, now) in [(wanted("other"), NOW), (wanted(""), NOW + REJECTION_TTL), (Wanted { generation: 1, ..wanted("") }, NOW)] {
+        let mut later = status.clone();
+        later.plan(&wanted, now);
+        assert_eq!(later.next.unwrap().revision.bundle.version, "2");
+    }
+}
+
+#[test]
+fn a_first_release_that_is_late_stays_until_it_is_ready_or_replaced() {
+    let mut status = Status::default();
+    offer(&mut status, "1").unwrap();
+    let (steps, _) = run(&mut status, "", Some(Step::Verifying));
+    assert_eq!(steps.last(), Some(&Step::Verifying));
+    assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "Failed"));
+    let next = status.next.clone().unwrap();
+    assert_eq!(status.advance(&next, &Report::Failed("still".into()), NOW), []);
+
+    let mut replaced = status.clone();
+    offer(&mut replaced, "2").unwrap();
+    run(&mut replaced, "", None);
+    assert_eq!((version(&replaced), replaced.phase.as_str()), (Some("2"), "Ready"));
+    run(&mut status, "", None);
+    assert_eq!((status.phase.as_str(), status.failed.len()), ("Ready", 0));
+}
+
+#[test]
+fn a_first_release_that_cannot_be_applied_whole_is_removed() {
+    let mut status = Status::default();
+    offer(&mut status, "1").unwrap();
+    assert!(run(&mut status, "", Some(Step::Applying)).0.contains(&Step::RollingBack));
+    assert_eq!((version(&status), status.phase.as_str()), (None, "Failed"));
+}
+
+#[test]
+fn bad_variables_fail_alone() {
+    let mut status = running("1");
+    assert!(run(&mut status, "bad", Some(Step::Verifying)).0.contains(&Step::RollingBack));
+    assert_eq!(status.current.as_ref().unwrap().variables, "");
+    assert!(run(&mut status, "bad", None).0.is_empty());
+    run(&mut status, "good", None);
+    assert_eq!((status.current.as_ref().unwrap().variables.as_str(), status.phase.as_str()), ("good", "Ready"));
+    assert_eq!(status.progress("digest of 1"), Progress::Ready);
+}
+
+#[test]
+fn versions_only_rise() {
+    for (runs, offered, permission, is_accepted) in [
+        ("1.9.0", "1.10.0", Permission::Newer, true),
+        ("2", "1.9", Permission::Newer, false),
+        ("2", "2.0.0", Permission::Newer, false),
+        ("2", "2.0.0-rc.1", Permission::Newer, false),
+        ("2", UNVERSIONED, Permission::Newer, false),
+        (UNVERSIONED, "0.1", Permission::Newer, true),
+        (UNVERSIONED, UNVERSIONED, Permission::Newer, true),
+        ("2", "1", Permission::AnyVersion, true),
+    ] {
+        let other = Bundle { digest: "other".into(), ..bundle(offered, Origin::File) };
+        assert_eq!(running(runs).offer(other, permission).is_ok(), is_accepted, "{offered} after {runs}");
+    }
+}
+
+#[test]
+fn an_update_gives_way_only_before_the_switch() {
+    for (step, after) in [(Step::Waiting, "3"), (Step::Applying, "2"), (Step::Verifying, "2"), (Step::RollingBack, "2")] {
+        let mut status = running("1");
+        offer(&mut status, "2").unwrap();
+        status.plan(&wanted(""), NOW);
+        status.next.as_mut().unwrap().step = step;
+        let (seen, mut withdrawn) = (status.next.clone().unwrap(), status.clone());
+        assert_eq!(offer(&mut status.clone(), "1.5").is_ok(), step == Step::Waiting);
+        offer(&mut status, "3").unwrap();
+        status.plan(&wanted(""), NOW);
+        assert_eq!(status.next.as_ref().unwrap().revision.bundle.version, after);
+        // A report about an update that was replaced has no effect.
+        assert_eq!(status.advance(&seen, &Report::Cleared(String::new()), NOW), []);
+        offer(&mut withdrawn, "1").unwrap();
+        withdrawn.plan(&wanted(""), NOW);
+        assert_eq!(withdrawn.next.is_none(), step == Step::Waiting);
+    }
+}
+
+#[test]
+fn a_suspended_release_takes_only_files() {
+    for (origin, begins) in [(Origin::Url, false), (Origin::File, true)] {
+        let mut status = running("1");
+        status.offer(bundle("2", origin), Permission::Newer).unwrap();
+        status.plan(&Wanted { suspended: true, ..wanted("other") }, NOW);
+        assert_eq!(status.next.is_some(), begins);
+    }
+}
+
+#[test]
+fn an_adopted_bundle_is_applied_as_it_is_and_never_removed() {
+    let mut status = Status::default();
+    assert!(status.adopt(bundle(UNVERSIONED, Origin::File), NOW));
+    assert!(!status.adopt(bundle("other", Origin::File), NOW));
+    assert_eq!(run(&mut status.clone(), "", Some(Step::Verifying)).0, [Step::Applying, Step::Verifying]);
+    run(&mut status, "", None);
+    assert_eq!((status.current.unwrap().naming, status.phase.as_str()), (Naming::Tags, "Ready"));
+}

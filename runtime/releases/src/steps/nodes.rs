@@ -1,0 +1,132 @@
+//! The leader's side of getting images to nodes. See `installer` for the other side.
+
+use std::collections::{BTreeSet, HashSet};
+
+use futures::{FutureExt as _, StreamExt as _};
+use serde_json::{Value, json};
+
+use crate::api::Release;
+use crate::installer::{INSTALL, Order, Outcome, Task};
+use crate::node_call::{self, CallError};
+use crate::package::{Rendering, complete};
+use crate::records;
+use crate::state::{Naming, Report};
+use crate::workloads::{images_for, is, items, text};
+
+/// How many nodes are called at a time.
+pub(super) const CONCURRENT_CALLS: usize = 16;
+
+/// The orders that nodes have completed during a step, which are not sent again.
+pub(super) type Completed = HashSet<String>;
+
+/// What the nodes have answered.
+#[derive(Default)]
+pub(super) struct Supply {
+    /// Nodes that need images and are not ready.
+    offline: Vec<String>,
+    /// Nodes that need images of the bundle and know no releases.
+    pub(super) outdated: Vec<String>,
+    working: Vec<String>,
+    failed: Vec<String>,
+}
+
+impl Supply {
+    /// Succeeds if all nodes that can be reached have completed their orders.
+    pub(super) fn online(&self) -> Result<(), Report> {
+        match (summary(&self.failed), summary(&self.working)) {
+            (Some(failed), _) => Err(Report::Failed(failed)),
+            (None, Some(working)) => Err(Report::Pending(working)),
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Succeeds if all nodes have, with the names that all of them understand.
+    pub(super) fn all(&self) -> Result<Naming, Report> {
+        self.online()?;
+        match summary(&self.offline) {
+            Some(offline) => Err(Report::Pending(format!("{offline}; cordon or delete a node to go on without it"))),
+            None if self.outdated.is_empty() => Ok(Naming::Pinned),
+            None => Ok(Naming::Tags),
+        }
+    }
+}
+
+/// The first of some messages, and how many others there are.
+fn summary(messages: &[String]) -> Option<String> {
+    let first = messages.iter().min()?;
+    Some(if messages.len() > 1 { format!("{first} (and {} more nodes)", messages.len() - 1) } else { first.clone() })
+}
+
+impl Release {
+    pub(super) async fn nodes(&self) -> Result<Vec<Value>, String> {
+        self.list("/api/v1/nodes").await
+    }
+
+    /// Gives each node the images that it needs, and collects their answers.
+    pub(super) async fn supply(&self, rendering: &Rendering, task: Task, completed: &mut Completed) -> Result<Supply, Report> {
+        let (mut supply, mut calls) = (Supply::default(), Vec::new());
+        for node in self.nodes().await.map_err(Report::Pending)? {
+            let name = text(&node, "/metadata/name").to_owned();
+            let order = Order::new(&self.name, rendering, &node, task.clone());
+            if order.is_empty() && !matches!(task, Task::Settle { .. }) {
+                continue;
+            }
+            if !is(&node, "Ready") {
+                supply.offline.push(format!("node {name} is offline"));
+                continue;
+            }
+            let (has_images, order) = (!order.images.is_empty(), json!(order));
+            let key = records::key(&json!([text(&node, "/metadata/uid"), order]));
+            if !completed.contains(&key) {
+                let call = async move {
+                    let response = node_call::call(&self.client, &name, INSTALL, &order).await;
+                    (name, key, has_images, response)
+                };
+                calls.push(call.boxed());
+            }
+        }
+        let responses: Vec<_> = futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
+        for (node, key, has_images, response) in responses {
+            match response.map(serde_json::from_value::<Outcome>) {
+                Ok(Ok(Outcome::Done)) => drop(completed.insert(key)),
+                Ok(Ok(Outcome::Working(what))) => supply.working.push(format!("node {node}: {what}")),
+                Ok(Ok(Outcome::Failed(why))) => supply.failed.push(format!("node {node}: {why}")),
+                Ok(Err(error)) => supply.working.push(format!("node {node}: {error}")),
+                Err(CallError::Unsupported) => supply.outdated.extend(has_images.then_some(node)),
+                Err(CallError::Failed(why)) => supply.working.push(format!("node {node}: {why}")),
+            }
+        }
+        Ok(supply)
+    }
+
+    /// The names of the nodes on which the release's pods may run.
+    pub(super) async fn nodes_of(&self, rendering: &Rendering) -> Result<Vec<String>, String> {
+        let mut nodes = self.nodes().await?;
+        nodes.retain(|node| !images_for(&rendering.objects, node, &|_| true).is_empty());
+        Ok(nodes.iter().map(|node| text(node, "/metadata/name").to_owned()).collect())
+    }
+
+    /// A state of one of these nodes that keeps any release's pods from getting ready.
+    pub(super) async fn disturbance(&self, names: &[String]) -> Result<Option<String>, String> {
+        Ok(self.nodes().await?.iter().find_map(|node| {
+            let name = names.iter().find(|name| *name == text(node, "/metadata/name"))?;
+            let state = match (is(node, "Ready"), is(node, "DiskPressure")) {
+                (false, _) => "offline",
+                (true, true) => "short of disk space",
+                (true, false) => return None,
+            };
+            Some(format!("node {name} is {state}"))
+        }))
+    }
+
+    /// The complete names of the images of all pods.
+    pub(super) async fn images_in_use(&self) -> Result<BTreeSet<String>, String> {
+        let mut names = BTreeSet::new();
+        self.visit_pods(&mut |pod| {
+            let containers = items(pod, "/spec/containers").iter().chain(items(pod, "/spec/initContainers"));
+            names.extend(containers.map(|container| complete(text(container, "/image"))));
+        })
+        .await?;
+        Ok(names)
+    }
+}
