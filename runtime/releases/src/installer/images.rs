@@ -1,0 +1,239 @@
+//! Fulfils an order. A file comes from this machine's store of bundles if that has it, else from a server.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+
+use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress};
+use sampan_images::single_flight::Stage;
+use sampan_images::{Digest, ImageDescription, ImageKind, Libraries, LibraryError, LinuxImage, Reference, durable};
+use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
+
+use super::{Installer, Order, Outcome, Task};
+use crate::machine::{self, store};
+use crate::package::{Content, unpin};
+
+/// The handler of the Linux runtime's images.
+const LINUX: &str = "oci";
+
+fn fault(error: ImageError) -> Outcome {
+    match error {
+        ImageError::Unsupported { .. } | ImageError::InvalidName { .. } => Outcome::Failed(error.to_string()),
+        _ => Outcome::Working(error.to_string()),
+    }
+}
+
+/// Runs work on the node's images on a thread that may block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, LibraryError> + Send + 'static) -> Result<T, Outcome> {
+    machine::blocking(move || work().map_err(|error| error.full())).await.map_err(Outcome::Working)
+}
+
+impl Installer {
+    /// The directory of the files that were downloaded for a release. Those of Linux images stay, so that the next
+    /// release needs only its new layers.
+    fn downloads(&self, order: &Order) -> PathBuf {
+        self.data_dir.join("releases/files").join(&order.release)
+    }
+
+    pub(super) async fn fulfil(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
+        for image in &order.images {
+            let mut names = vec![&image.pinned];
+            match (&order.task, &image.content) {
+                (Task::Tag, _) | (Task::Settle { .. }, Content::Wasm { .. }) => names.push(&image.name),
+                _ => {}
+            }
+            for name in names {
+                match &image.content {
+                    Content::Wasm { description, .. } => Box::pin(self.store_wasm(order, name, description, stage)).await?,
+                    Content::Linux(linux) => Box::pin(self.store_linux(order, name, linux, stage)).await?,
+                }
+            }
+        }
+        Box::pin(self.adopt_code(order, stage)).await?;
+        match &order.task {
+            Task::Stage => self.compile(order, stage).await,
+            Task::Tag => Ok(()),
+            Task::Settle { keep } => self.remove_unneeded(order, keep).await,
+        }
+    }
+
+    /// The path of the file with this digest, after downloading it if the machine lacks it.
+    async fn file(&self, order: &Order, digest: &Digest, base: Option<&Path>, stage: &Stage) -> Result<PathBuf, Outcome> {
+        let directory = self.downloads(order);
+        let (stored, output) = (store(&self.data_dir).blob(digest), directory.join(digest.hex()));
+        if let Some(present) = [&stored, &output].into_iter().find(|path| path.is_file()) {
+            return Ok(present.clone());
+        }
+        let failed = |why: String| Outcome::Working(format!("failed to get the file {digest}: {why}"));
+        let servers = self.servers.as_ref().ok_or_else(|| failed("the bundle is not in this machine's store".to_owned()))?;
+        sampan_util::file::make_private_dir(&directory).map_err(|error| failed(error.to_string()))?;
+        servers.download(digest, base, &output, stage).await.map_err(|error| failed(error.to_string()))?;
+        Ok(output)
+    }
+
+    async fn store_wasm(&self, order: &Order, name: &str, image: &ImageDescription, stage: &Stage) -> Result<(), Outcome> {
+        let held = self.wasm.status(name).await.map_err(fault)?;
+        if held.is_some_and(|held| held.id == image.id.to_string() && held.pinned) {
+            return Ok(());
+        }
+        let name: Reference = name.parse().map_err(|error| Outcome::Failed(format!("image {name}: {error}")))?;
+        let (directory, wanted) = (self.data_dir.join("images"), (name.clone(), image.clone()));
+        let (libraries, missing) = blocking(move || {
+            let libraries = Libraries::open(&directory)?;
+            // Only volumes use the directory for bases.
+            let missing = libraries.missing(ImageKind::Program, &wanted.0, &wanted.1, &directory)?;
+            Ok((libraries, missing))
+        })
+        .await?;
+        let mut files = HashMap::new();
+        for missing in missing {
+            files.insert(missing.part, self.file(order, &missing.part, missing.base.as_deref(), stage).await?);
+        }
+        let (image, downloads) = (image.clone(), self.downloads(order));
+        blocking(move || {
+            let stored = libraries.store(ImageKind::Program, &name, &image, &|part| files.get(part).cloned().unwrap_or_default());
+            // After an error they may be damaged, or the disk needs their space.
+            files.values().filter(|file| file.starts_with(&downloads)).for_each(|file| drop(durable::remove(file)));
+            stored?;
+            // As an import, the image is neither collected nor looked for in a registry.
+            libraries.programs.take_over(&libraries.programs, &name.to_string()).map(drop)
+        })
+        .await
+    }
+
+    async fn store_linux(&self, order: &Order, name: &str, image: &LinuxImage, stage: &Stage) -> Result<(), Outcome> {
+        let lacking = |what: &str| Outcome::Failed(format!("image {} {what}", image.name));
+        let load = self.load_linux.as_ref().ok_or_else(|| lacking("needs a runtime for Linux containers"))?;
+        let platform = image.for_this_machine().ok_or_else(|| lacking("is not for this node's processor"))?;
+        if self.images.status(name).await.map_err(fault)?.is_some_and(|held| held.id == platform.id.to_string()) {
+            return Ok(());
+        }
+        let store = store(&self.data_dir);
+        let mut directory = store.blob(&platform.manifest).parent().map(Path::to_owned).unwrap_or_default();
+        if !platform.blobs.iter().all(|blob| store.blob(blob).is_file()) {
+            directory = self.downloads(order);
+            for blob in &platform.blobs {
+                let (file, wanted) = (self.file(order, blob, None, stage).await?, directory.join(blob.hex()));
+                if !wanted.exists() {
+                    let linked = sampan_util::file::make_private_dir(&directory).and_then(|()| std::fs::hard_link(&file, &wanted));
+                    linked.map_err(|error| Outcome::Working(format!("failed to link {}: {error}", file.display())))?;
+                }
+            }
+        }
+        load(LinuxImage { name: name.to_owned(), ..image.clone() }, directory).await.map_err(fault)
+    }
+
+    /// Takes the bundle's compiled code for this machine, where the node has none. Code that does not fit is skipped.
+    async fn adopt_code(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
+        let Some(target) = Target::of_this_node() else { return Ok(()) };
+        for code in &order.code {
+            let (images, module, own) = (self.data_dir.join("images"), code.module, target.clone());
+            let library = self.wasm.library().clone();
+            let is_lacking = move || Ok(library.module(&module)?.is_some() && !copy_own_code(&images, &module, &own, Path::new("/dev/null")));
+            // Only a node that is about to compile gains by a download.
+            let is_at_hand = order.task == Task::Stage || store(&self.data_dir).blob(&code.file).is_file();
+            if code.variant != target.variant() || !is_at_hand || !blocking(is_lacking).await? {
+                continue;
+            }
+            let (file, expected) = (self.file(order, &code.file, None, stage).await?, code.file);
+            // The node will run this as native code, and a disk may have changed it since it was verified.
+            let checked = file.clone();
+            let found = move || Ok(std::fs::File::open(checked).and_then(|mut file| Digest::of_reader(&mut file)).ok());
+            let adopted = match blocking(found).await? {
+                Some((digest, _)) if digest == expected => self.wasm.adopt_code(&code.module, &file).await,
+                _ => Err(ArtifactError::Incompatible("its file is damaged".to_owned())),
+            };
+            drop(durable::remove(&self.downloads(order).join(code.file.hex())));
+            match adopted {
+                Ok(()) => {}
+                Err(ArtifactError::Incompatible(why)) => {
+                    tracing::warn!(release = order.release, why, "the bundle's compiled code does not fit this node; compiling");
+                }
+                Err(error) => return Err(Outcome::Working(error.to_string())),
+            }
+        }
+        Ok(())
+    }
+
+    async fn compile(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
+        for name in &order.others {
+            let is_absent = self.images.status(name).await.map_err(fault)?.is_none();
+            // Its pods may have credentials, or get it from a server; if they fail too, the release does not get ready.
+            if is_absent
+                && sampan_api::images::stand_in(name).is_none()
+                && let Err(error) = self.images.pull(name, &[]).await
+            {
+                tracing::info!(release = order.release, %error, "failed to pull an image ahead of its pods");
+            }
+        }
+        stage.set(Progress::Compiling { done: 0, total: 0 });
+        let names: Vec<&String> = order.images.iter().map(|image| &image.pinned).chain(&order.others).collect();
+        for name in names {
+            if let Some(held) = self.wasm.status(name).await.map_err(fault)? {
+                self.wasm.prepare(&held.id).await.map_err(|error| match error {
+                    ImageError::Unsupported { why, .. } => Outcome::Failed(format!("image {name} cannot run: {why}")),
+                    error => fault(error),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_unneeded(&self, order: &Order, keep: &BTreeSet<String>) -> Result<(), Outcome> {
+        for image in self.images.list().await.map_err(fault)? {
+            for name in unneeded(&image, &order.release, keep) {
+                self.images.remove(&name).await.map_err(fault)?;
+            }
+        }
+        let directory = self.downloads(order);
+        for name in durable::names(&directory).unwrap_or_default() {
+            if !name.to_str().and_then(Digest::from_hex).is_some_and(|digest| order.has_file(&digest)) {
+                drop(durable::remove(&directory.join(name)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The names of an image that a release has given it and no longer needs.
+fn unneeded(image: &ImageInfo, release: &str, keep: &BTreeSet<String>) -> Vec<String> {
+    let pinned = image.names.iter().filter(|name| !keep.contains(*name));
+    // The plain name goes first: only the pinned one tells whose it is.
+    let own = pinned.filter_map(|name| Some([unpin(name, release)?.to_owned(), name.clone()])).flatten();
+    let own: Vec<String> = own.filter(|name| image.names.contains(name) && !keep.contains(name)).collect();
+    match image.handler.as_str() {
+        // That runtime removes an image with all its names.
+        LINUX if !own.is_empty() && image.names.iter().all(|name| own.contains(name)) => vec![image.id.clone()],
+        LINUX => Vec::new(),
+        _ => own,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_releases_own_unneeded_names_are_removed() {
+        const OLD: &str = "a:1.shop.000000000000";
+        let keep = BTreeSet::from(["a:2".to_owned(), "a:2.shop.111111111111".to_owned()]);
+        for (handler, names, removed) in [
+            ("wasm", vec![OLD, "a:1", "mine:1"], vec!["a:1", OLD]),
+            ("wasm", vec!["a:2.shop.111111111111", "a:2"], vec![]),
+            ("wasm", vec!["a:2.shop.000000000000", "a:2"], vec!["a:2.shop.000000000000"]),
+            ("wasm", vec!["a:1.other.000000000000", "a:1"], vec![]),
+            (LINUX, vec![OLD], vec!["id"]),
+            (LINUX, vec![OLD, "mine:1"], vec![]),
+            (LINUX, vec![], vec![]),
+        ] {
+            let image = ImageInfo {
+                id: "id".into(),
+                names: names.iter().map(ToString::to_string).collect(),
+                digests: Vec::new(),
+                size_bytes: 0,
+                handler: handler.into(),
+                pinned: false,
+            };
+            assert_eq!(unneeded(&image, "shop", &keep), removed, "{names:?}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! A node's side of releases: it stores and compiles the images that the leader orders, and says which pods hold updates.
+//!
+//! An order runs in the background; the leader sends it again until it gets the outcome. Nothing is remembered across
+//! restarts: an order that is already fulfilled only reads the disk.
+
+mod images;
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use sampan_cri::{ImageError, ImageService, Progress};
+use sampan_distribution::Client;
+use sampan_images::single_flight::Stage;
+use sampan_images::{Digest, LinuxImage};
+use sampan_wasm::{ImageStore, WasmRuntime};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::node_call;
+use crate::package::{Code, Content, Image, Rendering};
+use crate::workloads::images_for;
+
+/// The names of the calls.
+pub(crate) const INSTALL: &str = "releases/install";
+pub(crate) const HOLDS: &str = "releases/holds";
+/// How long a call waits for its order before it reports the progress.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// After a fault, an order rests for this many times the duration of the attempt, at most for the second value.
+const REST: (u32, Duration) = (2, Duration::from_secs(300));
+
+/// What a node is to do with a release's images. All tasks store them under their pinned names first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// Compile them.
+    Stage,
+    /// Give them their plain names too.
+    Tag,
+    /// Give those for WebAssembly their plain names too, and remove the release's images that have none of these names.
+    Settle { keep: BTreeSet<String> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Order {
+    release: String,
+    task: Task,
+    /// The bundle's images that the node needs.
+    pub(crate) images: Vec<Image>,
+    /// The names of the other images that it needs: built-in ones, and those that a variable names.
+    others: Vec<String>,
+    code: Vec<Code>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Done,
+    /// What the node is doing, or a fault that may pass.
+    Working(String),
+    /// An image cannot run on this node.
+    Failed(String),
+}
+
+impl Order {
+    /// The order for a node.
+    pub(crate) fn new(release: &str, rendering: &Rendering, node: &Value, task: Task) -> Self {
+        let labels = node.pointer("/metadata/labels");
+        let has_linux = labels.is_some_and(|labels| labels.get(sampan_api::images::LINUX_LABEL).is_some());
+        let runs = |name: &str| has_linux || !matches!(rendering.image(name), Some(Image { content: Content::Linux(_), .. }));
+        let (mut images, mut others) = (Vec::<Image>::new(), Vec::new());
+        for name in images_for(&rendering.objects, node, &runs) {
+            match rendering.image(&name) {
+                Some(image) if images.contains(image) => {}
+                Some(image) => images.push(image.clone()),
+                None => others.push(name),
+            }
+        }
+        let has_module = |images: &[Image], code: &Code| images.iter().any(|image| image.has_file(&code.module));
+        let is_needed = |code: &&Code| has_module(&images, code) || !(others.is_empty() || has_module(&rendering.images, code));
+        let code = rendering.code.iter().filter(is_needed).cloned().collect();
+        Self { release: release.to_owned(), task, images, others, code }
+    }
+
+    /// Whether none of the release's pods can run on the node.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.images.is_empty() && self.others.is_empty()
+    }
+
+    /// Whether the node may need the file with this digest.
+    pub(crate) fn has_file(&self, digest: &Digest) -> bool {
+        self.images.iter().any(|image| image.has_file(digest)) || self.code.iter().any(|code| code.file == *digest)
+    }
+}
+
+/// Loads a Linux image under its name into the machine's container runtime, from a directory with its blobs.
+pub type LoadLinuxImage = Box<dyn Fn(LinuxImage, PathBuf) -> BoxFuture<'static, Result<(), ImageError>> + Send + Sync>;
+
+/// What a node lends to releases.
+pub struct Installer {
+    /// The node's data directory.
+    pub data_dir: PathBuf,
+    /// Its WebAssembly images.
+    pub wasm: Arc<ImageStore>,
+    /// The images of all its runtimes.
+    pub images: Arc<dyn ImageService>,
+    /// `None` without a runtime for Linux containers.
+    pub load_linux: Option<LoadLinuxImage>,
+    /// Downloads files from servers; `None` if the cluster has no other machines.
+    pub servers: Option<Arc<Client>>,
+}
+
+/// An order in progress, or one whose outcome the leader has not fetched.
+struct Job {
+    order: Arc<Order>,
+    stage: Stage,
+    /// The outcome, and from when the order may be attempted again.
+    outcome: watch::Receiver<Option<(Outcome, Instant)>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// At most one job for each release.
+struct Jobs {
+    installer: Arc<Installer>,
+    by_release: Mutex<HashMap<String, Job>>,
+}
+
+impl Installer {
+    /// The routes to merge into the kubelet's router.
+    pub fn routes(self, runtime: WasmRuntime) -> Router {
+        let jobs = Arc::new(Jobs { installer: Arc::new(self), by_release: Mutex::default() });
+        let install: node_call::Handler = Arc::new(move |order| Arc::clone(&jobs).serve(order).boxed());
+        let holds: node_call::Handler = Arc::new(move |_| std::future::ready(Ok(json!(runtime.update_holders()))).boxed());
+        node_call::route(INSTALL, install).merge(node_call::route(HOLDS, holds))
+    }
+}
+
+impl Jobs {
+    async fn serve(self: Arc<Self>, order: Value) -> Result<Value, String> {
+        let order: Arc<Order> = Arc::new(serde_json::from_value(order).map_err(|error| format!("invalid order: {error}"))?);
+        // The name becomes part of a path.
+        if let Some(mistake) = sampan_api::names::is_dns1123_label(&order.release).first() {
+            return Err(format!("invalid name of a release: {mistake}"));
+        }
+        let (mut outcome, stage) = self.join(&order);
+        drop(tokio::time::timeout(PATIENCE, outcome.wait_for(Option::is_some)).await);
+        let ended = outcome.borrow().clone();
+        let Some((outcome, again)) = ended else {
+            let doing = match stage.get() {
+                Some(Progress::Compiling { .. }) => "compiling images",
+                _ => "fetching images",
+            };
+            return Ok(json!(Outcome::Working(doing.to_owned())));
+        };
+        if again <= Instant::now() {
+            self.by_release.lock().retain(|_, job| job.order != order);
+        }
+        Ok(json!(outcome))
+    }
+
+    /// Starts an order unless it is in progress; another one for the same release is cancelled.
+    fn join(&self, order: &Arc<Order>) -> (watch::Receiver<Option<(Outcome, Instant)>>, Stage) {
+        let mut jobs = self.by_release.lock();
+        jobs.retain(|release, job| *release != order.release || job.order == *order);
+        let job = jobs.entry(order.release.clone()).or_insert_with(|| {
+            let ((ended, outcome), stage) = (watch::channel(None), Stage::default());
+            let (installer, work, progress) = (Arc::clone(&self.installer), Arc::clone(order), stage.clone());
+            let task = async move {
+                let begun = Instant::now();
+                let outcome = installer.fulfil(&work, &progress).await.err().unwrap_or(Outcome::Done);
+                let is_fault = matches!(outcome, Outcome::Working(_));
+                let rest = if is_fault { (begun.elapsed() * REST.0).min(REST.1) } else { Duration::ZERO };
+                ended.send_replace(Some((outcome, Instant::now() + rest)));
+            };
+            let task = AbortOnDropHandle::new(sampan_util::spawn(task.boxed()));
+            Job { order: Arc::clone(order), stage, outcome, _task: task }
+        });
+        (job.outcome.clone(), job.stage.clone())
+    }
+}
