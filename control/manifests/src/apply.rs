@@ -341,7 +341,12 @@ impl Applier {
     }
 
     /// Sends any request to the API, with a body of JSON; returns the response's object.
-    pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, ApplyError> {
+    pub async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, ApplyError> {
         Ok(self.call(method, path, body).await?.object)
     }
 

@@ -36,7 +36,11 @@ pub(crate) struct Release {
 }
 
 /// The objects of a resource, for watches.
-pub(crate) fn resource(client: &kube::Client, (group, kind, plural): (&str, &str, &str), namespace: Option<&str>) -> Api<DynamicObject> {
+pub(crate) fn resource(
+    client: &kube::Client,
+    (group, kind, plural): (&str, &str, &str),
+    namespace: Option<&str>,
+) -> Api<DynamicObject> {
     let gvk = kube::core::GroupVersionKind::gvk(group, "v1", kind);
     let resource = ApiResource::from_gvk_with_plural(&gvk, plural);
     match namespace {
@@ -85,8 +89,12 @@ impl Release {
             (Some(object), _) => object,
             (None, Absent::Fail) => return Err("the Release does not exist".to_owned()),
             (None, Absent::Create) => {
-                let new = json!({"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}, "spec": {}});
-                applier.request(Method::POST, COLLECTION, Some(&new)).await.map_err(|error| error.to_string())?
+                let new =
+                    json!({"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}, "spec": {}});
+                applier
+                    .request(Method::POST, COLLECTION, Some(&new))
+                    .await
+                    .map_err(|error| error.to_string())?
             }
         };
         let spec = object.get("spec").map_or_else(|| Ok(Spec::default()), sampan_client::from_json);
@@ -107,7 +115,10 @@ impl Release {
     }
 
     /// Changes the latest status, writes it if it differs, and then records the events. Returns the new status.
-    pub(crate) async fn update(&self, change: &mut (dyn FnMut(&mut Status, Timestamp) -> Vec<Notice> + Send)) -> Result<Status, String> {
+    pub(crate) async fn update(
+        &self,
+        change: &mut (dyn FnMut(&mut Status, Timestamp) -> Vec<Notice> + Send),
+    ) -> Result<Status, String> {
         for _ in 0..ATTEMPTS {
             let object = get(&self.applier, &self.name).await?;
             let object = object.filter(|object| text(object, "/metadata/uid") == self.uid);
@@ -156,7 +167,8 @@ impl Release {
 
     /// The items of the list at a path.
     pub(crate) async fn list(&self, path: &str) -> Result<Vec<Value>, String> {
-        let mut list = self.applier.request(Method::GET, path, None).await.map_err(|error| error.to_string())?;
+        let mut list =
+            self.applier.request(Method::GET, path, None).await.map_err(|error| error.to_string())?;
         match list.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => Ok(items),
             _ => Ok(Vec::new()),
@@ -194,7 +206,8 @@ pub(crate) enum Absent {
 
 /// Percent-encodes a segment of a path, or a value of a query.
 pub(crate) fn escape(text: &str) -> String {
-    const RESERVED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+    const RESERVED: &percent_encoding::AsciiSet =
+        &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
     percent_encoding::utf8_percent_encode(text, RESERVED).to_string()
 }
 

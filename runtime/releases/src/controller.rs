@@ -47,7 +47,9 @@ pub fn run(client: kube::Client, machine: Arc<Machine>) -> BoxFuture<'static, ()
             running.retain(|known, one| *known != name || one.identity == identity);
             let one = running.entry(name.clone()).or_insert_with(|| {
                 let signals = Arc::new(Signals::default());
-                let task = sampan_util::spawn(serve(client.clone(), Arc::clone(&machine), name, Arc::clone(&signals)).boxed());
+                let task = sampan_util::spawn(
+                    serve(client.clone(), Arc::clone(&machine), name, Arc::clone(&signals)).boxed(),
+                );
                 Running { identity, offers, signals, is_listed: true, _task: AbortOnDropHandle::new(task) }
             });
             one.is_listed = true;
@@ -80,10 +82,13 @@ async fn serve(client: kube::Client, machine: Arc<Machine>, name: String, signal
         watch_nodes(&client, Arc::clone(&signals)),
     ];
     for reference in release.spec.post_build.iter().flat_map(|post_build| &post_build.substitute_from) {
-        let objects = api::resource(&client, ("", reference.kind(), reference.plural()), Some(reference.namespace()));
+        let objects =
+            api::resource(&client, ("", reference.kind(), reference.plural()), Some(reference.namespace()));
         let selector = format!("metadata.name={}", sampan_api::selector::fields::escape(&reference.name));
         let signals = Arc::clone(&signals);
-        parts.push(list_watch(objects, &selector, move |_: Event<DynamicObject>| signals.changed.notify_one()));
+        parts.push(list_watch(objects, &selector, move |_: Event<DynamicObject>| {
+            signals.changed.notify_one()
+        }));
     }
     join_all(parts).await;
 }
@@ -95,7 +100,13 @@ fn watch_nodes(client: &kube::Client, signals: Arc<Signals>) -> BoxFuture<'stati
         let has_changed = match event {
             Event::Listed(node) | Event::Put(node) => {
                 let version = node.data.pointer("/status/nodeInfo/kubeletVersion");
-                let state = hash(&json!([node.uid(), node.labels(), node.data.get("spec"), is(&node.data, "Ready"), version]));
+                let state = hash(&json!([
+                    node.uid(),
+                    node.labels(),
+                    node.data.get("spec"),
+                    is(&node.data, "Ready"),
+                    version
+                ]));
                 known.insert(node.name_any(), state) != Some(state)
             }
             Event::Deleted(node) => known.remove(&node.name_any()).is_some(),

@@ -35,7 +35,9 @@ impl From<BundleError> for Trouble {
     fn from(error: BundleError) -> Self {
         let why = chain(&error);
         match error {
-            BundleError::Io(_) | BundleError::DiskFull(_) | BundleError::Unreachable(_) => Self::Transient(why),
+            BundleError::Io(_) | BundleError::DiskFull(_) | BundleError::Unreachable(_) => {
+                Self::Transient(why)
+            }
             BundleError::Changed(_) => Self::Damaged(why),
             _ => Self::Refused(why),
         }
@@ -67,13 +69,14 @@ pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
             Err(Trouble::Refused(why)) => (Some(why), Some(interval)),
             Err(Trouble::Damaged(why)) => (Some(why), Some(interval * INTERVALS_AFTER_DAMAGE)),
         };
-        let reported = release.update(&mut |status, _| {
-            status.fetching = None;
-            let is_new = std::mem::replace(&mut status.source_error, error.clone()) != error;
-            let notice = |message| Notice { is_warning: true, reason: "SourceError", message };
-            Vec::from_iter(error.clone().filter(|_| is_new).map(notice))
-        })
-        .await;
+        let reported = release
+            .update(&mut |status, _| {
+                status.fetching = None;
+                let is_new = std::mem::replace(&mut status.source_error, error.clone()) != error;
+                let notice = |message| Notice { is_warning: true, reason: "SourceError", message };
+                Vec::from_iter(error.clone().filter(|_| is_new).map(notice))
+            })
+            .await;
         match pause.filter(|_| reported.is_ok()) {
             Some(_) if follower.is_none() => return,
             Some(pause) => {
@@ -89,17 +92,27 @@ impl Follower<'_> {
     async fn check(&mut self) -> Result<(), Trouble> {
         let (release, source) = (self.release, self.source().await?);
         let revision = Box::pin(source.resolve(self.known.as_ref().map(|(known, ..)| known))).await?;
-        let (mut offer, known) = (None, self.known.take().filter(|(known, ..)| known.digest == revision.digest));
+        let (mut offer, known) =
+            (None, self.known.take().filter(|(known, ..)| known.digest == revision.digest));
         let (digest, mut bundle) = match known {
             Some((_, digest, bundle)) => (digest, bundle),
             None => {
                 let offer = offer.insert(self.verify(&source, &revision).await?);
                 let (version, digest) = (version_of(offer.contents()), offer.digest());
-                (digest, state::Bundle { version, digest: digest.to_string(), record: String::new(), origin: Origin::Url })
+                (
+                    digest,
+                    state::Bundle {
+                        version,
+                        digest: digest.to_string(),
+                        record: String::new(),
+                        origin: Origin::Url,
+                    },
+                )
             }
         };
         self.known = Some((revision.clone(), digest, bundle.clone()));
-        let permission = if release.spec.allow_downgrade { Permission::AnyVersion } else { Permission::Newer };
+        let permission =
+            if release.spec.allow_downgrade { Permission::AnyVersion } else { Permission::Newer };
         // Nothing is downloaded of a bundle that would be refused.
         let before = release.update(&mut |_, _| Vec::new()).await.map_err(Trouble::Transient)?;
         let mut after = before.clone();
@@ -136,7 +149,9 @@ impl Follower<'_> {
         let offer = Box::pin(source.offer(revision, &self.keys().await?)).await?;
         let (name, wanted) = (&offer.contents().name, &self.release.name);
         if name != wanted {
-            return Err(Trouble::Refused(format!("the bundle is named {name:?}, but this Release is for {wanted:?}")));
+            return Err(Trouble::Refused(format!(
+                "the bundle is named {name:?}, but this Release is for {wanted:?}"
+            )));
         }
         Ok(offer)
     }
@@ -157,12 +172,15 @@ impl Follower<'_> {
         let (place, pem) = match &self.release.spec.verify.secret_ref {
             Some(reference) => {
                 let data = self.release.data(reference).await.map_err(Trouble::Transient)?;
-                let keys: Vec<String> = data.into_iter().filter(|(name, _)| name.ends_with(".pub")).map(|(_, key)| key).collect();
+                let keys: Vec<String> =
+                    data.into_iter().filter(|(name, _)| name.ends_with(".pub")).map(|(_, key)| key).collect();
                 (format!("the *.pub of {reference}"), keys.join("\n"))
             }
             None => {
                 let file = std::path::Path::new(KEY_FILE);
-                let unreadable = |error| Trouble::Transient(format!("failed to read the public key {}: {error}", file.display()));
+                let unreadable = |error| {
+                    Trouble::Transient(format!("failed to read the public key {}: {error}", file.display()))
+                };
                 (file.display().to_string(), sampan_util::text::read(file).map_err(unreadable)?)
             }
         };
@@ -172,9 +190,9 @@ impl Follower<'_> {
     async fn source(&self) -> Result<Source, Trouble> {
         let spec = &self.release.spec;
         let selector = match (&spec.reference.digest, &spec.reference.semver, &spec.reference.tag) {
-            (Some(digest), ..) => {
-                Selector::Digest(digest.parse().map_err(|error| Trouble::Refused(format!("ref.digest: {error}")))?)
-            }
+            (Some(digest), ..) => Selector::Digest(
+                digest.parse().map_err(|error| Trouble::Refused(format!("ref.digest: {error}")))?,
+            ),
             (None, Some(range), _) => Selector::Semver(range.parse()?),
             (None, None, Some(tag)) => Selector::Tag(tag.clone()),
             (None, None, None) => Selector::Address,
@@ -204,7 +222,8 @@ impl Follower<'_> {
         }
         if let Some(reference) = &spec.cert_secret_ref {
             let mut data = release.data(reference).await?;
-            let [ca, certificate, key] = ["ca.crt", "tls.crt", "tls.key"].map(|key| data.remove(key).map(String::into_bytes));
+            let [ca, certificate, key] =
+                ["ca.crt", "tls.crt", "tls.key"].map(|key| data.remove(key).map(String::into_bytes));
             if certificate.is_some() != key.is_some() || (ca.is_none() && key.is_none()) {
                 return Err(format!("{reference} must have ca.crt, or tls.crt and tls.key, or all three"));
             }

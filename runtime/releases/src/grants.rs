@@ -26,7 +26,8 @@ impl Grants {
 
     async fn allows(&self, node: &str, digest: &Digest) -> Result<bool, String> {
         let applier = Applier::new(self.client.clone(), COMPONENT);
-        let node = applier.request(http::Method::GET, &format!("/api/v1/nodes/{}", api::escape(node)), None).await;
+        let node =
+            applier.request(http::Method::GET, &format!("/api/v1/nodes/{}", api::escape(node)), None).await;
         let node = node.map_err(|error| error.to_string())?;
         for (name, status) in api::statuses(&applier).await? {
             let release = Release::open(&self.client, &name, Absent::Fail).await?;

@@ -36,7 +36,8 @@ pub(crate) fn unready(object: &Value) -> Option<String> {
             })
             .or_else(|| count("available", "/status/availableReplicas", replicas)),
         ("apps", "StatefulSet") => {
-            let updated = if is_manual { 0 } else { replicas - number("/spec/updateStrategy/rollingUpdate/partition") };
+            let updated =
+                if is_manual { 0 } else { replicas - number("/spec/updateStrategy/rollingUpdate/partition") };
             unseen
                 .or_else(|| count("updated", "/status/updatedReplicas", updated))
                 .or_else(|| count("ready", "/status/readyReplicas", replicas))
@@ -44,7 +45,9 @@ pub(crate) fn unready(object: &Value) -> Option<String> {
         ("apps", "DaemonSet") => {
             let wanted = number("/status/desiredNumberScheduled");
             unseen
-                .or_else(|| count("updated", "/status/updatedNumberScheduled", if is_manual { 0 } else { wanted }))
+                .or_else(|| {
+                    count("updated", "/status/updatedNumberScheduled", if is_manual { 0 } else { wanted })
+                })
                 .or_else(|| count("available", "/status/numberAvailable", wanted))
         }
         ("apps", "ReplicaSet") | ("", "ReplicationController") => {
@@ -79,7 +82,8 @@ pub(crate) fn pod_trouble(pod: &Value) -> Option<String> {
         Some(format!("container {} {why}", text(status, "/name")))
     };
     let unscheduled = condition(pod, "PodScheduled").filter(|_| !is(pod, "PodScheduled"));
-    let why = containers(pod).find_map(of_container).or_else(|| Some(text(unscheduled?, "/message").to_owned()));
+    let why =
+        containers(pod).find_map(of_container).or_else(|| Some(text(unscheduled?, "/message").to_owned()));
     Some(why.unwrap_or_else(|| "a container is not ready".to_owned()))
 }
 
@@ -125,7 +129,10 @@ impl Trial {
 
     /// The verdict after another sample. `age` is the age of the step by the wall clock, which includes earlier leaders.
     pub(crate) fn observe(&mut self, sample: Sample, limits: Limits, age: Duration, now: Instant) -> Report {
-        let restarted = sample.restarts.iter().find(|(pod, count)| self.restarts.get(*pod).is_some_and(|before| before < *count));
+        let restarted = sample
+            .restarts
+            .iter()
+            .find(|(pod, count)| self.restarts.get(*pod).is_some_and(|before| before < *count));
         let trouble = sample.unready.or_else(|| restarted.map(|(pod, _)| format!("pod {pod} has restarted")));
         self.restarts = sample.restarts;
         let Some(trouble) = trouble else {
@@ -161,8 +168,18 @@ mod tests {
     fn each_kind_of_workload_has_its_own_readiness() {
         let done = |kind: &str| json!({"conditions": [{"type": kind, "status": "True"}]});
         for (api_version, kind, status, is_ready) in [
-            ("apps/v1", "Deployment", json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}), true),
-            ("apps/v1", "Deployment", json!({"replicas": 2, "updatedReplicas": 1, "availableReplicas": 1}), false),
+            (
+                "apps/v1",
+                "Deployment",
+                json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}),
+                true,
+            ),
+            (
+                "apps/v1",
+                "Deployment",
+                json!({"replicas": 2, "updatedReplicas": 1, "availableReplicas": 1}),
+                false,
+            ),
             ("apps/v1", "StatefulSet", json!({"updatedReplicas": 1, "readyReplicas": 1}), true),
             ("apps/v1", "StatefulSet", json!({"readyReplicas": 1}), false),
             ("apps/v1", "DaemonSet", json!({"desiredNumberScheduled": 1, "numberAvailable": 1}), false),
@@ -176,7 +193,8 @@ mod tests {
             ("a.example/v1", "Boat", json!({"conditions": [{"type": "Ready", "status": "False"}]}), false),
             ("sampan.dev/v1", "Release", json!({"conditions": [{"type": "Ready", "status": "False"}]}), true),
         ] {
-            let object = json!({"apiVersion": api_version, "kind": kind, "spec": {"replicas": 1}, "status": status});
+            let object =
+                json!({"apiVersion": api_version, "kind": kind, "spec": {"replicas": 1}, "status": status});
             assert_eq!(unready(&object).is_none(), is_ready, "{object}");
         }
         let unseen = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"generation": 2}});
@@ -205,8 +223,10 @@ mod tests {
         assert_eq!(run(0, |at| unready_if(at < 299)), (314, true));
         assert_eq!(run(0, |_| unready_if(true)), (300, false));
         assert_eq!(run(0, |at| unready_if(at % 10 == 0)), (300, false));
-        let restarting =
-            |at: u64| Sample { restarts: [("p".to_owned(), (at / 10).cast_signed())].into(), ..Sample::default() };
+        let restarting = |at: u64| Sample {
+            restarts: [("p".to_owned(), (at / 10).cast_signed())].into(),
+            ..Sample::default()
+        };
         assert_eq!(run(0, restarting), (300, false));
     }
 
@@ -215,7 +235,10 @@ mod tests {
         assert_eq!(run(9000, |at| unready_if(at < 60)), (75, true));
         assert_eq!(run(9000, |_| unready_if(true)), (120, false));
         let offline = |until: u64| {
-            move |at: u64| Sample { disturbance: (at <= until).then(|| "offline".to_owned()), ..unready_if(true) }
+            move |at: u64| Sample {
+                disturbance: (at <= until).then(|| "offline".to_owned()),
+                ..unready_if(true)
+            }
         };
         assert_eq!(run(0, offline(1000)), (1300, false));
         assert_eq!(run(0, offline(9000)), (3900, false));

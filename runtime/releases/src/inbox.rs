@@ -122,7 +122,9 @@ impl Inbox {
             let progress = if self.offer_file(name).exists() {
                 Progress::UnderWay("Waiting for the server".to_owned())
             } else {
-                read::<Status>(&self.status_file(name)).unwrap_or_default().progress(&bundle.digest.to_string())
+                read::<Status>(&self.status_file(name))
+                    .unwrap_or_default()
+                    .progress(&bundle.digest.to_string())
             };
             match progress {
                 Progress::Ready => return Ok(()),

@@ -83,7 +83,8 @@ async fn watch_directory(directory: PathBuf, changed: Arc<Notify>) {
 async fn watch_once(directory: &Path, changed: &Notify) -> std::io::Result<()> {
     sampan_util::file::make_private_dir(directory)?;
     let watcher = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
-    let flags = inotify::WatchFlags::MOVED_TO | inotify::WatchFlags::DELETE_SELF | inotify::WatchFlags::MOVE_SELF;
+    let flags =
+        inotify::WatchFlags::MOVED_TO | inotify::WatchFlags::DELETE_SELF | inotify::WatchFlags::MOVE_SELF;
     inotify::add_watch(&watcher, directory, flags)?;
     let watcher = AsyncFd::with_interest(watcher, tokio::io::Interest::READABLE)?;
     while directory.is_dir() {
@@ -112,7 +113,9 @@ impl Intake {
         let pause = blocking(move || {
             // This comes first, because it may free the space that the copies need.
             let pause = collect_bundles(&machine, &inbox, &statuses);
-            inbox.keep_statuses(&statuses).map_err(|error| format!("failed to copy the status of releases: {error}"))?;
+            inbox
+                .keep_statuses(&statuses)
+                .map_err(|error| format!("failed to copy the status of releases: {error}"))?;
             pause
         });
         let pause = pause.await?;
@@ -133,7 +136,8 @@ impl Intake {
         match stored.await {
             Err(why) => release.record(refused(why)),
             Ok(package) => {
-                let bundle = state::Bundle { record: release.put(&json!(package)).await?, ..offered.bundle() };
+                let bundle =
+                    state::Bundle { record: release.put(&json!(package)).await?, ..offered.bundle() };
                 let mut offer = |status: &mut Status, _| {
                     Vec::from_iter(status.offer(bundle.clone(), offered.permission).err().map(refused))
                 };
@@ -160,7 +164,11 @@ impl Intake {
         release.claim(&package.objects).await.map_err(|report| format!("{report:?}"))?;
         let mut adopt = |status: &mut Status, now| {
             let message = format!("Took over {}", file.display());
-            Vec::from_iter(status.adopt(bundle.clone(), now).then_some(Notice { is_warning: false, reason: "Adopted", message }))
+            Vec::from_iter(status.adopt(bundle.clone(), now).then_some(Notice {
+                is_warning: false,
+                reason: "Adopted",
+                message,
+            }))
         };
         release.update(&mut adopt).await?;
         let removed = std::fs::remove_file(file).and_then(|()| sampan_util::file::sync_parent(file));
@@ -170,7 +178,8 @@ impl Intake {
 
 /// The files `manifests/bundle-NAME.json` that are not skipped, by their names.
 fn earlier_bundles(data_dir: &Path) -> Vec<(String, PathBuf)> {
-    let entries = std::fs::read_dir(data_dir.join(sampan_manifests::DIRECTORY)).into_iter().flatten().flatten();
+    let entries =
+        std::fs::read_dir(data_dir.join(sampan_manifests::DIRECTORY)).into_iter().flatten().flatten();
     let named = entries.filter_map(|entry| {
         let name = entry.file_name().to_str()?.strip_prefix("bundle-")?.strip_suffix(".json")?.to_owned();
         let is_skipped = entry.path().with_added_extension("skip").exists();
@@ -180,7 +189,11 @@ fn earlier_bundles(data_dir: &Path) -> Vec<(String, PathBuf)> {
 }
 
 /// Removes the bundles that no Release needs; returns when to try again. Blocks.
-fn collect_bundles(machine: &Machine, inbox: &Inbox, statuses: &[(String, Status)]) -> Result<Option<Duration>, String> {
+fn collect_bundles(
+    machine: &Machine,
+    inbox: &Inbox,
+    statuses: &[(String, Status)],
+) -> Result<Option<Duration>, String> {
     let needed = statuses.iter().flat_map(|(_, status)| status.bundles());
     let mut kept: Vec<Digest> = needed.filter_map(|bundle| bundle.digest.parse().ok()).collect();
     kept.extend(inbox.offers().iter().map(|(_, offered)| offered.digest));

@@ -99,7 +99,9 @@ impl Image {
     pub(crate) fn has_file(&self, digest: &Digest) -> bool {
         match &self.content {
             Content::Wasm { blobs, .. } => blobs.contains(digest),
-            Content::Linux(image) => image.digest == *digest || image.platforms.iter().any(|one| one.blobs.contains(digest)),
+            Content::Linux(image) => {
+                image.digest == *digest || image.platforms.iter().any(|one| one.blobs.contains(digest))
+            }
         }
     }
 }
@@ -121,7 +123,8 @@ impl Package {
             let (packed, name) = (Libraries { programs, ..own.clone() }, parse(name)?);
             let description = packed.describe(ImageKind::Program, &name).map_err(|error| error.full())?;
             let description = description.ok_or_else(|| format!("image {name} is not in the bundle"))?;
-            let (id, blobs) = (description.id, Library::blobs_of(&description).map_err(|error| error.full())?);
+            let (id, blobs) =
+                (description.id, Library::blobs_of(&description).map_err(|error| error.full())?);
             package.images.push(Image::new(&name, &contents.name, &id, Content::Wasm { description, blobs }));
         }
         for image in &contents.linux_images {
@@ -129,7 +132,11 @@ impl Package {
             package.images.push(Image::new(&parse(&image.name)?, &contents.name, &image.digest, content));
         }
         let code = |code: &CompiledCode| {
-            Some(Code { module: code.module, variant: code.engine.clone(), file: contents.files.get(&code.path)?.digest })
+            Some(Code {
+                module: code.module,
+                variant: code.engine.clone(),
+                file: contents.files.get(&code.path)?.digest,
+            })
         };
         package.code = contents.compiled.iter().filter_map(code).collect();
         Ok(package)
@@ -216,7 +223,12 @@ mod tests {
             (Substitution::Always, Naming::Tags, "app:1"),
             (Substitution::Never, Naming::Pinned, "app:${TAG}"),
         ] {
-            let package = Package { objects: vec![pod.clone()], substitution, images: vec![image.clone()], code: Vec::new() };
+            let package = Package {
+                objects: vec![pod.clone()],
+                substitution,
+                images: vec![image.clone()],
+                code: Vec::new(),
+            };
             let rendering = package.render(Some(&variables), naming).unwrap();
             assert_eq!(text(&rendering.objects[0], "/spec/containers/0/image"), expected);
         }

@@ -34,7 +34,11 @@ pub(crate) fn key(content: &Value) -> String {
 
 /// Refuses content that is too large for a record.
 pub(crate) fn check_size(size: u64) -> Result<(), String> {
-    if size > MAX_SIZE { Err(format!("the manifests are larger than {} MiB", MAX_SIZE >> 20)) } else { Ok(()) }
+    if size > MAX_SIZE {
+        Err(format!("the manifests are larger than {} MiB", MAX_SIZE >> 20))
+    } else {
+        Ok(())
+    }
 }
 
 fn collection() -> String {
@@ -54,7 +58,8 @@ impl Release {
     /// Writes a record unless it exists; returns its key.
     pub(crate) async fn put(&self, content: &Value) -> Result<String, String> {
         let key = key(content);
-        let packed = zstd::encode_all(content.to_string().as_bytes(), 3).map_err(|error| error.to_string())?;
+        let packed =
+            zstd::encode_all(content.to_string().as_bytes(), 3).map_err(|error| error.to_string())?;
         let mut parts: Vec<&[u8]> = packed.chunks(PART).collect();
         if packed.len().is_multiple_of(PART) {
             parts.push(&[]);
@@ -73,7 +78,9 @@ impl Release {
                 "data": {"part": STANDARD.encode(part)},
             });
             match self.applier.request(Method::POST, &collection(), Some(&secret)).await {
-                Err(error) if error.code() != 409 => return Err(format!("failed to store a record: {error}")),
+                Err(error) if error.code() != 409 => {
+                    return Err(format!("failed to store a record: {error}"));
+                }
                 _ => {}
             }
         }
@@ -94,7 +101,8 @@ impl Release {
                 break;
             }
         }
-        let content = zstd::decode_all(packed.as_slice()).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let content =
+            zstd::decode_all(packed.as_slice()).ok().and_then(|json| serde_json::from_slice(&json).ok());
         content.ok_or_else(|| Report::Failed(format!("the record {key} is damaged")))
     }
 
@@ -108,7 +116,10 @@ impl Release {
             "" => None,
             key => Some(serde_json::from_value(self.load(key).await?).map_err(unreadable)?),
         };
-        self.package(&revision.bundle).await?.render(variables.as_ref(), revision.naming).map_err(Report::Failed)
+        self.package(&revision.bundle)
+            .await?
+            .render(variables.as_ref(), revision.naming)
+            .map_err(Report::Failed)
     }
 
     /// Deletes the records that the status does not refer to.

@@ -128,7 +128,9 @@ mod tests {
 
     #[test]
     fn durations_are_read_as_go_reads_them() {
-        for (text, millis) in [(None, 7000), (Some("0s"), 0), (Some("1m30s"), 90_000), (Some("500ms1.5m"), 90_500)] {
+        for (text, millis) in
+            [(None, 7000), (Some("0s"), 0), (Some("1m30s"), 90_000), (Some("500ms1.5m"), 90_500)]
+        {
             assert_eq!(duration(text, 7), Duration::from_millis(millis), "{text:?}");
         }
         assert_eq!(duration(Some("99999999999999999999h"), 7).as_secs(), 365 * 24 * 3600);

@@ -41,7 +41,8 @@ pub(crate) fn rename_images(value: &mut Value, rename: &dyn Fn(&str) -> Option<S
                 let containers = member.as_array_mut().filter(|_| CONTAINERS.contains(&key.as_str()));
                 for container in containers.into_iter().flatten() {
                     let Some(name) = rename(text(container, "/image")) else { continue };
-                    let policy = if text(container, "/imagePullPolicy") == "Never" { "Never" } else { "IfNotPresent" };
+                    let policy =
+                        if text(container, "/imagePullPolicy") == "Never" { "Never" } else { "IfNotPresent" };
                     if let Some(members) = container.as_object_mut() {
                         members.insert("image".to_owned(), name.into());
                         members.insert("imagePullPolicy".to_owned(), policy.into());
@@ -58,7 +59,9 @@ pub(crate) fn rename_images(value: &mut Value, rename: &dyn Fn(&str) -> Option<S
 /// Collects the specs of pods, wherever an object has them.
 fn pod_specs<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
     match value {
-        Value::Object(members) if CONTAINERS.iter().any(|key| members.get(*key).is_some_and(Value::is_array)) => {
+        Value::Object(members)
+            if CONTAINERS.iter().any(|key| members.get(*key).is_some_and(Value::is_array)) =>
+        {
             found.push(value);
         }
         Value::Object(members) => members.values().for_each(|member| pod_specs(member, found)),
@@ -75,8 +78,10 @@ pub(crate) fn images_for(objects: &[Value], node: &Value, runs: &dyn Fn(&str) ->
         pod_specs(object, &mut specs);
         for spec in specs.into_iter().filter(|spec| fits(text(object, "/kind"), spec, node)) {
             let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
-            let names: Vec<&str> =
-                containers.map(|container| text(container, "/image")).filter(|name| !name.is_empty()).collect();
+            let names: Vec<&str> = containers
+                .map(|container| text(container, "/image"))
+                .filter(|name| !name.is_empty())
+                .collect();
             if names.iter().all(|name| runs(name)) {
                 images.extend(names.into_iter().map(str::to_owned));
             }
@@ -92,7 +97,8 @@ fn fits(kind: &str, spec: &Value, node: &Value) -> bool {
         return text(spec, "/nodeName") == name;
     }
     let label = |key: &str| node.pointer("/metadata/labels")?.get(key)?.as_str();
-    let selects = |selector: &Value| LabelSelector::from_json(Some(selector)).map_or(true, |s| s.matches_by(label));
+    let selects =
+        |selector: &Value| LabelSelector::from_json(Some(selector)).map_or(true, |s| s.matches_by(label));
     let is_term_met = |term: &Value| {
         let is_named = |field: &Value| {
             items(field, "/values").contains(&json!(name)) == (text(field, "/operator") == "In")
@@ -100,11 +106,15 @@ fn fits(kind: &str, spec: &Value, node: &Value) -> bool {
         selects(&json!({"matchExpressions": items(term, "/matchExpressions")}))
             && items(term, "/matchFields").iter().all(is_named)
     };
-    let terms = items(spec, "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms");
+    let terms = items(
+        spec,
+        "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms",
+    );
     let tolerations: Vec<Toleration> =
         items(spec, "/tolerations").iter().filter_map(|one| sampan_client::from_json(one).ok()).collect();
     let repels = |taint: Taint| {
-        let is_passing = taint.key.starts_with(STATE_TAINTS) && (taint.key != CORDONED || kind == "DaemonSet");
+        let is_passing =
+            taint.key.starts_with(STATE_TAINTS) && (taint.key != CORDONED || kind == "DaemonSet");
         taint.effect != "PreferNoSchedule"
             && !is_passing
             && !tolerations.iter().any(|toleration| tolerates_taint(toleration, &taint))
@@ -112,7 +122,10 @@ fn fits(kind: &str, spec: &Value, node: &Value) -> bool {
     selects(&json!({"matchLabels": spec.get("nodeSelector")}))
         && (terms.is_empty() || terms.iter().any(is_term_met))
         && (kind == "DaemonSet" || node.pointer("/spec/unschedulable") != Some(&Value::Bool(true)))
-        && !items(node, "/spec/taints").iter().filter_map(|taint| sampan_client::from_json(taint).ok()).any(repels)
+        && !items(node, "/spec/taints")
+            .iter()
+            .filter_map(|taint| sampan_client::from_json(taint).ok())
+            .any(repels)
 }
 
 #[cfg(test)]
@@ -126,7 +139,8 @@ mod tests {
             let required = json!({"nodeSelectorTerms": [term]});
             json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}})
         };
-        let site = |operator| json!({"matchExpressions": [{"key": "site", "operator": operator, "values": ["a"]}]});
+        let site =
+            |operator| json!({"matchExpressions": [{"key": "site", "operator": operator, "values": ["a"]}]});
         for (kind, mut pod, node, needed) in [
             ("Deployment", json!({}), json!({}), true),
             ("Deployment", json!({"nodeName": "other"}), json!({}), false),
@@ -151,9 +165,7 @@ mod tests {
 
     #[test]
     fn only_the_images_of_containers_are_renamed() {
-        let with = |container: Value| {
-            json!({"data": {"image": "a"}, "spec": {"initContainers": [container], "containers": [{"image": "b"}]}})
-        };
+        let with = |container: Value| json!({"data": {"image": "a"}, "spec": {"initContainers": [container], "containers": [{"image": "b"}]}});
         let mut object = with(json!({"image": "a", "imagePullPolicy": "Always"}));
         rename_images(&mut object, &|image| (image == "a").then(|| "a:pinned".to_owned()));
         assert_eq!(object, with(json!({"image": "a:pinned", "imagePullPolicy": "IfNotPresent"})));

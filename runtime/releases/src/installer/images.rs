@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress};
 use sampan_images::single_flight::Stage;
-use sampan_images::{Digest, ImageDescription, ImageKind, Libraries, LibraryError, LinuxImage, Reference, durable};
+use sampan_images::{
+    Digest, ImageDescription, ImageKind, Libraries, LibraryError, LinuxImage, Reference, durable,
+};
 use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
 
 use super::{Installer, Order, Outcome, Task};
@@ -23,7 +25,9 @@ fn fault(error: ImageError) -> Outcome {
 }
 
 /// Runs work on the node's images on a thread that may block.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, LibraryError> + Send + 'static) -> Result<T, Outcome> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, LibraryError> + Send + 'static,
+) -> Result<T, Outcome> {
     machine::blocking(move || work().map_err(|error| error.full())).await.map_err(Outcome::Working)
 }
 
@@ -43,7 +47,9 @@ impl Installer {
             }
             for name in names {
                 match &image.content {
-                    Content::Wasm { description, .. } => Box::pin(self.store_wasm(order, name, description, stage)).await?,
+                    Content::Wasm { description, .. } => {
+                        Box::pin(self.store_wasm(order, name, description, stage)).await?
+                    }
                     Content::Linux(linux) => Box::pin(self.store_linux(order, name, linux, stage)).await?,
                 }
             }
@@ -57,25 +63,40 @@ impl Installer {
     }
 
     /// The path of the file with this digest, after downloading it if the machine lacks it.
-    async fn file(&self, order: &Order, digest: &Digest, base: Option<&Path>, stage: &Stage) -> Result<PathBuf, Outcome> {
+    async fn file(
+        &self,
+        order: &Order,
+        digest: &Digest,
+        base: Option<&Path>,
+        stage: &Stage,
+    ) -> Result<PathBuf, Outcome> {
         let directory = self.downloads(order);
         let (stored, output) = (store(&self.data_dir).blob(digest), directory.join(digest.hex()));
         if let Some(present) = [&stored, &output].into_iter().find(|path| path.is_file()) {
             return Ok(present.clone());
         }
         let failed = |why: String| Outcome::Working(format!("failed to get the file {digest}: {why}"));
-        let servers = self.servers.as_ref().ok_or_else(|| failed("the bundle is not in this machine's store".to_owned()))?;
         sampan_util::file::make_private_dir(&directory).map_err(|error| failed(error.to_string()))?;
-        servers.download(digest, base, &output, stage).await.map_err(|error| failed(error.to_string()))?;
+        self.servers
+            .download(digest, base, &output, stage)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
         Ok(output)
     }
 
-    async fn store_wasm(&self, order: &Order, name: &str, image: &ImageDescription, stage: &Stage) -> Result<(), Outcome> {
+    async fn store_wasm(
+        &self,
+        order: &Order,
+        name: &str,
+        image: &ImageDescription,
+        stage: &Stage,
+    ) -> Result<(), Outcome> {
         let held = self.wasm.status(name).await.map_err(fault)?;
         if held.is_some_and(|held| held.id == image.id.to_string() && held.pinned) {
             return Ok(());
         }
-        let name: Reference = name.parse().map_err(|error| Outcome::Failed(format!("image {name}: {error}")))?;
+        let name: Reference =
+            name.parse().map_err(|error| Outcome::Failed(format!("image {name}: {error}")))?;
         let (directory, wanted) = (self.data_dir.join("images"), (name.clone(), image.clone()));
         let (libraries, missing) = blocking(move || {
             let libraries = Libraries::open(&directory)?;
@@ -86,13 +107,19 @@ impl Installer {
         .await?;
         let mut files = HashMap::new();
         for missing in missing {
-            files.insert(missing.part, self.file(order, &missing.part, missing.base.as_deref(), stage).await?);
+            files
+                .insert(missing.part, self.file(order, &missing.part, missing.base.as_deref(), stage).await?);
         }
         let (image, downloads) = (image.clone(), self.downloads(order));
         blocking(move || {
-            let stored = libraries.store(ImageKind::Program, &name, &image, &|part| files.get(part).cloned().unwrap_or_default());
+            let stored = libraries.store(ImageKind::Program, &name, &image, &|part| {
+                files.get(part).cloned().unwrap_or_default()
+            });
             // After an error they may be damaged, or the disk needs their space.
-            files.values().filter(|file| file.starts_with(&downloads)).for_each(|file| drop(durable::remove(file)));
+            files
+                .values()
+                .filter(|file| file.starts_with(&downloads))
+                .for_each(|file| drop(durable::remove(file)));
             stored?;
             // As an import, the image is neither collected nor looked for in a registry.
             libraries.programs.take_over(&libraries.programs, &name.to_string()).map(drop)
@@ -100,11 +127,23 @@ impl Installer {
         .await
     }
 
-    async fn store_linux(&self, order: &Order, name: &str, image: &LinuxImage, stage: &Stage) -> Result<(), Outcome> {
+    async fn store_linux(
+        &self,
+        order: &Order,
+        name: &str,
+        image: &LinuxImage,
+        stage: &Stage,
+    ) -> Result<(), Outcome> {
         let lacking = |what: &str| Outcome::Failed(format!("image {} {what}", image.name));
         let load = self.load_linux.as_ref().ok_or_else(|| lacking("needs a runtime for Linux containers"))?;
         let platform = image.for_this_machine().ok_or_else(|| lacking("is not for this node's processor"))?;
-        if self.images.status(name).await.map_err(fault)?.is_some_and(|held| held.id == platform.id.to_string()) {
+        if self
+            .images
+            .status(name)
+            .await
+            .map_err(fault)?
+            .is_some_and(|held| held.id == platform.id.to_string())
+        {
             return Ok(());
         }
         let store = store(&self.data_dir);
@@ -114,8 +153,11 @@ impl Installer {
             for blob in &platform.blobs {
                 let (file, wanted) = (self.file(order, blob, None, stage).await?, directory.join(blob.hex()));
                 if !wanted.exists() {
-                    let linked = sampan_util::file::make_private_dir(&directory).and_then(|()| std::fs::hard_link(&file, &wanted));
-                    linked.map_err(|error| Outcome::Working(format!("failed to link {}: {error}", file.display())))?;
+                    let linked = sampan_util::file::make_private_dir(&directory)
+                        .and_then(|()| std::fs::hard_link(&file, &wanted));
+                    linked.map_err(|error| {
+                        Outcome::Working(format!("failed to link {}: {error}", file.display()))
+                    })?;
                 }
             }
         }
@@ -128,7 +170,10 @@ impl Installer {
         for code in &order.code {
             let (images, module, own) = (self.data_dir.join("images"), code.module, target.clone());
             let library = self.wasm.library().clone();
-            let is_lacking = move || Ok(library.module(&module)?.is_some() && !copy_own_code(&images, &module, &own, Path::new("/dev/null")));
+            let is_lacking = move || {
+                Ok(library.module(&module)?.is_some()
+                    && !copy_own_code(&images, &module, &own, Path::new("/dev/null")))
+            };
             // Only a node that is about to compile gains by a download.
             let is_at_hand = order.task == Task::Stage || store(&self.data_dir).blob(&code.file).is_file();
             if code.variant != target.variant() || !is_at_hand || !blocking(is_lacking).await? {
@@ -137,7 +182,9 @@ impl Installer {
             let (file, expected) = (self.file(order, &code.file, None, stage).await?, code.file);
             // The node will run this as native code, and a disk may have changed it since it was verified.
             let checked = file.clone();
-            let found = move || Ok(std::fs::File::open(checked).and_then(|mut file| Digest::of_reader(&mut file)).ok());
+            let found = move || {
+                Ok(std::fs::File::open(checked).and_then(|mut file| Digest::of_reader(&mut file)).ok())
+            };
             let adopted = match blocking(found).await? {
                 Some((digest, _)) if digest == expected => self.wasm.adopt_code(&code.module, &file).await,
                 _ => Err(ArtifactError::Incompatible("its file is damaged".to_owned())),
@@ -146,7 +193,11 @@ impl Installer {
             match adopted {
                 Ok(()) => {}
                 Err(ArtifactError::Incompatible(why)) => {
-                    tracing::warn!(release = order.release, why, "the bundle's compiled code does not fit this node; compiling");
+                    tracing::warn!(
+                        release = order.release,
+                        why,
+                        "the bundle's compiled code does not fit this node; compiling"
+                    );
                 }
                 Err(error) => return Err(Outcome::Working(error.to_string())),
             }
@@ -166,11 +217,14 @@ impl Installer {
             }
         }
         stage.set(Progress::Compiling { done: 0, total: 0 });
-        let names: Vec<&String> = order.images.iter().map(|image| &image.pinned).chain(&order.others).collect();
+        let names: Vec<&String> =
+            order.images.iter().map(|image| &image.pinned).chain(&order.others).collect();
         for name in names {
             if let Some(held) = self.wasm.status(name).await.map_err(fault)? {
                 self.wasm.prepare(&held.id).await.map_err(|error| match error {
-                    ImageError::Unsupported { why, .. } => Outcome::Failed(format!("image {name} cannot run: {why}")),
+                    ImageError::Unsupported { why, .. } => {
+                        Outcome::Failed(format!("image {name} cannot run: {why}"))
+                    }
                     error => fault(error),
                 })?;
             }
@@ -202,7 +256,9 @@ fn unneeded(image: &ImageInfo, release: &str, keep: &BTreeSet<String>) -> Vec<St
     let own: Vec<String> = own.filter(|name| image.names.contains(name) && !keep.contains(name)).collect();
     match image.handler.as_str() {
         // That runtime removes an image with all its names.
-        LINUX if !own.is_empty() && image.names.iter().all(|name| own.contains(name)) => vec![image.id.clone()],
+        LINUX if !own.is_empty() && image.names.iter().all(|name| own.contains(name)) => {
+            vec![image.id.clone()]
+        }
         LINUX => Vec::new(),
         _ => own,
     }

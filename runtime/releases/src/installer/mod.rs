@@ -73,7 +73,9 @@ impl Order {
     pub(crate) fn new(release: &str, rendering: &Rendering, node: &Value, task: Task) -> Self {
         let labels = node.pointer("/metadata/labels");
         let has_linux = labels.is_some_and(|labels| labels.get(sampan_api::images::LINUX_LABEL).is_some());
-        let runs = |name: &str| has_linux || !matches!(rendering.image(name), Some(Image { content: Content::Linux(_), .. }));
+        let runs = |name: &str| {
+            has_linux || !matches!(rendering.image(name), Some(Image { content: Content::Linux(_), .. }))
+        };
         let (mut images, mut others) = (Vec::<Image>::new(), Vec::new());
         for name in images_for(&rendering.objects, node, &runs) {
             match rendering.image(&name) {
@@ -82,8 +84,11 @@ impl Order {
                 None => others.push(name),
             }
         }
-        let has_module = |images: &[Image], code: &Code| images.iter().any(|image| image.has_file(&code.module));
-        let is_needed = |code: &&Code| has_module(&images, code) || !(others.is_empty() || has_module(&rendering.images, code));
+        let has_module =
+            |images: &[Image], code: &Code| images.iter().any(|image| image.has_file(&code.module));
+        let is_needed = |code: &&Code| {
+            has_module(&images, code) || !(others.is_empty() || has_module(&rendering.images, code))
+        };
         let code = rendering.code.iter().filter(is_needed).cloned().collect();
         Self { release: release.to_owned(), task, images, others, code }
     }
@@ -95,12 +100,14 @@ impl Order {
 
     /// Whether the node may need the file with this digest.
     pub(crate) fn has_file(&self, digest: &Digest) -> bool {
-        self.images.iter().any(|image| image.has_file(digest)) || self.code.iter().any(|code| code.file == *digest)
+        self.images.iter().any(|image| image.has_file(digest))
+            || self.code.iter().any(|code| code.file == *digest)
     }
 }
 
 /// Loads a Linux image under its name into the machine's container runtime, from a directory with its blobs.
-pub type LoadLinuxImage = Box<dyn Fn(LinuxImage, PathBuf) -> BoxFuture<'static, Result<(), ImageError>> + Send + Sync>;
+pub type LoadLinuxImage =
+    Box<dyn Fn(LinuxImage, PathBuf) -> BoxFuture<'static, Result<(), ImageError>> + Send + Sync>;
 
 /// What a node lends to releases.
 pub struct Installer {
@@ -112,8 +119,8 @@ pub struct Installer {
     pub images: Arc<dyn ImageService>,
     /// `None` without a runtime for Linux containers.
     pub load_linux: Option<LoadLinuxImage>,
-    /// Downloads files from servers; `None` if the cluster has no other machines.
-    pub servers: Option<Arc<Client>>,
+    /// Downloads files from servers.
+    pub servers: Arc<Client>,
 }
 
 /// An order in progress, or one whose outcome the leader has not fetched.
@@ -136,14 +143,16 @@ impl Installer {
     pub fn routes(self, runtime: WasmRuntime) -> Router {
         let jobs = Arc::new(Jobs { installer: Arc::new(self), by_release: Mutex::default() });
         let install: node_call::Handler = Arc::new(move |order| Arc::clone(&jobs).serve(order).boxed());
-        let holds: node_call::Handler = Arc::new(move |_| std::future::ready(Ok(json!(runtime.update_holders()))).boxed());
+        let holds: node_call::Handler =
+            Arc::new(move |_| std::future::ready(Ok(json!(runtime.update_holders()))).boxed());
         node_call::route(INSTALL, install).merge(node_call::route(HOLDS, holds))
     }
 }
 
 impl Jobs {
     async fn serve(self: Arc<Self>, order: Value) -> Result<Value, String> {
-        let order: Arc<Order> = Arc::new(serde_json::from_value(order).map_err(|error| format!("invalid order: {error}"))?);
+        let order: Arc<Order> =
+            Arc::new(serde_json::from_value(order).map_err(|error| format!("invalid order: {error}"))?);
         // The name becomes part of a path.
         if let Some(mistake) = sampan_api::names::is_dns1123_label(&order.release).first() {
             return Err(format!("invalid name of a release: {mistake}"));

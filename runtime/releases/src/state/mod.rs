@@ -275,8 +275,10 @@ impl Status {
             variables: variables.to_owned(),
             naming: Naming::Pinned,
         };
-        let available = self.available.iter().filter(|bundle| !wanted.suspended || bundle.origin == Origin::File);
-        let changed = self.current.iter().filter(|current| !wanted.suspended && current.variables != variables);
+        let available =
+            self.available.iter().filter(|bundle| !wanted.suspended || bundle.origin == Origin::File);
+        let changed =
+            self.current.iter().filter(|current| !wanted.suspended && current.variables != variables);
         let failed = self.failed.iter().filter(|failure| failure.variables.is_some());
         let refused: Vec<&Failure> = failed.chain(&self.rejected).collect();
         let mut candidates = available.chain(changed.map(|current| &current.bundle)).map(with);
@@ -297,7 +299,11 @@ impl Status {
                 next.message.clone_from(message);
                 let is_first = next.held_since.is_none();
                 next.held_since = Some(next.held_since.map_or(now, |since| since.min(now)));
-                return if is_first { Notice::normal("Held", format!("{name} waits: {message}")) } else { Vec::new() };
+                return if is_first {
+                    Notice::normal("Held", format!("{name} waits: {message}"))
+                } else {
+                    Vec::new()
+                };
             }
             (_, Report::Failed(why)) => return self.fail(seen, why, now),
             (Step::Preparing, Report::Prepared(naming)) => {
@@ -325,8 +331,12 @@ impl Status {
             }
             (Step::Restoring, Report::Done) => {
                 self.next = None;
-                let to = self.current.as_ref().map(|current| format!(" to version {}", current.bundle.version));
-                return Notice::warning("RolledBack", format!("Rolled back {name}{}", to.unwrap_or_default()));
+                let to =
+                    self.current.as_ref().map(|current| format!(" to version {}", current.bundle.version));
+                return Notice::warning(
+                    "RolledBack",
+                    format!("Rolled back {name}{}", to.unwrap_or_default()),
+                );
             }
             _ => return Vec::new(),
         };
@@ -356,7 +366,8 @@ impl Status {
         if self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
             failure.variables = None;
         }
-        let is_known = self.last_update_failed && self.failed.first().is_some_and(|last| last.concerns(revision));
+        let is_known =
+            self.last_update_failed && self.failed.first().is_some_and(|last| last.concerns(revision));
         self.failed.retain(|earlier| !earlier.concerns(revision));
         if let Some(next) = &mut self.next {
             next.message = why.to_owned();
@@ -381,8 +392,11 @@ impl Status {
 
     /// A revision in messages.
     fn describe(&self, revision: &Revision) -> String {
-        let differs = |current: &Revision| current.bundle.digest == revision.bundle.digest && !current.is_same(revision);
-        let variables = if self.current.as_ref().is_some_and(differs) { " with changed variables" } else { "" };
+        let differs = |current: &Revision| {
+            current.bundle.digest == revision.bundle.digest && !current.is_same(revision)
+        };
+        let variables =
+            if self.current.as_ref().is_some_and(differs) { " with changed variables" } else { "" };
         format!("version {}{variables}", revision.bundle.version)
     }
 }

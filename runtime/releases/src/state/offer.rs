@@ -36,12 +36,16 @@ impl Status {
             && !is_running
             && permission != Permission::Any
         {
-            return Err(format!("version {version} has failed here and is not tried again: {}", failure.message));
+            return Err(format!(
+                "version {version} has failed here and is not tried again: {}",
+                failure.message
+            ));
         }
         let switched = self.next.as_ref().filter(|next| next.has_switched()).map(|next| &next.revision);
         if is_running && bundle.origin == Origin::Url {
             // The vendor has taken back a later release.
-            let is_installing = |later: &Bundle| switched.is_some_and(|next| next.bundle.digest == later.digest);
+            let is_installing =
+                |later: &Bundle| switched.is_some_and(|next| next.bundle.digest == later.digest);
             self.available.take_if(|later| later.origin == Origin::Url && !is_installing(later));
             return Ok(());
         }
@@ -49,7 +53,10 @@ impl Status {
             for running in self.current.iter().chain(switched).map(|revision| &revision.bundle) {
                 match compare(&bundle, running) {
                     Ordering::Less => {
-                        return Err(format!("version {version} is older than the running version {}", running.version));
+                        return Err(format!(
+                            "version {version} is older than the running version {}",
+                            running.version
+                        ));
                     }
                     Ordering::Equal if running.digest != bundle.digest && version != UNVERSIONED => {
                         return Err(format!("version {version} already runs with other content"));
@@ -57,8 +64,13 @@ impl Status {
                     _ => {}
                 }
             }
-            if let Some(pending) = self.pending(bundle.origin).filter(|pending| compare(&bundle, pending).is_lt()) {
-                return Err(format!("version {version} is older than the pending version {}", pending.version));
+            if let Some(pending) =
+                self.pending(bundle.origin).filter(|pending| compare(&bundle, pending).is_lt())
+            {
+                return Err(format!(
+                    "version {version} is older than the pending version {}",
+                    pending.version
+                ));
             }
         }
         let is_known = self.available.as_ref().is_some_and(|known| known.digest == bundle.digest);

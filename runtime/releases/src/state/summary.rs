@@ -32,7 +32,8 @@ impl Status {
 
     fn phase_and_message(&self) -> (String, String) {
         let failure = self.failed.first().filter(|_| self.last_update_failed);
-        let failed = failure.map(|failure| format!("version {} failed: {}", failure.version, failure.message));
+        let failed =
+            failure.map(|failure| format!("version {} failed: {}", failure.version, failure.message));
         if let Some(next) = &self.next {
             return match failed {
                 Some(failed) if self.is_overdue() => ("Failed".to_owned(), failed),
@@ -41,7 +42,8 @@ impl Status {
             };
         }
         let rejected = self.rejected.first();
-        let rejected = rejected.map(|rejected| format!("version {} was rejected: {}", rejected.version, rejected.message));
+        let rejected = rejected
+            .map(|rejected| format!("version {} was rejected: {}", rejected.version, rejected.message));
         // The URL usually still has the bundle that failed.
         let source = self.source_error.clone().filter(|_| failed.is_none() || !self.is_source_failed());
         let rolled_back = if self.current.is_some() { "RolledBack" } else { "Failed" };
@@ -70,7 +72,10 @@ impl Status {
     /// Whether a release without a previous one has missed its time limit, and is still being watched.
     pub(crate) fn is_overdue(&self) -> bool {
         let (Some(next), Some(failure)) = (&self.next, self.failed.first()) else { return false };
-        next.step <= Step::Verifying && next.has_switched() && self.is_repeat() && failure.concerns(&next.revision)
+        next.step <= Step::Verifying
+            && next.has_switched()
+            && self.is_repeat()
+            && failure.concerns(&next.revision)
     }
 
     /// What has become of the bundle with this digest, which was the available one.
@@ -80,7 +85,9 @@ impl Status {
         let under_way = || Progress::UnderWay(format!("{}: {}", self.phase, self.message));
         if is_next && !self.is_overdue() {
             under_way()
-        } else if let Some(failure) = self.rejected.iter().chain(&self.failed).find(|failure| failure.digest == digest) {
+        } else if let Some(failure) =
+            self.rejected.iter().chain(&self.failed).find(|failure| failure.digest == digest)
+        {
             Progress::Failed(failure.message.clone())
         } else if is_available {
             self.variables_error.clone().map_or_else(under_way, Progress::Failed)

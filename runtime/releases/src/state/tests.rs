@@ -91,7 +91,11 @@ fn a_rejected_release_touches_nothing_and_is_checked_again_later() {
     let (steps, events) = run(&mut status, "", Some(Step::Checking));
     assert_eq!((steps, events), (vec![Step::Preparing, Step::Checking], vec!["Preparing", "Rejected"]));
     assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "Rejected"));
-    for (wanted, now) in [(wanted("other"), NOW), (wanted(""), NOW + REJECTION_TTL), (Wanted { generation: 1, ..wanted("") }, NOW)] {
+    for (wanted, now) in [
+        (wanted("other"), NOW),
+        (wanted(""), NOW + REJECTION_TTL),
+        (Wanted { generation: 1, ..wanted("") }, NOW),
+    ] {
         let mut later = status.clone();
         later.plan(&wanted, now);
         assert_eq!(later.next.unwrap().revision.bundle.version, "2");
@@ -131,7 +135,10 @@ fn bad_variables_fail_alone() {
     assert_eq!(status.current.as_ref().unwrap().variables, "");
     assert!(run(&mut status, "bad", None).0.is_empty());
     run(&mut status, "good", None);
-    assert_eq!((status.current.as_ref().unwrap().variables.as_str(), status.phase.as_str()), ("good", "Ready"));
+    assert_eq!(
+        (status.current.as_ref().unwrap().variables.as_str(), status.phase.as_str()),
+        ("good", "Ready")
+    );
     assert_eq!(status.progress("digest of 1"), Progress::Ready);
 }
 
@@ -154,7 +161,9 @@ fn versions_only_rise() {
 
 #[test]
 fn an_update_gives_way_only_before_the_switch() {
-    for (step, after) in [(Step::Waiting, "3"), (Step::Applying, "2"), (Step::Verifying, "2"), (Step::RollingBack, "2")] {
+    for (step, after) in
+        [(Step::Waiting, "3"), (Step::Applying, "2"), (Step::Verifying, "2"), (Step::RollingBack, "2")]
+    {
         let mut status = running("1");
         offer(&mut status, "2").unwrap();
         status.plan(&wanted(""), NOW);

@@ -14,7 +14,8 @@ const NEEDED_BY_PODS: [&str; 3] = ["ServiceAccount", "PriorityClass", "RuntimeCl
 
 pub(super) async fn check(applier: &Applier, objects: &[Value]) -> Result<(), Report> {
     let of_kind = |kind: &'static str| objects.iter().filter(move |object| text(object, "/kind") == kind);
-    let definitions: Vec<Definition> = of_kind("CustomResourceDefinition").filter_map(Definition::read).collect();
+    let definitions: Vec<Definition> =
+        of_kind("CustomResourceDefinition").filter_map(Definition::read).collect();
     let mut new_namespaces = Vec::new();
     for namespace in objects {
         if text(namespace, "/kind") == "Namespace" {
@@ -47,15 +48,17 @@ pub(super) async fn check(applier: &Applier, objects: &[Value]) -> Result<(), Re
 /// Validates an object against a definition of the release, if one is for its kind.
 fn check_custom(definitions: &[Definition], object: &Value) -> Option<Result<(), String>> {
     let mut served = definitions.iter().flat_map(|definition| &definition.served);
-    let resource =
-        served.find(|resource| resource.kind == text(object, "/kind") && resource.api_version() == text(object, "/apiVersion"))?;
+    let resource = served.find(|resource| {
+        resource.kind == text(object, "/kind") && resource.api_version() == text(object, "/apiVersion")
+    })?;
     let schema = &resource.custom.as_ref()?.schema;
     let mut object = object.clone();
     let mut mistakes: Vec<String> = match sampan_api::structural::conform(schema, &mut object) {
         Ok(unknown) => unknown.iter().map(|field| format!("unknown field {field}")).collect(),
         Err(error) => vec![error.to_string()],
     };
-    mistakes.extend(sampan_kinds::custom_resource::validate_new(schema, &object).iter().map(ToString::to_string));
+    mistakes
+        .extend(sampan_kinds::custom_resource::validate_new(schema, &object).iter().map(ToString::to_string));
     Some(if mistakes.is_empty() { Ok(()) } else { Err(mistakes.join("; ")) })
 }
 
@@ -101,7 +104,8 @@ mod tests {
         }});
         let definitions = [Definition::read(&definition).unwrap()];
         let check = |kind: &str, spec: Value| {
-            let object = json!({"apiVersion": "a.example/v1", "kind": kind, "metadata": {"name": "b"}, "spec": spec});
+            let object =
+                json!({"apiVersion": "a.example/v1", "kind": kind, "metadata": {"name": "b"}, "spec": spec});
             check_custom(&definitions, &object)
         };
         assert_eq!(check("Boat", json!({"masts": 2})), Some(Ok(())));

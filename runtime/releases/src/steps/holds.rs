@@ -24,7 +24,11 @@ impl Release {
         let mut from = String::new();
         loop {
             let path = format!("/api/v1/pods?limit={PAGE}{from}");
-            let page = self.applier.request(http::Method::GET, &path, None).await.map_err(|error| error.to_string())?;
+            let page = self
+                .applier
+                .request(http::Method::GET, &path, None)
+                .await
+                .map_err(|error| error.to_string())?;
             for pod in items(&page, "/items") {
                 if !["Succeeded", "Failed"].contains(&text(pod, "/status/phase")) {
                     visit(pod);
@@ -42,7 +46,11 @@ impl Release {
         let mut holders = BTreeSet::new();
         self.visit_pods(&mut |pod| {
             if pod.pointer(ANNOTATION).is_some() && text(pod, ANNOTATION) != "false" {
-                holders.insert(format!("pod {}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name")));
+                holders.insert(format!(
+                    "pod {}/{}",
+                    text(pod, "/metadata/namespace"),
+                    text(pod, "/metadata/name")
+                ));
             }
         })
         .await?;
@@ -52,9 +60,11 @@ impl Release {
                 calls.push(self.holders_on(text(&node, "/metadata/name").to_owned()).boxed());
             }
         }
-        let found: Vec<Vec<String>> = futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
+        let found: Vec<Vec<String>> =
+            futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
         holders.extend(found.into_iter().flatten());
-        let more = holders.len().checked_sub(NAMED).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+        let more =
+            holders.len().checked_sub(NAMED).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
         let named: Vec<String> = holders.into_iter().take(NAMED).collect();
         Ok((!named.is_empty()).then(|| named.join(", ") + &more.unwrap_or_default()))
     }

@@ -163,14 +163,19 @@ impl<'a> Worker<'a> {
         }
         let rendering = release.render(revision).await?;
         // At a server's first start, its node registers a moment later.
-        if self.age() < NODE_WAIT && !rendering.images.is_empty() && release.nodes().await.map_err(Report::Pending)?.is_empty() {
+        if self.age() < NODE_WAIT
+            && !rendering.images.is_empty()
+            && release.nodes().await.map_err(Report::Pending)?.is_empty()
+        {
             return Ok(Report::Pending("the cluster has no node yet".to_owned()));
         }
         let supply = release.supply(&rendering, Task::Stage, &mut self.completed).await?;
         let naming = supply.all()?;
         if naming == Naming::Tags {
             let nodes = supply.outdated.join(", ");
-            let message = format!("these nodes run an older sampan, and need `sampan bundle apply` themselves: {nodes}");
+            let message = format!(
+                "these nodes run an older sampan, and need `sampan bundle apply` themselves: {nodes}"
+            );
             release.record(Notice { is_warning: true, reason: "OutdatedNodes", message });
         }
         Ok(Report::Prepared(naming))
@@ -190,7 +195,10 @@ impl<'a> Worker<'a> {
                 let rendering = release.render(revision).await?;
                 Box::pin(dry_run::check(&release.applier, &rendering.objects)).await?;
                 if !rendering.undefined.is_empty() {
-                    let message = format!("these variables have no value, and are empty: {}", rendering.undefined.join(", "));
+                    let message = format!(
+                        "these variables have no value, and are empty: {}",
+                        rendering.undefined.join(", ")
+                    );
                     release.record(Notice { is_warning: true, reason: "UndefinedVariables", message });
                 }
                 self.checked = Some(Instant::now());
@@ -214,7 +222,8 @@ impl<'a> Worker<'a> {
     /// Waits for the window and for holds, and then records what a rollback needs.
     async fn wait(&self, status: &Status, next: &Update, pause: &mut Duration) -> Result<Report, Report> {
         let (release, now) = (self.release, Timestamp::now());
-        let opening = release.spec.window.next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
+        let opening =
+            release.spec.window.next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
         if let Some(opens) = opening {
             *pause = Window::pause(now, opens);
             return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
@@ -230,7 +239,8 @@ impl<'a> Worker<'a> {
             return Ok(Report::Stale);
         }
         if let Some(holders) = holders {
-            let message = format!("the update begins although it is held by {holders}: holdTimeout has passed");
+            let message =
+                format!("the update begins although it is held by {holders}: holdTimeout has passed");
             release.record(Notice { is_warning: true, reason: "HoldExpired", message });
         }
         let previous = match &status.current {
@@ -252,7 +262,9 @@ impl<'a> Worker<'a> {
         let is_late = self.age() > release.spec.ready_timeout();
         match release.apply(&rendering.objects).await {
             // The release may have broken the webhook itself.
-            Err(Report::Pending(why)) if is_late && why.contains("failed calling webhook") => Err(Report::Failed(why)),
+            Err(Report::Pending(why)) if is_late && why.contains("failed calling webhook") => {
+                Err(Report::Failed(why))
+            }
             applied => applied,
         }
     }
@@ -264,7 +276,8 @@ impl<'a> Worker<'a> {
             let rendering = release.render(revision).await?;
             // A node that fails here gets its tags when the update is over.
             if next.revision.naming == Naming::Tags
-                && let Err(report) = release.supply(&rendering, Task::Tag, &mut self.completed).await?.online()
+                && let Err(report) =
+                    release.supply(&rendering, Task::Tag, &mut self.completed).await?.online()
                 && self.age() < FRESH
             {
                 return Err(report);
@@ -284,8 +297,10 @@ impl<'a> Worker<'a> {
             let targets = objects::targets(&release.applier, &rendering.objects).await?.into_iter().collect();
             let nodes = release.nodes_of(&rendering).await.map_err(Report::Pending)?;
             // Nodes may have joined since the preparation.
-            self.is_supplied = release.supply(&rendering, Task::Stage, &mut self.completed).await?.online().is_ok();
-            let trial = self.watched.take().map_or_else(|| Trial::new(Instant::now()), |watched| watched.trial);
+            self.is_supplied =
+                release.supply(&rendering, Task::Stage, &mut self.completed).await?.online().is_ok();
+            let trial =
+                self.watched.take().map_or_else(|| Trial::new(Instant::now()), |watched| watched.trial);
             self.watched = Some(Watched { targets, nodes, trial });
         }
         let Some(watched) = &mut self.watched else { return Ok(Report::Pending(String::new())) };
@@ -293,7 +308,8 @@ impl<'a> Worker<'a> {
             release.replace_stuck_pods(&watched.targets).await.map_err(Report::Pending)?;
         }
         let mut sample = release.sample(&watched.targets).await.map_err(Report::Pending)?;
-        let mut limits = Limits { timeout: release.spec.ready_timeout(), min_ready: release.spec.min_ready() };
+        let mut limits =
+            Limits { timeout: release.spec.ready_timeout(), min_ready: release.spec.min_ready() };
         if next.step == Step::Restoring {
             limits.min_ready = Duration::ZERO;
         } else if sample.unready.is_some() {

@@ -44,7 +44,9 @@ impl Supply {
     pub(super) fn all(&self) -> Result<Naming, Report> {
         self.online()?;
         match summary(&self.offline) {
-            Some(offline) => Err(Report::Pending(format!("{offline}; cordon or delete a node to go on without it"))),
+            Some(offline) => {
+                Err(Report::Pending(format!("{offline}; cordon or delete a node to go on without it")))
+            }
             None if self.outdated.is_empty() => Ok(Naming::Pinned),
             None => Ok(Naming::Tags),
         }
@@ -54,7 +56,11 @@ impl Supply {
 /// The first of some messages, and how many others there are.
 fn summary(messages: &[String]) -> Option<String> {
     let first = messages.iter().min()?;
-    Some(if messages.len() > 1 { format!("{first} (and {} more nodes)", messages.len() - 1) } else { first.clone() })
+    Some(if messages.len() > 1 {
+        format!("{first} (and {} more nodes)", messages.len() - 1)
+    } else {
+        first.clone()
+    })
 }
 
 impl Release {
@@ -63,7 +69,12 @@ impl Release {
     }
 
     /// Gives each node the images that it needs, and collects their answers.
-    pub(super) async fn supply(&self, rendering: &Rendering, task: Task, completed: &mut Completed) -> Result<Supply, Report> {
+    pub(super) async fn supply(
+        &self,
+        rendering: &Rendering,
+        task: Task,
+        completed: &mut Completed,
+    ) -> Result<Supply, Report> {
         let (mut supply, mut calls) = (Supply::default(), Vec::new());
         for node in self.nodes().await.map_err(Report::Pending)? {
             let name = text(&node, "/metadata/name").to_owned();
@@ -85,7 +96,8 @@ impl Release {
                 calls.push(call.boxed());
             }
         }
-        let responses: Vec<_> = futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
+        let responses: Vec<_> =
+            futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
         for (node, key, has_images, response) in responses {
             match response.map(serde_json::from_value::<Outcome>) {
                 Ok(Ok(Outcome::Done)) => drop(completed.insert(key)),

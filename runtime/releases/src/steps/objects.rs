@@ -48,7 +48,8 @@ fn applied(targets: BTreeSet<Target>) -> Applied {
 /// A live object without what the API server has added.
 fn as_manifest(mut live: Value) -> Value {
     let of = |key: &str| Some((key.to_owned(), live.get("metadata")?.get(key)?.clone()));
-    let metadata: Map<String, Value> = ["name", "namespace", "labels", "annotations"].into_iter().filter_map(of).collect();
+    let metadata: Map<String, Value> =
+        ["name", "namespace", "labels", "annotations"].into_iter().filter_map(of).collect();
     if let Some(members) = live.as_object_mut() {
         members.remove("status");
         members.insert("metadata".to_owned(), metadata.into());
@@ -74,7 +75,9 @@ impl Release {
         let mut found = Vec::new();
         for target in superfluous(&applied(new), &applied(previous), &BTreeSet::new()).iter().rev() {
             let live = self.applier.get(target).await.map_err(pending)?;
-            found.extend(live.filter(|live| live.pointer("/metadata/deletionTimestamp").is_none()).map(as_manifest));
+            found.extend(
+                live.filter(|live| live.pointer("/metadata/deletionTimestamp").is_none()).map(as_manifest),
+            );
         }
         Ok(json!(found))
     }
@@ -83,7 +86,8 @@ impl Release {
     pub(super) async fn apply(&self, objects: &[Value]) -> Result<(), Report> {
         self.claim(objects).await?;
         for object in objects {
-            let (target, _, warnings) = self.applier.apply(object).await.map_err(|error| fault(object, &error))?;
+            let (target, _, warnings) =
+                self.applier.apply(object).await.map_err(|error| fault(object, &error))?;
             warnings.iter().for_each(|warning| tracing::warn!(release = self.name, "{target}: {warning}"));
         }
         // Now the kinds that the release defines are known too.
@@ -95,7 +99,9 @@ impl Release {
         for object in objects {
             match self.applier.apply(object).await {
                 Ok(_) => {}
-                Err(error) if error.is_refusal() => self.skip(format!("failed to apply {}: {error}", describe(object))),
+                Err(error) if error.is_refusal() => {
+                    self.skip(format!("failed to apply {}: {error}", describe(object)))
+                }
                 Err(error) => return Err(fault(object, &error)),
             }
         }
@@ -116,8 +122,14 @@ impl Release {
     }
 
     /// Deletes what the failed release has added, and applies the snapshot and the previous release.
-    pub(super) async fn roll_back(&self, failed: &[Value], previous: &[Value], snapshot: &[Value]) -> Result<(), Report> {
-        let (failed, found) = (targets(&self.applier, failed).await?, targets(&self.applier, snapshot).await?);
+    pub(super) async fn roll_back(
+        &self,
+        failed: &[Value],
+        previous: &[Value],
+        snapshot: &[Value],
+    ) -> Result<(), Report> {
+        let (failed, found) =
+            (targets(&self.applier, failed).await?, targets(&self.applier, snapshot).await?);
         let (failed, kept) = (applied(failed), applied(targets(&self.applier, previous).await?));
         // The additions go first: a webhook among them might refuse the rest.
         for target in superfluous(&failed, &kept, &found) {

@@ -11,7 +11,8 @@ use crate::workloads::{is, text};
 /// Kinds that are always ready, and may be large.
 const PASSIVE: [&str; 3] = ["ConfigMap", "Secret", "CustomResourceDefinition"];
 /// Kinds whose pods must keep running.
-const WORKLOADS: [&str; 5] = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController"];
+const WORKLOADS: [&str; 5] =
+    ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController"];
 
 impl Release {
     /// The readiness of these objects, and the restarts of their pods.
@@ -51,9 +52,11 @@ impl Release {
         }
         let selector = live.pointer("/spec/selector");
         let set = serde_json::json!({"matchLabels": selector});
-        let selector = LabelSelector::from_json(if target.api_version == "v1" { Some(&set) } else { selector })?;
+        let selector =
+            LabelSelector::from_json(if target.api_version == "v1" { Some(&set) } else { selector })?;
         let namespace = target.namespace.as_deref().unwrap_or_default();
-        let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={}", escape(&selector.to_string()));
+        let path =
+            format!("/api/v1/namespaces/{namespace}/pods?labelSelector={}", escape(&selector.to_string()));
         let mut pods = self.list(&path).await?;
         pods.retain(|pod| pod.pointer("/metadata/deletionTimestamp").is_none());
         Ok(pods)
@@ -65,7 +68,9 @@ impl Release {
             if target.kind != "StatefulSet" {
                 continue;
             }
-            let Some(set) = self.applier.get(target).await.map_err(|error| error.to_string())? else { continue };
+            let Some(set) = self.applier.get(target).await.map_err(|error| error.to_string())? else {
+                continue;
+            };
             if set.pointer("/status/observedGeneration") != set.pointer("/metadata/generation") {
                 continue;
             }

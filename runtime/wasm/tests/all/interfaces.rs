@@ -136,8 +136,7 @@ async fn guests_follow_their_configuration_declare_readiness_and_know_their_grac
 #[tokio::test]
 async fn a_guest_holds_updates_until_it_lets_go_or_ends() {
     let mut guest = Guest::new().mount("config", "/etc/config");
-    let steps =
-        ["hold true", "await go 1", "hold false", "await go 2", "hold true", "stop"];
+    let steps = ["hold true", "await go 1", "hold false", "await go 2", "hold true", "stop"];
     let id = guest.start(&steps).await;
     let runtime = guest.node.runtime.clone();
     let holders = async |count: usize| {

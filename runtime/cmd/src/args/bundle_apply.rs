@@ -1,0 +1,17 @@
+//! The options of `sampan bundle apply`.
+
+use clap::Args;
+
+/// How a bundle is applied.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ApplyOptions {
+    /// Accept a bundle whose version is not higher than the running one
+    #[arg(long)]
+    pub(crate) allow_downgrade: bool,
+    /// Accept any signed bundle, also one that has failed here before
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// On a server, wait until the release is ready, and fail if it is rejected or rolled back
+    #[arg(long)]
+    pub(crate) wait: bool,
+}

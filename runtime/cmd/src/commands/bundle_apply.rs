@@ -1,0 +1,101 @@
+//! `sampan bundle apply`: stores a bundle on this machine and, on a server, offers it to its Release. The server need not
+//! run.
+
+use std::path::{Path, PathBuf};
+
+use sampan_bundle::{Bundle, Store};
+use sampan_images::Library;
+use sampan_pki::MachineRole;
+use sampan_releases::{Inbox, Permission};
+
+use super::bundle::{describe, keys};
+use super::image;
+use crate::args::ApplyOptions;
+use crate::error::{CommandError, Doing};
+use crate::output::print;
+
+/// What becomes of a tag that the machine already has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KnownTags {
+    /// Running pods may use it: the release moves it after its switch.
+    Keep,
+    /// The agent's server may be a version that knows no releases.
+    Move,
+}
+
+/// Applies the bundle in `file`; returns the last line of the output.
+pub(super) fn run(
+    file: &Path,
+    key: &Path,
+    data_dir: Option<PathBuf>,
+    options: &ApplyOptions,
+) -> Result<String, CommandError> {
+    let keys = keys(key)?;
+    let data_dir = image::find(data_dir)?;
+    let joined = sampan_join::joined(&data_dir.join("tls"))
+        .doing(|| "this machine's keys cannot be used".to_owned())?;
+    let rejected = || format!("bundle {} was rejected", file.display());
+    let store = sampan_releases::store(&data_dir);
+    let before = store.list().doing(|| "the stored bundles cannot be read".to_owned())?;
+    let bundle = store.add(file, &keys).doing(rejected)?;
+    let (contents, name) = (&bundle.contents, &bundle.contents.name);
+    if joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server)) {
+        import(
+            &bundle,
+            &data_dir,
+            if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
+        )?;
+        discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
+        print(&describe(contents));
+        return Ok(
+            "The images are imported. Apply the bundle on a server, too: it has the manifests.\n".to_owned()
+        );
+    }
+    let permission = match (options.force, options.allow_downgrade) {
+        (true, _) => Permission::Any,
+        (false, true) => Permission::AnyVersion,
+        (false, false) => Permission::Newer,
+    };
+    let inbox = Inbox::new(&data_dir);
+    if let Err(why) = inbox.check(&bundle, permission) {
+        discard(&store, &|other| other.digest == bundle.digest && !before.contains(other));
+        let flag = if inbox.check(&bundle, Permission::AnyVersion).is_ok() {
+            "--allow-downgrade"
+        } else {
+            "--force"
+        };
+        return Err(CommandError::new(format!("{}: {why}; {flag} applies it nevertheless", rejected())));
+    }
+    import(&bundle, &data_dir, KnownTags::Keep)?;
+    inbox.offer(&bundle, permission).doing(|| format!("nothing can be written to {}", data_dir.display()))?;
+    print(&describe(contents));
+    if !options.wait {
+        return Ok(format!(
+            "The images are imported, and the server applies the manifests. See: kubectl get release {name}\n"
+        ));
+    }
+    let waited = inbox.wait(&bundle, &mut |state| print(&format!("{state}\n")));
+    waited.map_err(|why| CommandError::new(format!("the release {name} has failed: {why}")))?;
+    Ok(format!("The release {name} is ready.\n"))
+}
+
+/// Imports the WebAssembly images under the names that the manifests have.
+fn import(bundle: &Bundle, data_dir: &Path, known: KnownTags) -> Result<(), CommandError> {
+    let library = Library::open(&data_dir.join("images"))
+        .doing(|| format!("nothing can be written to {}", data_dir.display()))?;
+    for name in &bundle.contents.images {
+        let failed = || format!("image {name}");
+        if known == KnownTags::Move || library.find(name).doing(failed)?.is_none() {
+            let held = library.take_over(&bundle.library().doing(failed)?, name).doing(failed)?;
+            held.ok_or_else(|| CommandError::new(format!("image {name} is not in the bundle")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes bundles from the store. A failure only costs disk space.
+fn discard(store: &Store, is_unneeded: &dyn Fn(&Bundle) -> bool) {
+    let Ok(all) = store.list() else { return };
+    let kept: Vec<_> = all.iter().filter(|bundle| !is_unneeded(bundle)).map(|bundle| bundle.digest).collect();
+    drop(store.retain(&kept));
+}
