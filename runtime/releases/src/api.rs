@@ -74,11 +74,11 @@ async fn get(applier: &Applier, name: &str) -> Result<Option<Value>, String> {
     optional(applier.request(Method::GET, &format!("{COLLECTION}/{name}"), None).await)
 }
 
-/// The statuses of all Releases, by their names.
+/// The readable statuses of all Releases, by their names.
 pub(crate) async fn statuses(applier: &Applier) -> Result<Vec<(String, Status)>, String> {
     let list = applier.request(Method::GET, COLLECTION, None).await.map_err(|error| error.to_string())?;
-    let of = |object: &Value| Ok((text(object, "/metadata/name").to_owned(), status_of(object)?));
-    items(&list, "/items").iter().map(of).collect()
+    let of = |object: &Value| Some((text(object, "/metadata/name").to_owned(), status_of(object).ok()?));
+    Ok(items(&list, "/items").iter().filter_map(of).collect())
 }
 
 impl Release {

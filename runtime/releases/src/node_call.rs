@@ -86,8 +86,8 @@ pub async fn call(
     let parsed = serde_json::from_slice::<Value>(&bytes);
     match status {
         StatusCode::OK => parsed.map_err(|error| failed(&error)),
-        // The API's own errors have a body.
-        StatusCode::NOT_FOUND if parsed.is_err() => Err(CallError::Unsupported),
+        // For a node that is unknown or not connected, the API returns 503.
+        StatusCode::NOT_FOUND => Err(CallError::Unsupported),
         _ => {
             let message = parsed.ok().and_then(|status| Some(status.get("message")?.as_str()?.to_owned()));
             Err(CallError::Failed(message.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned())))

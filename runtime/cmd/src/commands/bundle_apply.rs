@@ -3,12 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use sampan_bundle::{Bundle, Store};
+use sampan_bundle::{Bundle, Contents, PublicKey, Store};
 use sampan_images::Library;
 use sampan_pki::MachineRole;
 use sampan_releases::{Inbox, Permission};
 
-use super::bundle::{describe, keys};
 use super::image;
 use crate::args::ApplyOptions;
 use crate::error::{CommandError, Doing};
@@ -23,21 +22,21 @@ enum KnownTags {
     Move,
 }
 
-/// Applies the bundle in `file`; returns the last line of the output.
+/// Applies the bundle in `file`. `describe` gives the first lines of the output.
 pub(super) fn run(
     file: &Path,
-    key: &Path,
+    keys: &[PublicKey],
     data_dir: Option<PathBuf>,
     options: &ApplyOptions,
-) -> Result<String, CommandError> {
-    let keys = keys(key)?;
+    describe: fn(&Contents) -> String,
+) -> Result<(), CommandError> {
     let data_dir = image::find(data_dir)?;
     let joined = sampan_join::joined(&data_dir.join("tls"))
         .doing(|| "this machine's keys cannot be used".to_owned())?;
     let rejected = || format!("bundle {} was rejected", file.display());
     let store = sampan_releases::store(&data_dir);
     let before = store.list().doing(|| "the stored bundles cannot be read".to_owned())?;
-    let bundle = store.add(file, &keys).doing(rejected)?;
+    let bundle = store.add(file, keys).doing(rejected)?;
     let (contents, name) = (&bundle.contents, &bundle.contents.name);
     if joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server)) {
         import(
@@ -47,9 +46,8 @@ pub(super) fn run(
         )?;
         discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
         print(&describe(contents));
-        return Ok(
-            "The images are imported. Apply the bundle on a server, too: it has the manifests.\n".to_owned()
-        );
+        print("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
+        return Ok(());
     }
     let permission = match (options.force, options.allow_downgrade) {
         (true, _) => Permission::Any,
@@ -69,14 +67,15 @@ pub(super) fn run(
     import(&bundle, &data_dir, KnownTags::Keep)?;
     inbox.offer(&bundle, permission).doing(|| format!("nothing can be written to {}", data_dir.display()))?;
     print(&describe(contents));
-    if !options.wait {
-        return Ok(format!(
-            "The images are imported, and the server applies the manifests. See: kubectl get release {name}\n"
-        ));
+    print("The images are imported, and the server applies the manifests.\n");
+    if options.wait {
+        let waited = inbox.wait(&bundle, &mut |state| print(&format!("{state}\n")));
+        waited.map_err(|why| CommandError::new(format!("the release {name} has failed: {why}")))?;
+        print(&format!("The release {name} is ready.\n"));
+    } else {
+        print(&format!("'kubectl get release {name}' shows the progress.\n"));
     }
-    let waited = inbox.wait(&bundle, &mut |state| print(&format!("{state}\n")));
-    waited.map_err(|why| CommandError::new(format!("the release {name} has failed: {why}")))?;
-    Ok(format!("The release {name} is ready.\n"))
+    Ok(())
 }
 
 /// Imports the WebAssembly images under the names that the manifests have.

@@ -41,9 +41,11 @@ impl Installer {
     pub(super) async fn fulfil(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
         for image in &order.images {
             let mut names = vec![&image.pinned];
-            match (&order.task, &image.content) {
-                (Task::Tag, _) | (Task::Settle { .. }, Content::Wasm { .. }) => names.push(&image.name),
-                _ => {}
+            if matches!(
+                (&order.task, &image.content),
+                (Task::Tag, _) | (Task::Settle { .. }, Content::Wasm { .. })
+            ) {
+                names.push(&image.name);
             }
             for name in names {
                 match &image.content {

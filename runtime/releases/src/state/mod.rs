@@ -366,8 +366,9 @@ impl Status {
         if self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
             failure.variables = None;
         }
-        let is_known =
-            self.last_update_failed && self.failed.first().is_some_and(|last| last.concerns(revision));
+        if self.is_overdue() {
+            return Vec::new();
+        }
         self.failed.retain(|earlier| !earlier.concerns(revision));
         if let Some(next) = &mut self.next {
             next.message = why.to_owned();
@@ -382,7 +383,7 @@ impl Status {
         } else if let Some(next) = &mut self.next {
             (next.step, next.since) = (Step::RollingBack, now);
         }
-        if is_known { Vec::new() } else { Notice::warning("Failed", format!("{name} failed: {why}")) }
+        Notice::warning("Failed", format!("{name} failed: {why}"))
     }
 
     /// Forgets the available bundle if it is this one, and not a later offer.

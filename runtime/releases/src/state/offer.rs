@@ -77,9 +77,7 @@ impl Status {
         if is_known && bundle.origin == Origin::Url {
             return Ok(());
         }
-        if permission == Permission::Any || is_running {
-            self.failed.retain(|failure| failure.digest != bundle.digest);
-        }
+        self.failed.retain(|failure| failure.digest != bundle.digest);
         if is_running && self.is_repeat() {
             // Whoever applies the running bundle again wants its objects applied anew.
             self.next.take_if(|next| next.step == Step::Verifying);

@@ -82,11 +82,12 @@ impl Status {
     pub(crate) fn progress(&self, digest: &str) -> Progress {
         let is_next = self.next.as_ref().is_some_and(|next| next.revision.bundle.digest == digest);
         let is_available = self.available.as_ref().is_some_and(|available| available.digest == digest);
+        let failed = self.failed.iter().filter(|failure| failure.variables.is_none());
         let under_way = || Progress::UnderWay(format!("{}: {}", self.phase, self.message));
         if is_next && !self.is_overdue() {
             under_way()
         } else if let Some(failure) =
-            self.rejected.iter().chain(&self.failed).find(|failure| failure.digest == digest)
+            self.rejected.iter().chain(failed).find(|failure| failure.digest == digest)
         {
             Progress::Failed(failure.message.clone())
         } else if is_available {
@@ -94,7 +95,7 @@ impl Status {
         } else if self.current.as_ref().is_some_and(|current| current.bundle.digest == digest) {
             Progress::Ready
         } else {
-            Progress::Failed("another bundle has taken its place".to_owned())
+            Progress::Failed("it was refused or replaced; see the events of the Release".to_owned())
         }
     }
 }

@@ -18,7 +18,7 @@ fn wanted(variables: &str) -> Wanted {
 
 /// Runs until nothing is left to do, or a first release is overdue. Returns the steps, and the reasons of the events.
 fn run(status: &mut Status, variables: &str, fails_at: Option<Step>) -> (Vec<Step>, Vec<&'static str>) {
-    let (mut steps, mut notices) = (Vec::new(), Vec::new());
+    let (mut steps, mut notices) = (Vec::new(), Vec::<Notice>::new());
     loop {
         notices.extend(status.plan(&wanted(variables), NOW));
         status.summarize(NOW);

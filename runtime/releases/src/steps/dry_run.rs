@@ -13,9 +13,11 @@ use crate::workloads::text;
 const NEEDED_BY_PODS: [&str; 3] = ["ServiceAccount", "PriorityClass", "RuntimeClass"];
 
 pub(super) async fn check(applier: &Applier, objects: &[Value]) -> Result<(), Report> {
-    let of_kind = |kind: &'static str| objects.iter().filter(move |object| text(object, "/kind") == kind);
-    let definitions: Vec<Definition> =
-        of_kind("CustomResourceDefinition").filter_map(Definition::read).collect();
+    let definitions: Vec<Definition> = objects
+        .iter()
+        .filter(|object| text(object, "/kind") == "CustomResourceDefinition")
+        .filter_map(Definition::read)
+        .collect();
     let mut new_namespaces = Vec::new();
     for namespace in objects {
         if text(namespace, "/kind") == "Namespace" {

@@ -43,7 +43,7 @@ impl Release {
 
     /// Who holds updates, for a message; `None` if nobody does.
     pub(super) async fn holders(&self) -> Result<Option<String>, String> {
-        let mut holders = BTreeSet::new();
+        let mut holders = BTreeSet::<String>::new();
         self.visit_pods(&mut |pod| {
             if pod.pointer(ANNOTATION).is_some() && text(pod, ANNOTATION) != "false" {
                 holders.insert(format!(
@@ -60,8 +60,8 @@ impl Release {
                 calls.push(self.holders_on(text(&node, "/metadata/name").to_owned()).boxed());
             }
         }
-        let found: Vec<Vec<String>> =
-            futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
+        let found =
+            futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect::<Vec<_>>().boxed().await;
         holders.extend(found.into_iter().flatten());
         let more =
             holders.len().checked_sub(NAMED).filter(|more| *more > 0).map(|more| format!(" and {more} more"));

@@ -96,8 +96,8 @@ impl Release {
                 calls.push(call.boxed());
             }
         }
-        let responses: Vec<_> =
-            futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect().boxed().await;
+        let responses =
+            futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect::<Vec<_>>().boxed().await;
         for (node, key, has_images, response) in responses {
             match response.map(serde_json::from_value::<Outcome>) {
                 Ok(Ok(Outcome::Done)) => drop(completed.insert(key)),
@@ -133,7 +133,7 @@ impl Release {
 
     /// The complete names of the images of all pods.
     pub(super) async fn images_in_use(&self) -> Result<BTreeSet<String>, String> {
-        let mut names = BTreeSet::new();
+        let mut names = BTreeSet::<String>::new();
         self.visit_pods(&mut |pod| {
             let containers = items(pod, "/spec/containers").iter().chain(items(pod, "/spec/initContainers"));
             names.extend(containers.map(|container| complete(text(container, "/image"))));
