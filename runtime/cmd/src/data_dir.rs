@@ -23,7 +23,7 @@ use crate::settings::Mode;
 pub(crate) const SERVER_FILE: &str = "server";
 
 /// The known entries of a data directory.
-const ENTRIES: [&str; 18] = [
+const ENTRIES: [&str; 20] = [
     crate::registries::DEFAULT,
     "db",
     "tls",
@@ -37,6 +37,8 @@ const ENTRIES: [&str; 18] = [
     "agent",
     "snapshots",
     "manifests",
+    "bundles",
+    "releases",
     "static-pods",
     "storage",
     "server",

@@ -26,6 +26,7 @@ mod node_name;
 mod output;
 mod pod_settings;
 mod registries;
+mod releases;
 mod resolver;
 mod server;
 mod services;

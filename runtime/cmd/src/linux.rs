@@ -79,6 +79,11 @@ pub(crate) async fn beside(
     Ok(wasm)
 }
 
+/// A client for the images of the machine's container runtime.
+pub(crate) fn images(settings: &NodeSettings) -> Option<LinuxImages> {
+    find(settings).map(|found| LinuxImages::new(Client::new(found.path())))
+}
+
 /// The configured or running runtime, else that of the node's last run if it is still installed: at boot, the node may
 /// start before the socket exists.
 fn find(settings: &NodeSettings) -> Option<Found> {

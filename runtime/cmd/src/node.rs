@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
+use crate::releases::NodeParts;
 use crate::services::{self, ClusterNetwork};
 use crate::settings::NodeSettings;
 use crate::{linux, pod_settings, resolver, static_pods};
@@ -90,7 +91,7 @@ pub(crate) async fn start(
         policies.clone(),
     ));
     resolver::serve(components, &cluster, &dns, names);
-    let (runtime, images) = containers(settings, &network, cluster.clone())?;
+    let (runtime, images, releases) = containers(settings, &network, cluster.clone())?;
     let (counts, handlers) = (Counts::default(), Arc::new(services::Handlers(runtime.clone())));
     let around = services::Surroundings {
         node: &settings.name,
@@ -139,7 +140,7 @@ pub(crate) async fn start(
     config.ingress = counts;
     config.local_pods = Some(handlers);
     config.policies = Some(policies.clone());
-    start_kubelet(components, settings, config, (network, policies), reached).await
+    start_kubelet(components, settings, config, (network, policies, releases), reached).await
 }
 
 /// Starts the kubelet, and connects it with the other nodes.
@@ -147,14 +148,15 @@ async fn start_kubelet(
     components: &mut Components,
     settings: &NodeSettings,
     config: sampan_kubelet::Config,
-    (network, policies): (Arc<PodNetwork>, Policies),
+    (network, policies, releases): (Arc<PodNetwork>, Policies, NodeParts),
     reached: &NodeRouter,
 ) -> Result<(), CommandError> {
+    let releases = releases.routes(settings, config.images.clone());
     let kubelet = Kubelet::new(config).await.doing(|| "the node cannot start".to_owned())?;
     if let Err(error) = settings.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
     }
-    reached.connect(kubelet.server());
+    reached.connect(kubelet.server().merge(releases));
     reached.open_pods(kubelet.is_pod());
     components.start("node", time_to_stop(settings), |shutdown| async move {
         // Pods start only after the node has read the network policies: before, connections that these forbid would
@@ -288,7 +290,7 @@ fn containers(
     settings: &NodeSettings,
     pods: &PodNetwork,
     network: Arc<ClusterNetwork>,
-) -> Result<(WasmRuntime, Arc<ImageStore>), CommandError> {
+) -> Result<(WasmRuntime, Arc<ImageStore>, NodeParts), CommandError> {
     let engines =
         Engines::new().doing(|| "WebAssembly cannot run here; 'sampan check' tells more".to_owned())?;
     let images =
@@ -308,5 +310,6 @@ fn containers(
     config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())
         .doing(|| "the WebAssembly runtime cannot start".to_owned())?;
-    Ok((runtime, images))
+    let releases = NodeParts { runtime: runtime.clone(), wasm: images.clone(), servers };
+    Ok((runtime, images, releases))
 }

@@ -29,6 +29,7 @@ mod lists;
 mod nodes;
 mod objects;
 mod old_charts;
+mod own_kinds;
 mod pod_security;
 mod pods;
 mod policies;

@@ -121,6 +121,11 @@ impl Strategy for CustomResources {
     }
 }
 
+/// Validates a new object against a schema whose definition may not be stored yet.
+pub fn validate_new(schema: &sampan_api::structural::Schema, object: &Value) -> Vec<FieldError> {
+    crate::structural::validate(schema, object, None)
+}
+
 fn has_status(cx: &Context) -> bool {
     cx.requested.custom.as_ref().is_some_and(|custom| custom.has_status)
 }

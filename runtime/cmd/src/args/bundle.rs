@@ -29,8 +29,8 @@ pub(crate) enum BundleCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Import a bundle's images and, if this machine is a server, apply its manifests. An earlier bundle of the same
-    /// name is replaced.
+    /// Import a bundle's images and, if this machine is a server, make it the next release of its name, which is
+    /// rolled back if it does not get ready.
     Apply {
         /// The bundle.
         file: PathBuf,

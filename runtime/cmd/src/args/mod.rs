@@ -2,6 +2,7 @@
 
 mod admin;
 mod bundle;
+mod bundle_apply;
 mod cluster;
 mod dashboard;
 #[cfg(test)]
@@ -18,6 +19,7 @@ pub(crate) use admin::{
     TokenCommand, TokenRole,
 };
 pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs};
+pub(crate) use bundle_apply::ApplyOptions;
 pub(crate) use cluster::{AgentArgs, ClusterArgs, DevArgs, JoinArgs, NodeArgs, ServerArgs};
 pub(crate) use dashboard::DashboardArgs;
 pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod agent;
 mod bundle;
+mod bundle_apply;
 mod check;
 mod completions;
 mod dashboard;

@@ -108,6 +108,7 @@ impl ControlPlane {
         let service = api_service::of(&setup.store, service, advertised);
         of_the_leader(components, settings, &api, setup, service, &leading);
         manifests(components, settings, &api);
+        crate::releases::start(components, &settings.node, &api, leading.clone());
         snapshots::start(components, settings, setup, leading)?;
         etcd::start(components, settings, setup).await?;
         Ok(Self { api, join })

@@ -43,6 +43,8 @@ mod outside;
 mod placement;
 mod pods;
 mod privileges;
+mod releases;
+mod releases_registry;
 mod request;
 mod restart;
 mod scaling;
