@@ -2,6 +2,7 @@
 
 mod admin;
 mod bundle;
+mod bundle_apply;
 mod cluster;
 mod dashboard;
 mod diagnosis;
@@ -20,6 +21,7 @@ pub(crate) use admin::{
     TokenCommand, TokenRole,
 };
 pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs, PushArgs};
+pub(crate) use bundle_apply::ApplyOptions;
 pub(crate) use cluster::{AgentArgs, ClusterArgs, DevArgs, JoinArgs, NodeArgs, ServerArgs};
 pub(crate) use dashboard::DashboardArgs;
 pub(crate) use diagnosis::{OtlpArgs, SupportBundleArgs};

@@ -47,7 +47,10 @@ pub(crate) fn start(settings: &NodeSettings) {
     }
     // The variables may be set for the whole machine, and meant for other programs.
     let config = Config::from_variables(&|name| std::env::var(name).ok()).unwrap_or_else(|error| {
-        tracing::error!(error = sampan_util::error::chain(&error), "invalid OTLP settings; nothing is exported");
+        tracing::error!(
+            error = sampan_util::error::chain(&error),
+            "invalid OTLP settings; nothing is exported"
+        );
         None
     });
     let directory = settings.data_dir.join("logs");

@@ -112,6 +112,7 @@ impl ControlPlane {
         of_the_leader(components, settings, &api, setup, service, &leading);
         manifests(components, settings, &api);
         crate::diagnosis::start_events(components, &api, &leading);
+        crate::releases::start(components, &settings.node, &api, leading.clone());
         snapshots::start(components, settings, setup, leading)?;
         etcd::start(components, settings, setup).await?;
         Ok(Self { api, join })

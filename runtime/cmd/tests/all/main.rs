@@ -48,6 +48,8 @@ mod pods;
 mod privileges;
 mod production;
 mod proxies;
+mod releases;
+mod releases_registry;
 mod request;
 mod restart;
 mod scaling;
