@@ -91,7 +91,8 @@ impl ControlPlane {
         }
         let api = ApiServer::new(config).await.doing(|| "the API server cannot start".to_owned())?;
         if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
-            crate::content::serve(&settings.node, &api, &tunnels);
+            let content = crate::content::serve(&settings.node, &api, &tunnels);
+            crate::releases::grant(&content, &settings.node, &api);
             tunnels.attach(api.clone());
             tunnels.open_api(listener.local_addr().doing(|| "the API's address cannot be read".to_owned())?);
             drop(machines.tunnels.set(tunnels));
