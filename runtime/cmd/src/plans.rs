@@ -1,0 +1,162 @@
+//! Connects `sampan-plans` with the cluster: a machine's executor, the leader's task, and calls between servers, which
+//! need not have nodes. Such a call is a stream of [`Purpose::Control`] with one frame of JSON in each direction.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt as _;
+use sampan_agent::NodeRouter;
+use sampan_apiserver::{ApiServer, UserInfo};
+use sampan_plans::{BinaryGrants, Executor, ExecutorConfig, Member, Servers};
+use sampan_raft::RaftStore;
+use sampan_releases::node_call::CallError;
+use sampan_transport::{PeerIdentity, Purpose, Stream, frame};
+use sampan_tunnel::TunnelServer;
+use sampan_tunnel::content::Upstream;
+use sampan_util::error::chain;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::components::Components;
+use crate::leading::while_leading;
+use crate::settings::{Mode, NodeSettings, Settings};
+
+/// Maximum size of a request or response, in bytes.
+const MAX_MESSAGE: usize = 256 << 10;
+/// The time limit of a call to a server.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The executor of this machine.
+pub(crate) fn executor(mode: Mode, data_dir: &Path, key: PathBuf) -> Executor {
+    let obstacle = "'sampan dev' and programs that embed sampan are replaced by hand";
+    Executor::new(ExecutorConfig {
+        data_dir: data_dir.to_owned(),
+        key,
+        version: env!("CARGO_PKG_VERSION"),
+        arch: sampan_kubelet::node::describe::architecture(),
+        obstacle: crate::standalone::installed().is_none().then_some(obstacle),
+        is_server: mode != Mode::Agent,
+    })
+}
+
+fn client(api: &ApiServer) -> kube::Client {
+    kube::Client::new(api.service(UserInfo::admin("sampan:plans")), "default")
+}
+
+/// Lets nodes download the binaries of Plans from this server.
+pub(crate) fn grants(settings: &NodeSettings, api: &ApiServer) -> Arc<BinaryGrants> {
+    Arc::new(BinaryGrants::new(client(api), settings.plans.clone()))
+}
+
+/// Carries out Plans while this server leads.
+pub(crate) fn start(
+    components: &mut Components,
+    settings: &Settings,
+    api: &ApiServer,
+    (store, router): (&Arc<RaftStore>, &NodeRouter),
+    leading: &watch::Receiver<bool>,
+) {
+    let executor = settings.node.plans.clone();
+    // A node sets its own client.
+    let content = (!settings.agent).then(|| crate::content::client(&settings.node, router));
+    match &content {
+        Some(Ok(content)) => executor.set_client(content),
+        Some(Err(error)) => tracing::warn!(%error, "this server cannot get binaries from other servers"),
+        None => {}
+    }
+    let content = content.and_then(Result::ok);
+    let servers: Arc<dyn Servers> =
+        Arc::new(Group { store: Arc::clone(store), router: router.clone(), executor });
+    let (client, leading) = (client(api), leading.clone());
+    components.start("plans", TIMEOUT, |shutdown| async move {
+        let _content = content;
+        while_leading(leading, shutdown, move |leadership| {
+            let run = sampan_plans::run(client.clone(), Arc::clone(&servers));
+            leadership.run_until_cancelled_owned(run).map(drop)
+        })
+        .await;
+    });
+}
+
+/// Responds to a call of another server, in a task of its own.
+pub(crate) fn serve(
+    mut stream: Stream,
+    peer: &PeerIdentity,
+    tunnels: Option<&TunnelServer>,
+    executor: &Executor,
+) {
+    let refusal =
+        tunnels.map_or_else(|| Some("the server is still starting".to_owned()), |it| it.refusal(peer));
+    let executor = executor.clone();
+    let exchange = async move {
+        let request: String = frame::read(&mut stream, MAX_MESSAGE).await.ok()??;
+        let response: Result<String, String> = match refusal {
+            Some(why) => Err(why),
+            None => executor
+                .call(serde_json::from_str(&request).unwrap_or_default())
+                .await
+                .map(|it| it.to_string()),
+        };
+        frame::write(&mut stream, &response, MAX_MESSAGE).await.ok()?;
+        // Dropping the stream could discard the response, so the caller closes it.
+        frame::read::<String, _>(&mut stream, MAX_MESSAGE).await.ok()?
+    };
+    sampan_util::spawn(timeout(TIMEOUT * 2, exchange.boxed()));
+}
+
+struct Group {
+    store: Arc<RaftStore>,
+    router: NodeRouter,
+    executor: Executor,
+}
+
+impl Group {
+    async fn exchange(&self, name: &str, request: &Value) -> Result<Value, CallError> {
+        let members = self.store.members();
+        if members.iter().any(|it| it.member.id == self.store.id() && it.member.name == name) {
+            return self.executor.call(request.clone()).await.map_err(CallError::Failed);
+        }
+        let unknown = || CallError::Failed(format!("unknown server {name}"));
+        let Some(Upstream::Peers(_, servers)) = self.router.upstream() else { return Err(unknown()) };
+        let known = servers.view().borrow().servers.clone();
+        let server = known.into_iter().find(|server| server.name == name).ok_or_else(unknown)?;
+        let request = request.to_string();
+        // An older server closes each such stream. One that is stopping accepts no second one.
+        for _ in 0..2 {
+            let opened = servers.open(&server, Purpose::Control).await;
+            let mut stream = opened.map_err(|error| CallError::Failed(chain(&error)))?;
+            if frame::write(&mut stream, &request, MAX_MESSAGE).await.is_err() {
+                continue;
+            }
+            let read = frame::read::<Result<String, String>, _>(&mut stream, MAX_MESSAGE).await;
+            if let Ok(Some(response)) = read {
+                let response = response.map_err(CallError::Failed)?;
+                return serde_json::from_str(&response).map_err(|error| CallError::Failed(error.to_string()));
+            }
+        }
+        Err(CallError::Unsupported)
+    }
+}
+
+#[async_trait]
+impl Servers for Group {
+    async fn members(&self) -> Result<Vec<Member>, String> {
+        let statuses = self.store.member_statuses().await.map_err(|error| chain(&error))?;
+        let member = |status: sampan_raft::MemberStatus| Member {
+            id: status.member.id,
+            name: status.member.name,
+            is_voter: status.voter,
+            is_leader: status.leader,
+            is_reachable: status.reachable != Some(false),
+        };
+        Ok(statuses.into_iter().map(member).collect())
+    }
+
+    async fn call(&self, server: &str, request: &Value) -> Result<Value, CallError> {
+        let silent = |_| CallError::Failed("the server does not respond".to_owned());
+        timeout(TIMEOUT, self.exchange(server, request).boxed()).await.map_err(silent)?
+    }
+}

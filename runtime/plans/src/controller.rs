@@ -1,0 +1,378 @@
+//! The leader's loop around [`decide`]: it polls machines, stores the status, and only then lets machines restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use http::Method;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::ResourceExt as _;
+use kube::api::{Api, ApiResource, DynamicObject};
+use sampan_client::list_watch::{Event, list_watch};
+use sampan_client::{EventType, Recorder};
+use sampan_manifests::Applier;
+use sampan_releases::Window;
+use sampan_releases::node_call::{self, CallError};
+use sampan_util::backoff::Backoff;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::decide::{Notice, Others, Poll, Recheck, Responses, World, decide, refuse};
+use crate::machines::{Machine, Machines, Servers, with_servers};
+use crate::protocol::{Action, CALL, Report, Request};
+use crate::spec::Spec;
+use crate::status::{Status, Step};
+
+/// The source of events.
+const COMPONENT: &str = "sampan-plans";
+const COLLECTION: &str = "/apis/sampan.dev/v1/plans";
+/// The shortest pause between rounds, and the longest one while machines work.
+const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+/// The pause while no machine works. No event tells of a new server without a node, or of a clock that was set.
+const IDLE_PAUSE: Duration = Duration::from_secs(60);
+/// How often agents that could not be upgraded are polled again.
+const RECHECK: Duration = Duration::from_secs(300);
+/// How many polls are under way at a time.
+const CONCURRENT_POLLS: usize = 32;
+
+/// The IDs of the Plans' present generations.
+type Jobs = BTreeSet<String>;
+
+/// Carries out all Plans, until the future is dropped. The client must have all permissions. Without Plans this is one
+/// idle watch.
+pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static, ()> {
+    let (sender, mut jobs) = watch::channel(None);
+    let plans = mirror(objects(&client, "sampan.dev", "Plan", "plans"), sender, |plan| {
+        job_of(&plan.uid().unwrap_or_default(), plan.metadata.generation.unwrap_or_default())
+    });
+    let work = async move {
+        let has_plans =
+            |jobs: &Option<BTreeMap<String, String>>| jobs.as_ref().is_some_and(|it| !it.is_empty());
+        while jobs.wait_for(has_plans).await.is_ok() {
+            let (sender, nodes) = watch::channel(None);
+            let controller = Controller {
+                applier: Applier::new(client.clone(), COMPONENT),
+                recorder: Recorder::new(client.clone(), COMPONENT, ""),
+                client: client.clone(),
+                servers: Arc::clone(&servers),
+            };
+            let (rounds, gone) =
+                (controller.run(jobs.clone(), nodes).boxed(), jobs.wait_for(|it| !has_plans(it)));
+            tokio::select! {
+                () = mirror(objects(&client, "", "Node", "nodes"), sender, Machine::of_node) => {}
+                () = rounds => {}
+                () = gone.map(drop) => {}
+            }
+        }
+    };
+    futures::future::join(plans, work.boxed()).map(drop).boxed()
+}
+
+fn objects(client: &kube::Client, group: &str, kind: &str, plural: &str) -> Api<DynamicObject> {
+    let kind = kube::core::GroupVersionKind::gvk(group, "v1", kind);
+    Api::all_with(client.clone(), &ApiResource::from_gvk_with_plural(&kind, plural))
+}
+
+/// Keeps an excerpt of each object by its name, from the end of the first list on. Only changes of excerpts are signalled.
+fn mirror<T: PartialEq + Send + Sync + 'static>(
+    api: Api<DynamicObject>,
+    sender: watch::Sender<Option<BTreeMap<String, T>>>,
+    excerpt: fn(&DynamicObject) -> T,
+) -> BoxFuture<'static, ()> {
+    let mut listed = BTreeMap::new();
+    list_watch(api, "", move |event: Event<DynamicObject>| {
+        sender.send_if_modified(|held| match (event, held) {
+            (Event::ListStarted, _) => {
+                listed.clear();
+                false
+            }
+            (Event::Listed(object), _) => {
+                listed.insert(object.name_any(), excerpt(&object));
+                false
+            }
+            (Event::ListEnded, held) => {
+                *held = Some(std::mem::take(&mut listed));
+                true
+            }
+            (Event::Put(object), Some(held)) => {
+                let name = object.name_any();
+                held.insert(name.clone(), excerpt(&object)).as_ref() != held.get(&name)
+            }
+            (Event::Deleted(object), Some(held)) => held.remove(&object.name_any()).is_some(),
+            _ => false,
+        });
+    })
+}
+
+fn job_of(uid: &str, generation: i64) -> String {
+    format!("{uid}/{generation}")
+}
+
+/// A Plan as the API has it.
+pub(crate) struct Plan {
+    object: Value,
+    generation: i64,
+    job: String,
+    spec: Result<Spec, String>,
+    pub(crate) status: Status,
+}
+
+impl Plan {
+    /// Reads all Plans, the oldest first.
+    pub(crate) async fn list(applier: &Applier) -> Result<Vec<Self>, String> {
+        let mut list =
+            applier.request(Method::GET, COLLECTION, None).await.map_err(|error| error.to_string())?;
+        let items =
+            list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
+        let mut plans: Vec<Self> = items.into_iter().map(Self::read).collect();
+        plans.sort_by(|a, b| a.meta("creationTimestamp").cmp(b.meta("creationTimestamp")));
+        Ok(plans)
+    }
+
+    fn read(mut object: Value) -> Self {
+        let status = object.get_mut("status").map(Value::take).unwrap_or_default();
+        let mut plan = Self {
+            generation: object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default(),
+            job: String::new(),
+            spec: Spec::read(object.get("spec").unwrap_or(&Value::Null)),
+            // Machines report again what a damaged status has lost.
+            status: sampan_client::from_json(&status).unwrap_or_default(),
+            object,
+        };
+        plan.job = job_of(plan.meta("uid"), plan.generation);
+        plan
+    }
+
+    fn meta(&self, field: &str) -> &str {
+        self.object.get("metadata").and_then(|it| it.get(field)).and_then(Value::as_str).unwrap_or_default()
+    }
+}
+
+/// What the Plans other than `plan` do.
+fn others(plans: &[Plan], plan: &Plan, spec: &Spec) -> Others {
+    let mut others = Others::default();
+    for other in plans.iter().filter(|other| other.job != plan.job) {
+        let has_same_version = other.spec.as_ref().is_ok_and(|other| other.version == spec.version);
+        for entry in &other.status.machines {
+            if entry.is_active() {
+                others.busy.insert(entry.name.clone());
+            }
+            if has_same_version && entry.server && entry.step != Step::Done {
+                others.pending_servers.insert(entry.name.clone());
+            }
+        }
+    }
+    others
+}
+
+/// What a round leaves for the next one.
+#[derive(Default)]
+struct Round {
+    /// The polls of each job.
+    polls: BTreeMap<String, Vec<Poll>>,
+    /// Whether a status has changed.
+    has_progressed: bool,
+    /// Whether some machine works.
+    is_busy: bool,
+    /// The time until the first window opens.
+    opening: Option<Duration>,
+}
+
+/// The response to a [`Poll`].
+enum Response {
+    Report(String, Result<Report, CallError>),
+    Fetch(String, Result<Report, CallError>),
+    Holders(String, Vec<String>),
+}
+
+struct Controller {
+    client: kube::Client,
+    applier: Applier,
+    recorder: Recorder,
+    servers: Arc<dyn Servers>,
+}
+
+impl Controller {
+    async fn run(
+        self,
+        mut plans: watch::Receiver<Option<BTreeMap<String, String>>>,
+        mut nodes: watch::Receiver<Option<Machines>>,
+    ) {
+        if nodes.wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+        let mut backoff = Backoff::new(BUSY_PAUSE.0, BUSY_PAUSE.1);
+        let (mut polls, mut rechecked) = (BTreeMap::<String, Vec<Poll>>::new(), Instant::now());
+        loop {
+            let jobs: Jobs = plans.borrow_and_update().iter().flat_map(BTreeMap::values).cloned().collect();
+            polls.retain(|job, _| jobs.contains(job));
+            let known = nodes.borrow_and_update().clone().unwrap_or_default();
+            let recheck = if rechecked.elapsed() >= RECHECK { Recheck::Now } else { Recheck::Later };
+            if recheck == Recheck::Now {
+                rechecked = Instant::now();
+            }
+            let round = self.round(polls, known, recheck).boxed().await.unwrap_or_else(|why| {
+                tracing::debug!(why, "failed to advance the plans; retrying");
+                Round { is_busy: true, ..Round::default() }
+            });
+            if round.has_progressed {
+                backoff.reset();
+            }
+            let pause = if round.has_progressed || round.is_busy { backoff.failed() } else { IDLE_PAUSE };
+            let pause = pause.min(round.opening.unwrap_or(IDLE_PAUSE));
+            polls = round.polls;
+            sleep(BUSY_PAUSE.0).await;
+            tokio::select! {
+                () = sleep(pause.saturating_sub(BUSY_PAUSE.0)) => {}
+                Ok(()) = plans.changed() => {}
+                Ok(()) = nodes.changed() => {}
+            }
+        }
+    }
+
+    async fn round(
+        &self,
+        polls: BTreeMap<String, Vec<Poll>>,
+        nodes: Machines,
+        recheck: Recheck,
+    ) -> Result<Round, String> {
+        let machines = with_servers(nodes, self.servers.members().await?);
+        let mut responses = BTreeMap::new();
+        for (job, polls) in polls {
+            let collected = self.poll(&job, polls, &machines).boxed().await;
+            responses.insert(job, collected);
+        }
+        let (mut plans, mut round) = (Plan::list(&self.applier).await?, Round::default());
+        for index in 0..plans.len() {
+            let Some(plan) = plans.get(index) else { break };
+            let (mut status, now) = (plan.status.clone(), Timestamp::now());
+            let responses = responses.remove(&plan.job).unwrap_or_default();
+            let (decision, opening) = match &plan.spec {
+                Ok(spec) => {
+                    let (generation, others) = (plan.generation, &others(&plans, plan, spec));
+                    let world = World {
+                        spec,
+                        generation,
+                        machines: &machines,
+                        responses: &responses,
+                        others,
+                        recheck,
+                        now,
+                    };
+                    (decide(&mut status, &world), spec.next_opening(now))
+                }
+                Err(why) => (refuse(&mut status, plan.generation, why, now), None),
+            };
+            if status != plan.status {
+                // One Plan that cannot be written holds up no other.
+                if let Err(why) = self.write(plan, &status).await {
+                    tracing::warn!(
+                        plan = plan.meta("name"),
+                        why,
+                        "failed to write the status of a plan; retrying"
+                    );
+                    round.is_busy = true;
+                    continue;
+                }
+                round.has_progressed = true;
+            }
+            decision.notices.into_iter().for_each(|notice| self.record(plan, notice));
+            // The next reports tell whether these have arrived.
+            let begin = decision.begin.into_iter().map(|name| Poll::Call(name, Action::Begin)).collect();
+            self.poll(&plan.job, begin, &machines).boxed().await;
+            let is_restarting = status.machines.iter().any(|entry| entry.step == Step::Upgrading);
+            round.is_busy |= !decision.polls.is_empty() && (opening.is_none() || is_restarting);
+            round.opening =
+                round.opening.into_iter().chain(opening.map(|opens| Window::pause(now, opens))).min();
+            round.polls.insert(plan.job.clone(), decision.polls);
+            if let Some(plan) = plans.get_mut(index) {
+                plan.status = status;
+            }
+        }
+        Ok(round)
+    }
+
+    /// Replaces the status, unless the Plan has changed since it was read.
+    async fn write(&self, plan: &Plan, status: &Status) -> Result<(), String> {
+        let mut object = plan.object.clone();
+        if let Some(members) = object.as_object_mut() {
+            members.insert("status".to_owned(), json!(status));
+        }
+        let path = format!("{COLLECTION}/{}/status", plan.meta("name"));
+        self.applier
+            .request(Method::PUT, &path, Some(&object))
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
+    }
+
+    fn record(&self, plan: &Plan, notice: Notice) {
+        let name = plan.meta("name");
+        let kind = if notice.is_warning {
+            tracing::warn!(plan = name, "{}", notice.message);
+            EventType::Warning
+        } else {
+            tracing::info!(plan = name, "{}", notice.message);
+            EventType::Normal
+        };
+        let object = ObjectReference {
+            api_version: Some("sampan.dev/v1".to_owned()),
+            kind: Some("Plan".to_owned()),
+            name: Some(name.to_owned()),
+            uid: Some(plan.meta("uid").to_owned()),
+            ..ObjectReference::default()
+        };
+        self.recorder.event(&object, kind, notice.reason, notice.message);
+    }
+
+    async fn poll(&self, job: &str, polls: Vec<Poll>, machines: &Machines) -> Responses {
+        let mut asked = Vec::new();
+        for poll in polls {
+            asked.push(self.ask(job, poll, machines).boxed());
+        }
+        let all: Vec<Response> =
+            futures::stream::iter(asked).buffer_unordered(CONCURRENT_POLLS).collect().boxed().await;
+        let mut responses = Responses::default();
+        for response in all {
+            match response {
+                Response::Report(name, report) => drop(responses.reports.insert(name, report)),
+                Response::Holders(name, holders) => drop(responses.holders.insert(name, holders)),
+                Response::Fetch(arch, report) => {
+                    responses
+                        .fetches
+                        .extend(report.ok().and_then(|it| it.progress).map(|progress| (arch, progress)));
+                }
+            }
+        }
+        responses
+    }
+
+    async fn ask(&self, job: &str, poll: Poll, machines: &Machines) -> Response {
+        let (name, action) = match poll {
+            Poll::Call(name, action) => (name, action),
+            Poll::Holders(name) => {
+                let holders = sampan_releases::holders_of_node(&self.client, &name).boxed().await;
+                return Response::Holders(name, holders);
+            }
+        };
+        let arch = if let Action::Fetch(fetch) = &action { Some(fetch.arch.clone()) } else { None };
+        let job = arch.as_ref().map_or_else(|| job.to_owned(), |arch| format!("{job}/{arch}"));
+        let request = json!(Request { job, action });
+        let response = if machines.get(&name).is_some_and(|machine| machine.member.is_some()) {
+            self.servers.call(&name, &request).await
+        } else {
+            node_call::call(&self.client, &name, CALL, &request).boxed().await
+        };
+        let report = response.and_then(|it| {
+            sampan_client::from_json(&it).map_err(|error| CallError::Failed(error.to_string()))
+        });
+        match arch {
+            Some(arch) => Response::Fetch(arch, report),
+            None => Response::Report(name, report),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! A machine's side of Plans: it responds to the leader's calls, and runs the jobs that these start. Without calls it
+//! has no task and no timer.
+
+mod fetch;
+mod job;
+mod stage;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use sampan_bundle::PublicKey;
+use sampan_images::Digest;
+use sampan_releases::node_call::{self, Handler};
+use sampan_upgrade::{Directory, Signed};
+use serde_json::{Value, json};
+
+use self::job::{Job, JobError};
+use self::store::Store;
+use crate::protocol::{Action, CALL, Outcome, Progress, Report, Request};
+
+/// The binary of this process, even after its file was replaced.
+const RUNNING: &str = "/proc/self/exe";
+
+/// The configuration of an [`Executor`].
+#[derive(Clone, Debug)]
+pub struct ExecutorConfig {
+    /// The machine's data directory.
+    pub data_dir: PathBuf,
+    /// The file with the public keys, which is read for each call.
+    pub key: PathBuf,
+    /// The running version.
+    pub version: &'static str,
+    /// The architecture, as in the label `kubernetes.io/arch`.
+    pub arch: &'static str,
+    /// Why this process can never be replaced.
+    pub obstacle: Option<&'static str>,
+    /// Whether this is a server, which keeps binaries for other machines.
+    pub is_server: bool,
+}
+
+/// See the module. Cheap to clone.
+#[derive(Clone)]
+pub struct Executor(Arc<Shared>);
+
+struct Shared {
+    config: ExecutorConfig,
+    store: Store,
+    /// Gets files from servers.
+    client: Mutex<Weak<sampan_distribution::Client>>,
+    /// The digest of the running binary.
+    running: OnceLock<Result<String, String>>,
+    jobs: Mutex<HashMap<String, Arc<Job>>>,
+    /// The job that stages this machine's binary. It is cancelled when another one does.
+    staging: Mutex<Weak<Job>>,
+}
+
+impl std::fmt::Debug for Executor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Executor").field(&self.0.config).finish()
+    }
+}
+
+impl Executor {
+    /// An executor; nothing is read or created.
+    #[must_use]
+    pub fn new(config: ExecutorConfig) -> Self {
+        Self(Arc::new(Shared {
+            store: Store::new(config.data_dir.join(Directory::NAME).join("binaries")),
+            config,
+            client: Mutex::default(),
+            running: OnceLock::new(),
+            jobs: Mutex::default(),
+            staging: Mutex::default(),
+        }))
+    }
+
+    /// Sets the client with which this machine gets binaries from servers. The caller keeps it alive.
+    pub fn set_client(&self, client: &Arc<sampan_distribution::Client>) {
+        *self.0.client.lock() = Arc::downgrade(client);
+    }
+
+    /// The route on which a node serves [`Self::call`].
+    pub fn route(&self) -> axum::Router {
+        let executor = self.clone();
+        let handler: Handler = Arc::new(move |request| {
+            let executor = executor.clone();
+            async move { executor.call(request).await }.boxed()
+        });
+        node_call::route(CALL, handler)
+    }
+
+    /// The binary with this digest, if this server has it.
+    pub(crate) fn locate(&self, sha256: &str) -> Option<PathBuf> {
+        self.0.store.find(sha256)
+    }
+
+    /// Responds to a call of the leader.
+    ///
+    /// # Errors
+    /// A message for the leader, if the request is unknown or the running binary cannot be read.
+    pub async fn call(&self, request: Value) -> Result<Value, String> {
+        let request: Request = sampan_client::from_json(&request).map_err(|error| error.to_string())?;
+        // The job comes before the journal: if it has ended, the journal has all that it wrote.
+        let progress = self.act(request);
+        let shared = Arc::clone(&self.0);
+        let report = tokio::task::spawn_blocking(move || shared.report(progress)).await;
+        Ok(json!(report.map_err(|error| error.to_string())??))
+    }
+
+    fn act(&self, Request { job: id, action }: Request) -> Option<Progress> {
+        let mut jobs = self.0.jobs.lock();
+        if let Some(job) = jobs.get(&id).cloned() {
+            let progress = if action == Action::Begin { job.begin() } else { job.renew() };
+            // The next call checks anew that the store has the binary.
+            if matches!(progress, Progress::Fetched(_)) {
+                job.cancel();
+                jobs.remove(&id);
+            }
+            return Some(progress);
+        }
+        let (shared, job) = (Arc::clone(&self.0), Arc::new(Job::new()));
+        let work = match action {
+            Action::Fetch(order) if shared.config.is_server => {
+                fetch::run(shared, Arc::clone(&job), order).boxed()
+            }
+            Action::Stage(order) if shared.config.obstacle.is_none() => {
+                let earlier = std::mem::replace(&mut *shared.staging.lock(), Arc::downgrade(&job));
+                if let Some(earlier) = earlier.upgrade() {
+                    earlier.cancel();
+                }
+                stage::run(shared, Arc::clone(&job), order).boxed()
+            }
+            _ => return None,
+        };
+        jobs.insert(id, Arc::clone(&job));
+        let (shared, progress) = (Arc::clone(&self.0), job.renew());
+        sampan_util::spawn(async move {
+            work.await;
+            // The result stays for as long as the leader asks for it.
+            job.while_wanted(futures::future::pending::<()>().boxed()).await;
+            shared.jobs.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
+        });
+        Some(progress)
+    }
+}
+
+impl Shared {
+    fn directory(&self) -> Directory {
+        Directory::new(&self.config.data_dir)
+    }
+
+    fn keys(&self) -> Result<Vec<PublicKey>, String> {
+        let unusable =
+            |why: String| format!("it has no key in {} (--upgrade-key): {why}", self.config.key.display());
+        let pem = sampan_util::text::read(&self.config.key).map_err(|error| unusable(error.to_string()))?;
+        PublicKey::parse_all(&pem).map_err(|error| unusable(error.to_string()))
+    }
+
+    /// Verifies a signature with this machine's own keys.
+    fn verify(&self, signature: &str) -> Result<Signed, JobError> {
+        Ok(Signed::verify(signature, &self.keys().map_err(JobError::Transient)?)?)
+    }
+
+    /// Blocks.
+    fn report(&self, progress: Option<Progress>) -> Result<Report, String> {
+        let hash = || sha256(RUNNING.as_ref()).map_err(|error| format!("failed to read {RUNNING}: {error}"));
+        let (sha256, keys) = (self.running.get_or_init(hash).clone()?, self.keys());
+        let last = self.directory().last_upgrade();
+        Ok(Report {
+            version: self.config.version.to_owned(),
+            arch: self.config.arch.to_owned(),
+            sha256,
+            has_key: keys.is_ok(),
+            obstacle: self.config.obstacle.map(str::to_owned).or(keys.err()),
+            last: last.map(|last| Outcome {
+                id: last.time.to_string(),
+                sha256: last.sha256,
+                state: last.state,
+            }),
+            progress,
+        })
+    }
+}
+
+/// Blocks.
+fn sha256(path: &std::path::Path) -> io::Result<String> {
+    Ok(Digest::of_reader(&mut File::open(path)?)?.0.hex())
+}
+
+/// Runs work on files on a thread that may block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}

@@ -1,0 +1,111 @@
+//! The `spec` of a Plan. The API server has validated it with `definitions/own/plans.yaml`.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use sampan_api::selector::LabelSelector;
+use sampan_releases::{Window, duration};
+use semver::Version;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::protocol::Location;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Fields {
+    version: String,
+    binary: Location,
+    node_selector: Option<Value>,
+    concurrency: Option<usize>,
+    #[serde(default)]
+    window: Window,
+    hold_timeout: Option<String>,
+    ready_timeout: Option<String>,
+    min_ready: Option<String>,
+}
+
+/// A valid spec, with its defaults.
+#[derive(Clone, Debug)]
+pub(crate) struct Spec {
+    pub(crate) version: Version,
+    /// With the placeholder for the architecture.
+    binary: Location,
+    pub(crate) selector: LabelSelector,
+    pub(crate) concurrency: usize,
+    window: Window,
+    pub(crate) hold_timeout: Duration,
+    pub(crate) ready_timeout: Duration,
+    pub(crate) min_ready: Duration,
+}
+
+impl Spec {
+    /// Reads a spec; the error is a message for the Plan's status.
+    pub(crate) fn read(spec: &Value) -> Result<Self, String> {
+        let fields: Fields =
+            sampan_client::from_json(spec).map_err(|error| format!("invalid spec: {error}"))?;
+        let version = Version::parse(fields.version.trim_start_matches('v'))
+            .map_err(|error| format!("invalid version {:?}: {error}", fields.version))?;
+        let selector = match &fields.node_selector {
+            None => LabelSelector::everything(),
+            given => LabelSelector::from_json(given.as_ref())
+                .map_err(|why| format!("invalid nodeSelector: {why}"))?,
+        };
+        fields.window.next_opening(Timestamp::UNIX_EPOCH).map_err(|error| error.to_string())?;
+        Ok(Self {
+            version,
+            binary: fill(&fields.binary, "{version}", &fields.version),
+            selector,
+            concurrency: fields.concurrency.unwrap_or(1),
+            window: fields.window,
+            hold_timeout: duration(fields.hold_timeout.as_deref(), 3600),
+            ready_timeout: duration(fields.ready_timeout.as_deref(), 300),
+            min_ready: duration(fields.min_ready.as_deref(), 30),
+        })
+    }
+
+    /// The place of the binary for an architecture.
+    pub(crate) fn location(&self, arch: &str) -> Location {
+        fill(&self.binary, "{arch}", arch)
+    }
+
+    /// When the window opens next; `None` if it is open.
+    pub(crate) fn next_opening(&self, now: Timestamp) -> Option<Timestamp> {
+        self.window.next_opening(now).ok().flatten()
+    }
+}
+
+fn fill(location: &Location, placeholder: &str, value: &str) -> Location {
+    match location {
+        Location::Url(url) => Location::Url(url.replace(placeholder, value)),
+        Location::File(path) => Location::File(path.replace(placeholder, value)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn placeholders_are_filled_and_an_invalid_field_is_named() {
+        let valid =
+            json!({"version": "v1.2.3", "binary": {"url": "https://example.com/{version}/sampan-{arch}"}});
+        let spec = Spec::read(&valid).unwrap();
+        assert_eq!(spec.version, Version::new(1, 2, 3));
+        assert_eq!(
+            spec.location("arm64"),
+            Location::Url("https://example.com/v1.2.3/sampan-arm64".to_owned())
+        );
+        for (field, value) in [
+            ("version", json!("01.2.3")),
+            ("window", json!({"timeZone": "Moon/Base"})),
+            ("nodeSelector", json!({"matchExpressions": [{"key": "a", "operator": "In"}]})),
+        ] {
+            let mut invalid = valid.clone();
+            invalid[field] = value;
+            assert!(Spec::read(&invalid).unwrap_err().contains(field), "{field}");
+        }
+    }
+}
