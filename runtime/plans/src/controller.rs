@@ -39,8 +39,8 @@ const RECHECK: Duration = Duration::from_secs(300);
 /// How many polls are under way at a time.
 const CONCURRENT_POLLS: usize = 32;
 
-/// The IDs of the Plans' present generations.
-type Jobs = BTreeSet<String>;
+/// The ID of each Plan's present generation by its name, once the Plans are listed.
+type Jobs = Option<BTreeMap<String, String>>;
 
 /// Carries out all Plans, until the future is dropped. The client must have all permissions. Without Plans this is one
 /// idle watch.
@@ -50,8 +50,6 @@ pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static
         job_of(&plan.uid().unwrap_or_default(), plan.metadata.generation.unwrap_or_default())
     });
     let work = async move {
-        let has_plans =
-            |jobs: &Option<BTreeMap<String, String>>| jobs.as_ref().is_some_and(|it| !it.is_empty());
         while jobs.wait_for(has_plans).await.is_ok() {
             let (sender, nodes) = watch::channel(None);
             let controller = Controller {
@@ -60,16 +58,20 @@ pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static
                 client: client.clone(),
                 servers: Arc::clone(&servers),
             };
-            let (rounds, gone) =
-                (controller.run(jobs.clone(), nodes).boxed(), jobs.wait_for(|it| !has_plans(it)));
+            let rounds = controller.run(jobs.clone(), nodes).boxed();
+            let gone = async { jobs.wait_for(|it| !has_plans(it)).await.is_ok() };
             tokio::select! {
                 () = mirror(objects(&client, "", "Node", "nodes"), sender, Machine::of_node) => {}
                 () = rounds => {}
-                () = gone.map(drop) => {}
+                _ = gone => {}
             }
         }
     };
     futures::future::join(plans, work.boxed()).map(drop).boxed()
+}
+
+fn has_plans(jobs: &Jobs) -> bool {
+    jobs.as_ref().is_some_and(|jobs| !jobs.is_empty())
 }
 
 fn objects(client: &kube::Client, group: &str, kind: &str, plural: &str) -> Api<DynamicObject> {
@@ -197,18 +199,15 @@ struct Controller {
 }
 
 impl Controller {
-    async fn run(
-        self,
-        mut plans: watch::Receiver<Option<BTreeMap<String, String>>>,
-        mut nodes: watch::Receiver<Option<Machines>>,
-    ) {
+    async fn run(self, mut plans: watch::Receiver<Jobs>, mut nodes: watch::Receiver<Option<Machines>>) {
         if nodes.wait_for(Option::is_some).await.is_err() {
             return;
         }
         let mut backoff = Backoff::new(BUSY_PAUSE.0, BUSY_PAUSE.1);
         let (mut polls, mut rechecked) = (BTreeMap::<String, Vec<Poll>>::new(), Instant::now());
         loop {
-            let jobs: Jobs = plans.borrow_and_update().iter().flat_map(BTreeMap::values).cloned().collect();
+            let jobs: BTreeSet<String> =
+                plans.borrow_and_update().iter().flat_map(BTreeMap::values).cloned().collect();
             polls.retain(|job, _| jobs.contains(job));
             let known = nodes.borrow_and_update().clone().unwrap_or_default();
             let recheck = if rechecked.elapsed() >= RECHECK { Recheck::Now } else { Recheck::Later };

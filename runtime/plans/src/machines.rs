@@ -59,8 +59,9 @@ impl Machine {
         let version = node.data.pointer("/status/nodeInfo/kubeletVersion").and_then(Value::as_str);
         let identity = format!("{} {}", node.uid().unwrap_or_default(), version.unwrap_or_default());
         let conditions = node.data.pointer("/status/conditions").and_then(Value::as_array);
-        let has =
-            |condition: &Value, field, value| condition.get(field).and_then(Value::as_str) == Some(value);
+        let has = |condition: &Value, field: &str, value: &str| {
+            condition.get(field).and_then(Value::as_str) == Some(value)
+        };
         let is_ready =
             conditions.into_iter().flatten().any(|it| has(it, "type", "Ready") && has(it, "status", "True"));
         Self {

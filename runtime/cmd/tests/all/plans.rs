@@ -125,10 +125,10 @@ async fn servers_without_nodes_are_upgraded_although_the_leader_is_killed() {
         pin_port(server).await;
     }
     write(&servers[0], "before").await;
+    let leader = crate::machine::leader(&servers, &servers[0]);
     let plans = plans(&servers[0]).await;
     apply(&plans, spec(&vendors[0].release("99.0.0", "pass", "real"))).await.unwrap();
     status_with(&plans, &servers[0], "/phase", "Upgrading").await;
-    let leader = crate::machine::leader(&servers, &servers[0]);
     servers[leader].kill();
     servers[leader].start().await;
     status_with(&plans, &servers[0], "/phase", "Complete").await;

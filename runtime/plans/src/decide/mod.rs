@@ -162,7 +162,7 @@ impl World<'_> {
 
     /// Why a server must not restart now. A sole server, and one of two, cannot keep the quorum.
     fn quorum_obstacle(&self, server: &str) -> Option<String> {
-        let (mut voters, mut up, mut down, mut has_vote) = (0, 0, None, false);
+        let (mut voters, mut up, mut down, mut has_vote) = (0_usize, 0_usize, None, false);
         for (name, machine) in self.servers() {
             let is_voter = machine.member.as_ref().is_some_and(|member| member.is_voter);
             voters += usize::from(is_voter);
@@ -270,7 +270,7 @@ fn free_slots(entries: &[Entry], concurrency: usize) -> usize {
 
 fn polls(status: &Status, world: &World<'_>) -> Vec<Poll> {
     let (mut calls, mut polls) = (BTreeMap::new(), Vec::new());
-    let (mut lacking, mut needs_servers) = (BTreeSet::new(), false);
+    let (mut lacking, mut needs_servers) = (BTreeSet::<&str>::new(), false);
     for entry in status.machines.iter().filter(|entry| world.is_online(&entry.name)) {
         if status.failure.is_some() && entry.step != Step::Upgrading {
             continue;

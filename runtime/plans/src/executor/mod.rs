@@ -169,10 +169,15 @@ impl Shared {
         Ok(Signed::verify(signature, &self.keys().map_err(JobError::Transient)?)?)
     }
 
+    /// The digest of the running binary. Blocks.
+    fn running(&self) -> Result<String, String> {
+        let hash = || sha256(RUNNING.as_ref()).map_err(|error| format!("failed to read {RUNNING}: {error}"));
+        self.running.get_or_init(hash).clone()
+    }
+
     /// Blocks.
     fn report(&self, progress: Option<Progress>) -> Result<Report, String> {
-        let hash = || sha256(RUNNING.as_ref()).map_err(|error| format!("failed to read {RUNNING}: {error}"));
-        let (sha256, keys) = (self.running.get_or_init(hash).clone()?, self.keys());
+        let (sha256, keys) = (self.running()?, self.keys());
         let last = self.directory().last_upgrade();
         Ok(Report {
             version: self.config.version.to_owned(),

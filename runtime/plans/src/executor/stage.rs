@@ -70,7 +70,7 @@ async fn from_store(shared: &Arc<Shared>, signed: &Signed) -> Result<File, JobEr
     let _writer = shared.store.writer.lock().await;
     let (own, sha256) = (Arc::clone(shared), signed.sha256().to_owned());
     let allocate = move || {
-        let running = own.running.get().cloned().and_then(Result::ok);
+        let running = own.running().ok();
         let path = own.store.allocate(own.config.arch, &sha256, running.as_deref())?;
         if let Some(base) = running.map(|running| path.with_file_name(running)).filter(|base| !base.exists())
             && let Err(error) = store::copy(Path::new(RUNNING), &base).and_then(|()| store::complete(&base))
