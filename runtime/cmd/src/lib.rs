@@ -24,6 +24,7 @@ mod machine;
 mod node;
 mod node_name;
 mod output;
+mod plans;
 mod pod_settings;
 mod registries;
 mod resolver;

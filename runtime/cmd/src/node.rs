@@ -154,7 +154,7 @@ async fn start_kubelet(
     if let Err(error) = settings.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
     }
-    reached.connect(kubelet.server());
+    reached.connect(kubelet.server().merge(settings.plans.route()));
     reached.open_pods(kubelet.is_pod());
     components.start("node", time_to_stop(settings), |shutdown| async move {
         // Pods start only after the node has read the network policies: before, connections that these forbid would

@@ -76,6 +76,7 @@ pub(crate) struct NodeSettings {
     pub(crate) level: Level,
     pub(crate) pods: PodSettings,
     pub(crate) compiler: Compiler,
+    pub(crate) plans: sampan_plans::Executor,
     pub(crate) supervisor: Supervisor,
 }
 
@@ -96,6 +97,7 @@ impl NodeSettings {
         Ok(Self {
             loopback: LoopbackRanges::new(data_dir.join("agent/loopback.json")),
             registries: RegistriesFile::new(args.private_registry, &data_dir),
+            plans: crate::plans::executor(mode, &data_dir, args.upgrade_key),
             pods: PodSettings::new(args.pods, &data_dir)?,
             storage_dir: args.default_local_storage_path.unwrap_or_else(|| data_dir.join("storage")),
             name: node_name::choose(args.node_name.as_deref(), &data_dir)?,

@@ -82,6 +82,9 @@ pub(crate) struct NodeArgs {
     /// [default: the newest that all machines support]
     #[arg(long, value_name = "VERSION")]
     pub(crate) emulated_version: Option<Level>,
+    /// The public key with which this machine verifies the binaries of Plans
+    #[arg(long, value_name = "FILE", default_value = "/etc/sampan/bundle.pub")]
+    pub(crate) upgrade_key: PathBuf,
     #[command(flatten)]
     pub(crate) pods: PodArgs,
 }

@@ -51,7 +51,7 @@ impl ControlPlane {
         port: u16,
         local: NodeRouter,
     ) -> Result<Self, CommandError> {
-        let leading = group::leading(&setup.store);
+        let (leading, router) = (group::leading(&setup.store), local.clone());
         let own = settings.clone();
         let advertised = move || std::net::SocketAddr::new(super::names::advertised(&own), port);
         let mut config =
@@ -108,6 +108,7 @@ impl ControlPlane {
         let service = api_service::of(&setup.store, service, advertised);
         of_the_leader(components, settings, &api, setup, service, &leading);
         manifests(components, settings, &api);
+        crate::plans::start(components, settings, &api, (&setup.store, &router), &leading);
         snapshots::start(components, settings, setup, leading)?;
         etcd::start(components, settings, setup).await?;
         Ok(Self { api, join })

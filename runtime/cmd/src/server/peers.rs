@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use sampan_apiserver::Handover;
+use sampan_plans::Executor;
 use sampan_raft::RaftStore;
 use sampan_transport::{ALPN, Connection, Endpoint, KeyId, Purpose, Role, Stream, Target, TransportError};
 use sampan_tunnel::{ServerInfo, TunnelServer};
@@ -52,6 +53,7 @@ pub(super) async fn accept(
     endpoint: Endpoint,
     store: Arc<RaftStore>,
     tunnels: Arc<OnceLock<TunnelServer>>,
+    plans: Executor,
     shutdown: CancellationToken,
 ) {
     loop {
@@ -60,10 +62,10 @@ pub(super) async fn accept(
             () = shutdown.cancelled() => None,
         };
         let Some(connection) = accepted else { return };
-        let (store, tunnels) = (Arc::clone(&store), Arc::clone(&tunnels));
+        let (store, tunnels, plans) = (Arc::clone(&store), Arc::clone(&tunnels), plans.clone());
         sampan_util::spawn(async move {
             match (connection.peer().role, tunnels.get()) {
-                (Role::Server, _) => serve_server(connection, &store, &tunnels).await,
+                (Role::Server, _) => serve_server(connection, &store, &tunnels, &plans).await,
                 (Role::Node, Some(tunnels)) => tunnels.serve(connection).await,
                 (Role::Node, None) => connection.close("this server is still starting"),
             }
@@ -72,7 +74,12 @@ pub(super) async fn accept(
 }
 
 /// Serves the streams of another server until its connection ends.
-async fn serve_server(connection: Connection, store: &Arc<RaftStore>, tunnels: &OnceLock<TunnelServer>) {
+async fn serve_server(
+    connection: Connection,
+    store: &Arc<RaftStore>,
+    tunnels: &OnceLock<TunnelServer>,
+    plans: &Executor,
+) {
     while let Ok((purpose, stream)) = connection.accept().await {
         match purpose {
             Purpose::Raft | Purpose::RaftSnapshot | Purpose::Forward => {
@@ -95,6 +102,7 @@ async fn serve_server(connection: Connection, store: &Arc<RaftStore>, tunnels: &
                 }
                 _ => drop(stream),
             },
+            Purpose::Control => crate::plans::serve(stream, connection.peer(), tunnels.get(), plans),
             other => {
                 tracing::debug!(purpose = %other, "a server opened a stream that is not for servers");
             }

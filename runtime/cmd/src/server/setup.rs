@@ -58,6 +58,8 @@ pub(super) struct Machines {
     pub(super) joined: Mutex<Option<Joined>>,
     /// Serves nodes' connections, once the API is ready.
     pub(super) tunnels: Arc<OnceLock<TunnelServer>>,
+    /// Responds to the leader's calls about Plans.
+    plans: sampan_plans::Executor,
     /// Connections are accepted as soon as the store is open: otherwise a group of
     /// which all members start at the same time could never elect a leader.
     accepting: CancellationToken,
@@ -66,7 +68,8 @@ pub(super) struct Machines {
 impl Machines {
     fn accept(&self, store: &Arc<RaftStore>) {
         let (endpoint, store) = (self.endpoint.clone(), Arc::clone(store));
-        sampan_util::spawn(peers::accept(endpoint, store, Arc::clone(&self.tunnels), self.accepting.clone()));
+        let (tunnels, plans) = (Arc::clone(&self.tunnels), self.plans.clone());
+        sampan_util::spawn(peers::accept(endpoint, store, tunnels, plans, self.accepting.clone()));
     }
 }
 
@@ -348,6 +351,7 @@ impl Opening<'_> {
             sealing_keys,
             joined: Mutex::new(Some(joined)),
             tunnels: Arc::default(),
+            plans: self.settings.node.plans.clone(),
             accepting: CancellationToken::new(),
         })
     }

@@ -41,6 +41,7 @@ mod nodes;
 mod operator;
 mod outside;
 mod placement;
+mod plans;
 mod pods;
 mod privileges;
 mod request;
