@@ -157,7 +157,7 @@ async fn start_kubelet(
     if let Err(error) = settings.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
     }
-    reached.connect(kubelet.server().merge(releases));
+    reached.connect(kubelet.server().merge(releases).merge(settings.plans.route()));
     reached.open_pods(kubelet.is_pod());
     crate::diagnosis::start_metrics(components, settings, &kubelet);
     settings.health.set_node(kubelet.readiness());

@@ -51,7 +51,7 @@ impl ControlPlane {
         port: u16,
         local: NodeRouter,
     ) -> Result<Self, CommandError> {
-        let leading = group::leading(&setup.store);
+        let (leading, router) = (group::leading(&setup.store), local.clone());
         let own = settings.clone();
         let advertised = move || std::net::SocketAddr::new(super::names::advertised(&own), port);
         let mut config =
@@ -114,6 +114,7 @@ impl ControlPlane {
         manifests(components, settings, &api);
         crate::diagnosis::start_events(components, &api, &leading);
         crate::releases::start(components, &settings.node, &api, leading.clone());
+        crate::plans::start(components, settings, &api, (&setup.store, &router), &leading);
         snapshots::start(components, settings, setup, leading)?;
         etcd::start(components, settings, setup).await?;
         Ok(Self { api, join })

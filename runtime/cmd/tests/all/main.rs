@@ -44,6 +44,7 @@ mod nodes;
 mod operator;
 mod outside;
 mod placement;
+mod plans;
 mod pods;
 mod privileges;
 mod production;
