@@ -52,6 +52,7 @@ pub(crate) fn serve(settings: &NodeSettings, api: &ApiServer, tunnels: &TunnelSe
         peers: Arc::new(move || routes(&peers)),
     });
     server.add_grants(Arc::new(OwnPods(api.clone())));
+    server.add_grants(crate::plans::grants(settings, api));
     tunnels.set_content(Arc::new(Service(server.clone())));
     server
 }

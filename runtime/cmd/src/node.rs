@@ -308,6 +308,7 @@ fn containers(
             .doing(|| "the images cannot be used".to_owned())?;
     let servers = crate::content::client(settings, reached)?;
     images.set_code_source(servers.clone());
+    settings.plans.set_client(&servers);
     let images = Arc::new(images.with_registry(settings.registries.client()).with_cluster(servers.clone()));
     let mut config = sampan_wasm::RuntimeConfig::new(settings.data_dir.join("runtime"));
     config.network = network;

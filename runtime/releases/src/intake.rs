@@ -86,6 +86,7 @@ async fn watch_once(directory: &Path, changed: &Notify) -> std::io::Result<()> {
     let flags =
         inotify::WatchFlags::MOVED_TO | inotify::WatchFlags::DELETE_SELF | inotify::WatchFlags::MOVE_SELF;
     inotify::add_watch(&watcher, directory, flags)?;
+    #[expect(deprecated, reason = "its descriptor must stay the same one, and an `OwnedFd` does")]
     let watcher = AsyncFd::with_interest(watcher, tokio::io::Interest::READABLE)?;
     while directory.is_dir() {
         changed.notify_one();

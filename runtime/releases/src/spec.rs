@@ -106,7 +106,8 @@ impl Spec {
 }
 
 /// A duration as Go writes it (`1h30m`), limited to a year.
-fn duration(text: Option<&str>, default_seconds: u64) -> Duration {
+#[must_use]
+pub fn duration(text: Option<&str>, default_seconds: u64) -> Duration {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     let Some(text) = text else { return Duration::from_secs(default_seconds) };
     let mut total = Duration::ZERO;

@@ -28,6 +28,16 @@ const MAX_FAILURES: u32 = 6;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
+/// The default place of the signature of the binary at a path or URL.
+#[must_use]
+pub fn signature_of(binary: &str) -> String {
+    let is_url = binary.starts_with("http://") || binary.starts_with("https://");
+    match binary.split_once('?').filter(|_| is_url) {
+        Some((path, query)) => format!("{path}.sig?{query}"),
+        None => format!("{binary}.sig"),
+    }
+}
+
 /// Downloads a signature file.
 ///
 /// # Errors
@@ -57,7 +67,10 @@ enum Failure {
 }
 
 /// Completes the file at `path` to `size` bytes.
-pub(crate) async fn fetch(url: &str, path: &Path, size: u64) -> Result<(), UpgradeError> {
+///
+/// # Errors
+/// After [`UpgradeError::Download`], a later call continues.
+pub async fn fetch(url: &str, path: &Path, size: u64) -> Result<(), UpgradeError> {
     let length = || std::fs::metadata(path).map_or(0, |file| file.len());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(16));
     let (mut failures, mut most) = (0, length());

@@ -32,7 +32,7 @@ mod trial;
 mod upgrader;
 
 pub use directory::Directory;
-pub use download::fetch_signature;
+pub use download::{fetch as download, fetch_signature, signature_of};
 pub use error::UpgradeError;
 pub use journal::{State, Upgrade};
 pub use launch::{Launch, Launched, launch};
@@ -40,4 +40,6 @@ pub use notify::notify;
 pub use preflight::TRIAL_COMMAND;
 pub use service::Service;
 pub use signature::{Signed, sign};
+pub use staging::check_space;
+pub use trial::NOT_CONNECTED;
 pub use upgrader::{Checked, Downgrade, Offline, Options, Source, Upgrader};

@@ -124,7 +124,11 @@ fn prepare(path: &Path, size: u64) -> io::Result<()> {
     directory.ancestors().take(2).try_for_each(file::sync_parent)
 }
 
-fn check_space(directory: &Path, bytes: u64) -> io::Result<()> {
+/// Checks that a directory has space for this many bytes, and a margin.
+///
+/// # Errors
+/// With the free and the needed space.
+pub fn check_space(directory: &Path, bytes: u64) -> io::Result<()> {
     let stat = rustix::fs::statvfs(directory)?;
     let (free, needed) = (stat.f_bavail.saturating_mul(stat.f_frsize), bytes.saturating_add(MARGIN));
     if free >= needed {

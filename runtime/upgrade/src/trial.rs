@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::{PodState, Status};
 
+/// The reason for a rollback ends with this if an agent did not connect.
+pub const NOT_CONNECTED: &str = "the agent is not connected to a server";
+
 /// What the new version must achieve.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,7 +31,7 @@ impl Criteria {
             return Some(problem.clone());
         }
         if status.offline && self.connected {
-            return Some("the agent is not connected to a server".to_owned());
+            return Some(NOT_CONNECTED.to_owned());
         }
         let pod =
             status.pods.iter().find(|pod| pod.state != PodState::Ready && self.pods.contains(&pod.uid))?;

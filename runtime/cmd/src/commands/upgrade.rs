@@ -10,6 +10,7 @@ use rustix::process::{Gid, Uid};
 use sampan_bundle::{PrivateKey, PublicKey};
 use sampan_upgrade::{
     Directory, Downgrade, Offline, Options, Signed, Source, State, Upgrade, UpgradeError, Upgrader, control,
+    signature_of,
 };
 use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::ArtifactError;
@@ -55,14 +56,6 @@ fn sign(file: &Path, key: &Path) -> Result<ExitCode, CommandError> {
 
 fn is_url(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://")
-}
-
-/// The default place of a binary's signature.
-fn signature_of(binary: &str) -> String {
-    match binary.split_once('?').filter(|_| is_url(binary)) {
-        Some((path, query)) => format!("{path}.sig?{query}"),
-        None => format!("{binary}.sig"),
-    }
 }
 
 fn read_signature(path: &str) -> Result<String, CommandError> {

@@ -16,10 +16,10 @@ use crate::machine::{Build, Machine, first, reads, write};
 use crate::unattended::{gateway, web};
 
 /// A vendor's key and binaries, and the installed binary of a machine.
-struct Vendor(TempDir);
+pub(crate) struct Vendor(TempDir);
 
 impl Vendor {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let vendor = Self(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
         std::fs::create_dir(vendor.path("bin")).unwrap();
         std::fs::hard_link(binary(), vendor.installed()).unwrap();
@@ -31,15 +31,15 @@ impl Vendor {
         vendor
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn installed(&self) -> PathBuf {
+    pub(crate) fn installed(&self) -> PathBuf {
         self.path("bin/sampan")
     }
 
-    fn install_on(&self, mut machine: Machine) -> Machine {
+    pub(crate) fn install_on(&self, mut machine: Machine) -> Machine {
         machine.build = Build::Other(self.installed());
         machine
     }
@@ -59,7 +59,7 @@ impl Vendor {
     }
 
     /// Builds and signs a stand-in for another version.
-    fn release(&self, version: &str, trial: &str, service: &str) -> PathBuf {
+    pub(crate) fn release(&self, version: &str, trial: &str, service: &str) -> PathBuf {
         let file = self.path(&format!("{version}-{trial}-{service}"));
         let mut cc = Command::new("cc");
         cc.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/next_version.c")).arg("-o").arg(&file);

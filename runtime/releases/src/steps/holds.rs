@@ -44,20 +44,11 @@ impl Release {
     /// Who holds updates, for a message; `None` if nobody does.
     pub(super) async fn holders(&self) -> Result<Option<String>, String> {
         let mut holders = BTreeSet::<String>::new();
-        self.visit_pods(&mut |pod| {
-            if pod.pointer(ANNOTATION).is_some() && text(pod, ANNOTATION) != "false" {
-                holders.insert(format!(
-                    "pod {}/{}",
-                    text(pod, "/metadata/namespace"),
-                    text(pod, "/metadata/name")
-                ));
-            }
-        })
-        .await?;
+        self.visit_pods(&mut |pod| holders.extend(annotated(pod))).await?;
         let mut calls = Vec::new();
         for node in self.nodes().await? {
             if is(&node, "Ready") {
-                calls.push(self.holders_on(text(&node, "/metadata/name").to_owned()).boxed());
+                calls.push(holders_on(&self.client, text(&node, "/metadata/name").to_owned()).boxed());
             }
         }
         let found =
@@ -68,12 +59,31 @@ impl Release {
         let named: Vec<String> = holders.into_iter().take(NAMED).collect();
         Ok((!named.is_empty()).then(|| named.join(", ") + &more.unwrap_or_default()))
     }
+}
 
-    async fn holders_on(&self, node: String) -> Vec<String> {
-        match node_call::call(&self.client, &node, HOLDS, &Value::Null).await {
-            Ok(pods) => items(&pods, "").iter().map(|pod| format!("pod {}", text(pod, ""))).collect(),
-            Err(CallError::Unsupported) => Vec::new(),
-            Err(CallError::Failed(_)) => vec![format!("node {node}, which does not respond")],
-        }
+/// Who holds updates on one node, each as a part of a message.
+pub async fn holders_of_node(client: &kube::Client, node: &str) -> Vec<String> {
+    let selector = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
+    let path = format!("/api/v1/pods?fieldSelector={}", escape(&selector));
+    let applier = sampan_manifests::Applier::new(client.clone(), crate::api::COMPONENT);
+    let Ok(pods) = applier.request(http::Method::GET, &path, None).await else {
+        return vec![format!("node {node}, whose pods cannot be read")];
+    };
+    let mut holders: Vec<String> = items(&pods, "/items").iter().filter_map(annotated).collect();
+    holders.extend(holders_on(client, node.to_owned()).await);
+    holders
+}
+
+/// The pod's name for a message, if its annotation holds updates.
+fn annotated(pod: &Value) -> Option<String> {
+    (pod.pointer(ANNOTATION).is_some() && text(pod, ANNOTATION) != "false")
+        .then(|| format!("pod {}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name")))
+}
+
+async fn holders_on(client: &kube::Client, node: String) -> Vec<String> {
+    match node_call::call(client, &node, HOLDS, &Value::Null).await {
+        Ok(pods) => items(&pods, "").iter().map(|pod| format!("pod {}", text(pod, ""))).collect(),
+        Err(CallError::Unsupported) => Vec::new(),
+        Err(CallError::Failed(_)) => vec![format!("node {node}, which does not respond")],
     }
 }

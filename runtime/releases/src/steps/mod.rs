@@ -2,7 +2,7 @@
 //! the state machine. It may be cancelled at any point.
 
 mod dry_run;
-mod holds;
+pub(crate) mod holds;
 mod nodes;
 mod objects;
 mod probe;
