@@ -121,7 +121,8 @@ fn uses(pod: &Pod, name: &Reference, kind: ImageKind) -> bool {
         image.and_then(|image| image.parse::<Reference>().ok()).is_some_and(|image| match name.digest() {
             // The tag beside a digest has no meaning.
             Some(digest) => image.digest() == Some(digest) && image.repository() == name.repository(),
-            None => image == *name,
+            // A name without a tag means `latest`.
+            None => image.to_string() == name.to_string(),
         })
     };
     match kind {

@@ -80,6 +80,8 @@ fn named_groups(scheme: &Scheme) -> Vec<&str> {
     let mut names: Vec<&str> =
         scheme.group_versions().iter().map(|gv| &*gv.group).filter(|g| !g.is_empty()).collect();
     names.dedup();
+    // kubectl takes `releases` or `plans` from the first group that has them: users' own kinds keep these names.
+    names.sort_by_key(|name| *name == "sampan.dev");
     names
 }
 

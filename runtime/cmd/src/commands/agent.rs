@@ -33,7 +33,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
     settings.node.supervisor.start_logging(&settings.node.log_level)?;
     let runtime = server::runtime()?;
     let outcome = runtime.block_on(serve(&settings));
-    runtime.block_on(crate::diagnosis::finish(&outcome));
+    runtime.block_on(crate::diagnosis::finish(&outcome, &settings.node.data_dir));
     runtime.shutdown_timeout(Duration::from_secs(2));
     outcome
 }

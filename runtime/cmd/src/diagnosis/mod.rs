@@ -29,6 +29,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 static LOG: LogFile = LogFile::new();
 static EVENTS: LogFile = LogFile::new();
+/// The lock on the directory of the files.
+static LOCK: OnceLock<std::fs::File> = OnceLock::new();
 static TELEMETRY: OnceLock<Telemetry> = OnceLock::new();
 static EXPORTER: Mutex<Option<Exporter>> = Mutex::new(None);
 
@@ -59,10 +61,12 @@ pub(crate) fn start(settings: &NodeSettings) {
         // The first is the one on disk.
         log_roots.truncate(1);
     }
-    if let Err(error) = open_files(&directory, &settings.name, &log_roots) {
-        tracing::warn!(path = %directory.display(), %error, "support bundles may lack this process's log and events");
-        if error.kind() == std::io::ErrorKind::WouldBlock {
-            return;
+    match open_files(&directory, &settings.name, &log_roots) {
+        Ok(()) => {}
+        // The error that follows names the other process.
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,
+        Err(error) => {
+            tracing::warn!(path = %directory.display(), %error, "support bundles may lack this process's log and events");
         }
     }
     if let Some(config) = config {
@@ -78,7 +82,6 @@ pub(crate) fn start(settings: &NodeSettings) {
 
 /// Fails with `WouldBlock` if another process uses the directory.
 fn open_files(directory: &Path, node: &str, log_roots: &[PathBuf]) -> std::io::Result<()> {
-    static LOCK: OnceLock<std::fs::File> = OnceLock::new();
     sampan_util::file::make_private_dir(directory)?;
     let lock = std::fs::File::open(directory)?;
     lock.try_lock()?;
@@ -139,7 +142,7 @@ pub(crate) fn start_events(components: &mut Components, api: &ApiServer, leading
 }
 
 /// Records the error with which the process ends, and writes or sends what is buffered.
-pub(crate) async fn finish(outcome: &Result<ExitCode, CommandError>) {
+pub(crate) async fn finish(outcome: &Result<ExitCode, CommandError>, data_dir: &Path) {
     if let Err(error) = outcome {
         record_log(&format!(
             "{} ERROR sampan: {}\n",
@@ -153,4 +156,9 @@ pub(crate) async fn finish(outcome: &Result<ExitCode, CommandError>) {
     }
     LOG.flush();
     EVENTS.flush();
+    // A machine that was refused leaves its data directory empty.
+    let is_alone = || std::fs::read_dir(data_dir).is_ok_and(|entries| entries.count() == 1);
+    if outcome.is_err() && LOCK.get().is_some() && is_alone() {
+        drop(remove_tree(&data_dir.join("logs")));
+    }
 }

@@ -45,7 +45,7 @@ pub(crate) fn run(settings: Settings) -> Result<ExitCode, CommandError> {
     settings.node.supervisor.start_logging(&settings.node.log_level)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(serve(&settings));
-    runtime.block_on(crate::diagnosis::finish(&outcome));
+    runtime.block_on(crate::diagnosis::finish(&outcome, &settings.node.data_dir));
     // Blocked disk operations must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_secs(2));
     outcome
