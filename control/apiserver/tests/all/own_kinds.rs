@@ -53,3 +53,15 @@ async fn embedded_definitions_are_valid_and_a_stored_copy_does_not_take_their_ob
     tokio::time::timeout(crate::harness::TEST_TIMEOUT, gone).await.unwrap();
     cluster.get(&format!("{RELEASES}/a")).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_users_kind_with_the_same_plural_comes_first_in_discovery() {
+    let cluster = cluster().await;
+    let source = include_str!("../../src/definitions/own/releases.yaml").replace("sampan.dev", "zoo.example");
+    cluster.post(DEFINITIONS, &sampan_api::codec::yaml::decode(&source).unwrap().value).await.expect(201);
+    cluster.get("/apis/zoo.example/v1/releases").await.expect(200);
+    let list = cluster.get("/apis").await.expect(200);
+    let names: Vec<&str> =
+        list["groups"].as_array().unwrap().iter().map(|group| group["name"].as_str().unwrap()).collect();
+    assert!(names.ends_with(&["zoo.example", "sampan.dev"]), "{names:?}");
+}
