@@ -212,7 +212,8 @@ fn a_lost_order_is_given_again_only_after_the_quorum_was_checked_again() {
     cluster.errors.insert("s1".to_owned(), CallError::Failed("killed".to_owned()));
     assert!(cluster.settle().is_empty());
     cluster.errors.clear();
-    assert_eq!(cluster.finish(), ["s2", "s3", "s1"]);
+    // The server that did not begin has given up its turn; the leader is still the last.
+    assert_eq!(cluster.finish(), ["s3", "s2", "s1"]);
 }
 
 #[test]
