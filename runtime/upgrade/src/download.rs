@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use url::Url;
 
 use crate::error::{UpgradeError, failed_to};
-use crate::signature::Signed;
+use crate::signature::{Signed, signature_text};
 
 /// The time limit for a connection, for a response, and for each piece of its body.
 const STALL: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ pub async fn fetch_signature(url: &str) -> Result<String, UpgradeError> {
             return Err(Cause::from(format!("the server responded with {}", response.status())));
         }
         let body = Limited::new(response.into_body(), usize::try_from(Signed::MAX_FILE)?);
-        Ok(String::from_utf8_lossy(&timeout(STALL, body.collect()).await??.to_bytes()).into_owned())
+        Ok(signature_text(&timeout(STALL, body.collect()).await??.to_bytes()))
     };
     Box::pin(fetch).await.map_err(|error| failed(url, &error))
 }

@@ -39,7 +39,7 @@ pub use launch::{Launch, Launched, launch};
 pub use notify::notify;
 pub use preflight::TRIAL_COMMAND;
 pub use service::Service;
-pub use signature::{Signed, sign};
+pub use signature::{Signed, sign, signature_text};
 pub use staging::check_space;
 pub use trial::NOT_CONNECTED;
 pub use upgrader::{Checked, Downgrade, Offline, Options, Source, Upgrader};

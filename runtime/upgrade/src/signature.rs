@@ -56,6 +56,12 @@ impl Signed {
     }
 }
 
+/// The text of a signature file, which an editor or a shell may have saved in another encoding.
+#[must_use]
+pub fn signature_text(bytes: &[u8]) -> String {
+    sampan_util::text::decode(bytes).unwrap_or_default()
+}
+
 fn parse(text: &str) -> Option<(Signed, Vec<u8>)> {
     let mut lines = text.lines();
     lines.next().filter(|line| *line == HEADER)?;
@@ -105,6 +111,11 @@ mod tests {
         let signed = Signed::verify(&text, &public).unwrap();
         assert_eq!(signed.sha256(), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
         assert_eq!(Signed::verify(&text.replace('\n', "\r\n"), &public).unwrap().size(), 3);
+        let marked = format!("\u{feff}{text}");
+        for bytes in [marked.as_bytes().to_vec(), marked.encode_utf16().flat_map(u16::to_le_bytes).collect()]
+        {
+            assert_eq!(Signed::verify(&signature_text(&bytes), &public).unwrap(), signed);
+        }
         assert!(Signed::verify(&text, &keys().1).is_err());
         for changed in [text.replace("size 3", "size 4"), text.replace("ba7816", "ba7817"), String::new()] {
             assert!(

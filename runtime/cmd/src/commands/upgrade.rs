@@ -27,7 +27,8 @@ const PENDING: u8 = 3;
 
 pub(super) fn run(args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
     let directory = || data_dir::existing(args.data.data_dir.clone()).map(|path| Directory::new(&path));
-    match (&args.command, &args.binary) {
+    // After an option, the parser takes the subcommand for a file's name.
+    match (&args.command, args.binary.as_deref().filter(|binary| *binary != "status")) {
         (Some(UpgradeCommand::Sign { file, key }), _) => sign(file, key),
         (None, Some(binary)) => upgrade(args, binary, &directory()?),
         (Some(UpgradeCommand::Status), _) | (None, None) => Ok(report(directory()?.last_upgrade())),
@@ -63,7 +64,7 @@ fn read_signature(path: &str) -> Result<String, CommandError> {
     File::open(path)
         .and_then(|file| file.take(Signed::MAX_FILE).read_to_end(&mut text))
         .doing(|| format!("failed to read the signature {path}, which 'sampan upgrade sign' writes"))?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Ok(sampan_upgrade::signature_text(&text))
 }
 
 fn upgrade(args: &UpgradeArgs, binary: &str, directory: &Directory) -> Result<ExitCode, CommandError> {

@@ -155,6 +155,7 @@ async fn a_binary_that_fails_a_check_stops_nothing() {
     assert!(Directory::new(&server.data_dir()).snapshot().exists());
     assert_eq!(serving(&server, 0).await, pid);
     ends(&run(&server, &["upgrade", "status"]), 0, "no upgrade");
+    ends(&run(&server, &["upgrade", "--dry-run", "status"]), 0, "no upgrade");
     vendor.assert_unchanged();
 
     ends(&run(&server, &["health", "--wait"]), 0, "healthy");

@@ -72,7 +72,7 @@ fn read_signature(path: &str) -> Result<String, JobError> {
     length(path)?;
     let read = File::open(path).and_then(|file| file.take(Signed::MAX_FILE).read_to_end(&mut text));
     read.map_err(|error| unreadable(path, &error))?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Ok(sampan_upgrade::signature_text(&text))
 }
 
 async fn copy(from: PathBuf, path: PathBuf, size: u64) -> Result<(), JobError> {
