@@ -7,11 +7,11 @@
 //! runtime/     containers: records          server     the API's URL
 //! agent/       the node's mirror            snapshots/ scheduled snapshots
 //! manifests/   objects that the server applies
-//! upgrade/     the control socket, the journal of upgrades
+//! runtime/upgrade/  the control socket, the journal of upgrades
 //! replaced-…/  keys and databases that were replaced by those of a snapshot
 //! ```
 //!
-//! Other entries are ignored.
+//! Other entries are ignored. Earlier versions refuse them, so new files belong into these directories.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -104,9 +104,7 @@ pub(crate) fn stray_entry(path: &Path) -> Result<Option<String>, CommandError> {
     let mut names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
     // A crash may leave `NAME.new` beside a file that was being replaced.
     let is_known = |name: &str| {
-        ENTRIES.contains(&name.trim_end_matches(".new"))
-            || name.starts_with(cluster_keys::REPLACED)
-            || name == sampan_upgrade::Directory::NAME
+        ENTRIES.contains(&name.trim_end_matches(".new")) || name.starts_with(cluster_keys::REPLACED)
     };
     Ok(names.find(|name| !is_known(name)))
 }

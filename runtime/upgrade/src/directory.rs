@@ -1,11 +1,13 @@
-//! The files of upgrades in a data directory.
+//! The files of upgrades in a data directory. They are below `runtime`, because earlier versions refuse to start with an
+//! unknown entry in the directory itself.
 //!
 //! ```text
-//! upgrade/journal.json      the journal                 upgrade/service.json  how the service was started
-//! upgrade/reserve           space for the journal       upgrade/control.sock  the service's socket
-//! upgrade/stage.lock        held while staging          upgrade/trial.lock    held by the guard of a trial
-//! upgrade/before.snapshot   a running server's state    upgrade/db-before/    a stopped server's database
-//! upgrade/staged/           binaries, if the installed one's directory cannot hold them
+//! runtime/upgrade/
+//!   journal.json            the journal                 service.json  how the service was started
+//!   reserve                 space for the journal       control.sock  the service's socket
+//!   stage.lock              held while staging          trial.lock    held by the guard of a trial
+//!   before.snapshot         a running server's state    db-before/    a stopped server's database
+//!   staged/                 binaries, if the installed one's directory cannot hold them
 //! images/compiled/kept/     links to the old version's compiled code, during a trial
 //! ```
 
@@ -52,8 +54,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The name of the directory within a data directory.
-    pub const NAME: &str = "upgrade";
+    /// The path of the directory within a data directory.
+    pub const NAME: &str = "runtime/upgrade";
 
     /// The files in this data directory; nothing is read or created.
     #[must_use]
@@ -105,8 +107,10 @@ impl Directory {
     /// Removes the directory of a service that has never come into being.
     pub fn discard(&self) {
         drop(self.set_service(None));
-        // This fails unless it is empty.
-        drop(fs::remove_dir(&self.path));
+        for path in self.path.ancestors().take(2) {
+            // This fails unless it is empty.
+            drop(fs::remove_dir(path));
+        }
     }
 
     pub(crate) fn service(&self) -> Option<Service> {

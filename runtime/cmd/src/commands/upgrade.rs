@@ -145,8 +145,10 @@ fn report(upgrade: Option<Upgrade>) -> ExitCode {
 /// what that user has recorded. The process must have only one thread.
 fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
     let cannot = || format!("failed to become the owner of {}", data_dir.display());
-    // The service has created this directory, unless it has never run.
-    let Ok(owner) = std::fs::symlink_metadata(data_dir.join(Directory::NAME)) else { return Ok(()) };
+    // The service has created these directories, unless it has never run. The outer one's owner controls the inner one.
+    let inner = data_dir.join(Directory::NAME);
+    let mut owners = inner.parent().into_iter().chain([inner.as_path()]).flat_map(std::fs::symlink_metadata);
+    let Some(owner) = owners.find(|owner| owner.uid() != 0) else { return Ok(()) };
     let (own, user, group) =
         (rustix::process::geteuid(), Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
     if own == user {

@@ -186,7 +186,7 @@ async fn a_trial_that_is_killed_is_repeated_and_then_given_up() {
     write(&server, "before").await;
     server.kill();
     ends(&vendor.upgrade(&server, &vendor.release("99.0.0", "pass", "hang"), &[]), 3, "next start");
-    assert!(server.data_dir().join("upgrade/db-before/state.redb").exists());
+    assert!(server.data_dir().join("runtime/upgrade/db-before/state.redb").exists());
     for attempt in 1..=3 {
         server.spawn();
         attempt_begins(&server, attempt).await;
@@ -308,7 +308,7 @@ async fn a_read_only_installation_is_upgraded_once_there_is_space() {
     server.start().await;
     create(&server.client().await, &server, web()).await;
     ready(&server.client().await, &server, "web").await;
-    let (file, staged) = (vendor.copy("one"), server.data_dir().join("upgrade/staged"));
+    let (file, staged) = (vendor.copy("one"), server.data_dir().join("runtime/upgrade/staged"));
     for (options, refusal) in [("size=1m", "not enough disk space"), ("noexec", "noexec")] {
         shell(format!("mkdir -p {staged:?} && mount -t tmpfs -o {options} tmpfs {staged:?}"));
         ends(&vendor.upgrade(&server, &file, &[]), 1, refusal);

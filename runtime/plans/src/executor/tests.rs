@@ -82,7 +82,7 @@ async fn a_wrong_key_or_a_changed_byte_fails_and_an_incomplete_file_is_waited_fo
     std::fs::write(site.directory.path().join("abc"), "abd").unwrap();
     let changed = site.outcome("2", &fetch).await;
     assert!(matches!(&changed, Progress::Failed(why) if why.contains("does not match")), "{changed:?}");
-    assert_eq!(site.directory.path().join("upgrade/binaries/arm64").read_dir().unwrap().count(), 0);
+    assert_eq!(site.directory.path().join("runtime/upgrade/binaries/arm64").read_dir().unwrap().count(), 0);
     std::fs::write(site.directory.path().join("abc"), "ab").unwrap();
     assert!(matches!(site.outcome("3", &fetch).await, Progress::Retrying(_)));
 }
