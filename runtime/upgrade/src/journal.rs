@@ -1,5 +1,6 @@
 //! The journal: the durable state of upgrades, and what a start of the service does about it. Pure.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::Timestamp;
@@ -17,6 +18,9 @@ pub(crate) struct Journal {
     /// The newest upgrade.
     pub(crate) upgrade: Option<Upgrade>,
     pub(crate) redirect: Option<Redirect>,
+    /// The digests that were computed for an upgrade, by the stamps of their files. Its first start need not read these
+    /// files again, which would prolong the pods' absence.
+    pub(crate) digests: BTreeMap<String, String>,
 }
 
 /// A confirmed binary that is not at the installed path, and runs instead of the one there.
@@ -114,6 +118,8 @@ impl Journal {
     /// The service starts. Afterwards a pending upgrade is to be tried; without one the redirect's binary is to run, and
     /// without that the installed one.
     pub(crate) fn start(&mut self, found: &Found, now: Timestamp) {
+        // A later start may follow a power cut.
+        self.digests.clear();
         self.redirect.take_if(|redirect| {
             redirect.installed != found.installed || !found.staged.contains(&redirect.sha256)
         });

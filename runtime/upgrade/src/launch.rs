@@ -12,7 +12,7 @@ use crate::control;
 use crate::directory::{Directory, Lock, Locked};
 use crate::guard::{Ending, Guard};
 use crate::journal::{Found, Journal, State};
-use crate::signature::sha256;
+use crate::signature::digest_of;
 use crate::staging::Staging;
 
 /// Tells a binary that the installed one has started it, and has that one's path.
@@ -126,12 +126,14 @@ fn start(directory: &Directory, staging: &Staging, installed: &Path) -> (Journal
     if needed.is_empty() {
         return (before, Vec::new());
     }
-    let staged: Vec<_> =
-        needed.into_iter().filter_map(|digest| staging.find(&digest).map(|path| (digest, path))).collect();
+    let staged: Vec<_> = needed
+        .into_iter()
+        .filter_map(|digest| staging.find(&digest, &before.digests).map(|path| (digest, path)))
+        .collect();
     let digests = staged.iter().map(|(digest, _)| digest.clone()).collect();
     let mut journal = before.clone();
     journal.start(
-        &Found { installed: sha256(installed).unwrap_or_default(), staged: digests },
+        &Found { installed: digest_of(installed, &before.digests).unwrap_or_default(), staged: digests },
         Timestamp::now(),
     );
     if journal != before

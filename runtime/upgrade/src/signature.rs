@@ -2,8 +2,10 @@
 //!
 //! The signed message begins with [`HEADER`]. That of a bundle is a JSON object, so neither signature passes for the other.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use ring::digest::{Context, SHA256};
@@ -94,6 +96,17 @@ pub(crate) fn sha256(path: &Path) -> io::Result<String> {
     }
 }
 
+/// A text that changes whenever the file is replaced or written to.
+pub(crate) fn stamp(path: &Path) -> Option<String> {
+    let file = std::fs::metadata(path).ok()?;
+    Some(format!("{} {} {} {}.{}", file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}
+
+/// The SHA-256 of a file; it is read only if its [`stamp`] is not known. Blocks.
+pub(crate) fn digest_of(path: &Path, known: &BTreeMap<String, String>) -> Option<String> {
+    known.get(&stamp(path)?).cloned().or_else(|| sha256(path).ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,6 +114,15 @@ mod tests {
     fn keys() -> (PrivateKey, Vec<PublicKey>) {
         let (private, public) = sampan_bundle::generate().unwrap();
         (PrivateKey::parse(&private).unwrap(), PublicKey::parse_all(&public).unwrap())
+    }
+
+    #[test]
+    fn a_known_digest_holds_until_the_file_changes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let known = BTreeMap::from([(stamp(file.path()).unwrap(), "known".to_owned())]);
+        assert_eq!(digest_of(file.path(), &known).unwrap(), "known");
+        std::fs::write(&file, "abc").unwrap();
+        assert!(digest_of(file.path(), &known).unwrap().starts_with("ba7816"));
     }
 
     #[test]

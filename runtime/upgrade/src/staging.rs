@@ -3,6 +3,7 @@
 //! Each has a directory that is named by its digest, and keeps the installed file's name, so that its process has the
 //! usual name. Several services may share an installed binary; each touches only the directories with its own prefix.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -14,7 +15,7 @@ use sampan_util::{file, hex};
 
 use crate::directory::{Directory, remove};
 use crate::error::UpgradeError;
-use crate::signature::{Signed, sha256};
+use crate::signature::{Signed, digest_of};
 
 /// The name of a binary until it is complete and verified.
 const PARTIAL: &str = ".partial";
@@ -44,8 +45,10 @@ impl Staging {
     }
 
     /// The staged binary with this digest, if it is intact. Blocks.
-    pub(crate) fn find(&self, digest: &str) -> Option<PathBuf> {
-        self.paths(digest).into_iter().find(|path| sha256(path).is_ok_and(|found| found == digest))
+    pub(crate) fn find(&self, digest: &str, known: &BTreeMap<String, String>) -> Option<PathBuf> {
+        self.paths(digest)
+            .into_iter()
+            .find(|path| digest_of(path, known).is_some_and(|found| found == digest))
     }
 
     /// Chooses the path for a new binary, and creates its directory.

@@ -2,6 +2,7 @@
 //!
 //! It runs in any process of the data directory's owner, the service's own included.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,7 +19,7 @@ use crate::error::{UpgradeError, failed_to};
 use crate::journal::{State, Upgrade};
 use crate::preflight::Preflight;
 use crate::service::Service;
-use crate::signature::{Signed, sha256};
+use crate::signature::{Signed, sha256, stamp};
 use crate::staging::{Staging, partial};
 use crate::trial::Criteria;
 use crate::{download, elf};
@@ -79,6 +80,8 @@ pub struct Upgrader {
     signed: Signed,
     /// The installed binary's digest.
     installed: String,
+    /// The digests that were computed, by the stamps of their files.
+    digests: BTreeMap<String, String>,
     _lock: Locked,
 }
 
@@ -92,11 +95,12 @@ impl Upgrader {
             directory.service().ok_or_else(|| UpgradeError::NoService(directory.data_dir().to_owned()))?;
         let lock = directory.try_lock(Lock::Stage).map_err(failed_to("lock", directory.path()))?;
         let lock = lock.filter(|_| !directory.has_trial()).ok_or(UpgradeError::Busy)?;
-        let path = service.installed.clone();
+        let (path, before) = (service.installed.clone(), stamp(&service.installed));
         let installed =
             blocking(move || sha256(&path)).await.map_err(failed_to("read", &service.installed))?;
         let staging = Staging::new(&directory, &service.installed);
-        Ok(Self { directory, service, staging, signed, installed, _lock: lock })
+        let digests = before.into_iter().map(|stamp| (stamp, installed.clone())).collect();
+        Ok(Self { directory, service, staging, signed, installed, digests, _lock: lock })
     }
 
     /// Whether the service runs this very binary already, and will after a restart.
@@ -139,12 +143,14 @@ impl Upgrader {
     ///
     /// # Errors
     /// See [`UpgradeError`]. Only an incomplete download is left behind.
-    pub async fn check(self, source: Source, options: Options) -> Result<Checked, UpgradeError> {
+    pub async fn check(mut self, source: Source, options: Options) -> Result<Checked, UpgradeError> {
         let checked = async {
             let binary = self.stage(source).await?;
+            self.digests.extend(stamp(&binary).map(|stamp| (stamp, self.signed.sha256.clone())));
             self.preflight(&binary, options).await
         };
-        match Box::pin(checked).await {
+        let checked = Box::pin(checked).await;
+        match checked {
             Ok(version) => Ok(Checked { upgrader: self, version, options }),
             Err(error @ UpgradeError::Download { .. }) => Err(error),
             Err(error) => {
@@ -252,6 +258,7 @@ impl Checked {
         }
         let ready = before.pods.into_iter().filter(|pod| pod.state == PodState::Ready);
         let mut journal = directory.journal();
+        journal.digests.clone_from(&self.upgrader.digests);
         journal.upgrade = Some(Upgrade {
             from: service.version.clone(),
             to: self.version.clone(),
