@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, Doing};
 use crate::settings::Settings;
-use crate::{snapshot_text, store};
+use crate::{snapshot_text, standalone, store};
 
 /// The record of the last automatic restore.
 const RECORD: &str = "db/restored.json";
@@ -89,6 +89,14 @@ pub(crate) fn abandon(data_dir: &Path) {
         if let Err(error) = std::fs::remove_file(&path).and_then(|()| sampan_util::file::sync_parent(&path)) {
             tracing::warn!(%error, path = %path.display(), "failed to remove the record of an incomplete restore");
         }
+    }
+}
+
+/// Restarts a sole server that has met damage while it ran: the start verifies it, and restores it if necessary.
+pub(crate) fn restart(data_dir: &Path) {
+    if standalone::installed().is_some() && !standalone::is_restarting() && sole_marker(data_dir).exists() {
+        tracing::error!("the database is damaged; restarting to restore it");
+        standalone::restart();
     }
 }
 

@@ -84,7 +84,7 @@ pub(crate) fn restart() {
 pub(crate) async fn restart_or(signal: impl Future<Output = ()>) {
     tokio::select! {
         () = signal => *ENDING.lock() = Some(Ending::Signal),
-        () = RESTART.notified() => tracing::info!("restarting for an upgrade"),
+        () = RESTART.notified() => tracing::info!("restarting"),
     }
 }
 

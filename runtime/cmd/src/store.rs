@@ -54,6 +54,10 @@ pub(crate) async fn open(
     let is_held = config.held_level.is_some();
     // What a version on trial takes for damage may be its own fault, which a rollback mends without losing writes.
     let may_restore = settings.snapshots.snapshot_auto_restore && !is_held;
+    if may_restore {
+        let data_dir = data_dir.clone();
+        config.store.on_damage = Some(Arc::new(move || auto_restore::restart(&data_dir)));
+    }
     if may_restore && let Some(damage) = auto_restore::interrupted(data_dir) {
         return Box::pin(auto_restore::restore(settings, config, peers, damage)).await;
     }

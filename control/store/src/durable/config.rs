@@ -68,6 +68,9 @@ pub struct DurableConfig {
     pub level: Level,
     /// Where the work behind the writes is done.
     pub background: Background,
+    /// If set, the tables are verified whole when they are opened, however large they are, and this is called whenever
+    /// they are found damaged later. It must not use the store.
+    pub on_damage: Option<Arc<dyn Fn() + Send + Sync>>,
     /// For tests: where the disk fails.
     pub faults: Option<Arc<dyn DiskFaults>>,
 }
@@ -104,6 +107,7 @@ impl DurableConfig {
             last_good_interval: Duration::from_secs(24 * 3600),
             level: Level::NEWEST,
             background: Background::Threads,
+            on_damage: None,
             faults: None,
         }
     }

@@ -15,7 +15,7 @@ use crate::codec::Codec;
 use crate::disk::Disk;
 use crate::machine::{Core, State};
 use crate::storage::StorageError;
-use crate::tables::Tables;
+use crate::tables::{Alarm, Tables};
 use crate::wal::{LogId, Wal};
 
 /// Opens the machine; blocks.
@@ -64,11 +64,12 @@ pub(super) fn codec(dir: &DataDir, config: &DurableConfig) -> Result<Codec, Open
 
 fn open_tables(dir: &DataDir, config: &DurableConfig, disk: &Disk) -> Result<Tables, OpenError> {
     let path = dir.tables();
+    let alarm = Alarm(config.on_damage.clone());
     let tables = if dir.is_fresh() {
         dir.clear_unfinished()?;
-        Tables::create(&path, disk, config.redb_cache_bytes)
+        Tables::create(&path, disk, config.redb_cache_bytes).map(|tables| tables.with_alarm(alarm))
     } else {
-        Tables::open(&path, disk, config.redb_cache_bytes)
+        Tables::open(&path, disk, config.redb_cache_bytes, alarm)
     };
     tables.map_err(|error| OpenError::tables(&path, dir.kept_snapshot(), error))
 }

@@ -23,10 +23,10 @@ use crate::disk::{Create, Disk, is_no_space};
 use crate::layer::Layer;
 use crate::level::Level;
 use crate::machine::{Frozen, Position};
-use crate::record::Record;
+use crate::record::{Head, Record};
 use crate::storage::StorageError;
 use backend::{Backend, Handle};
-pub(crate) use read::TablesRead;
+pub(crate) use read::{Alarm, TablesRead};
 
 const REV: TableDefinition<'_, (u64, u32), &[u8]> = TableDefinition::new("rev");
 const IDX: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("idx");
@@ -72,6 +72,7 @@ pub(crate) struct Tables {
     db: Database,
     backend: Arc<Backend>,
     meta: Meta,
+    alarm: Alarm,
 }
 
 impl Tables {
@@ -80,28 +81,43 @@ impl Tables {
         let file = disk.open(path, Create::Anew).map_err(TablesError::Io)?;
         let backend = Arc::new(Backend::new(file));
         let db = builder(cache).create_with_backend(Handle(Arc::clone(&backend))).map_err(open_failed)?;
-        let mut tables = Self { db, backend, meta: Meta::default() };
+        let mut tables = Self { db, backend, meta: Meta::default(), alarm: Alarm::default() };
         tables.write_meta().map_err(|error| TablesError::Io(io::Error::other(error)))?;
         tables.settle().map_err(TablesError::Io)?;
         Ok(tables)
     }
 
-    /// Opens existing tables; damage is found before anything is written.
-    pub(crate) fn open(path: &Path, disk: &Disk, cache: usize) -> Result<Self, TablesError> {
+    pub(crate) fn with_alarm(self, alarm: Alarm) -> Self {
+        Self { alarm, ..self }
+    }
+
+    /// Opens existing tables; damage is found before anything is written. With an alarm, all damage that could raise it
+    /// is found, in a file of any size.
+    pub(crate) fn open(path: &Path, disk: &Disk, cache: usize, alarm: Alarm) -> Result<Self, TablesError> {
+        // redb panics on some damaged pages.
+        catch_unwind(AssertUnwindSafe(|| Self::verify_and_open(path, disk, cache, alarm)))
+            .unwrap_or_else(|_| Err(TablesError::Corrupt("the file's structure is damaged".into())))
+    }
+
+    fn verify_and_open(path: &Path, disk: &Disk, cache: usize, alarm: Alarm) -> Result<Self, TablesError> {
         let file = disk.open_left(path).map_err(TablesError::Io)?;
         let len = file.len().map_err(TablesError::Io)?;
         if len == 0 {
             return Err(TablesError::Corrupt("the file is empty".into()));
         }
-        if len <= VERIFY_BYTES {
-            catch_unwind(AssertUnwindSafe(|| verify(path, disk, cache)))
-                .unwrap_or_else(|_| Err(TablesError::Corrupt("the file's structure is damaged".into())))?;
+        if alarm.0.is_some() {
+            verify_entries(&verify(path, disk, cache)?).map_err(|error| match error {
+                StorageError::Corrupt { what } => TablesError::Corrupt(what),
+                error => TablesError::Io(io::Error::other(error)),
+            })?;
+        } else if len <= VERIFY_BYTES {
+            verify(path, disk, cache)?;
         }
         let backend = Arc::new(Backend::new(file));
         let mut db = builder(cache).create_with_backend(Handle(Arc::clone(&backend))).map_err(open_failed)?;
         let mut meta = read_meta(&db)?;
         let compacted = compact_if_sparse(&mut db, &backend, &mut meta);
-        let mut tables = Self { db, backend, meta };
+        let mut tables = Self { db, backend, meta, alarm };
         if compacted {
             tables.write_meta().map_err(|error| TablesError::Io(io::Error::other(error)))?;
         }
@@ -124,12 +140,16 @@ impl Tables {
 
     /// The tables as of now.
     pub(crate) fn read(&self) -> Result<TablesRead, StorageError> {
-        TablesRead::new(&self.db.begin_read().map_err(failed)?)
+        TablesRead::new(&self.db.begin_read().map_err(failed)?, self.alarm.clone())
     }
 
     /// Writes a generation and the position it leads to, and sweeps history while at it. On a
     /// full device this succeeds all the same; the result counts once [`Tables::settle`] does.
     pub(crate) fn checkpoint(&mut self, frozen: &Frozen, sweep_budget: usize) -> Result<(), StorageError> {
+        self.alarm.clone().watch(|| self.write_generation(frozen, sweep_budget))
+    }
+
+    fn write_generation(&mut self, frozen: &Frozen, sweep_budget: usize) -> Result<(), StorageError> {
         let mut meta = self.meta.clone();
         if frozen.position.applied < meta.position.applied {
             // Never write an older state over a newer one.
@@ -159,6 +179,10 @@ impl Tables {
     /// Sweeps history in a transaction of its own. `compacted` may be ahead of the tables: the
     /// log has it.
     pub(crate) fn sweep(&mut self, compacted: u64, budget: usize) -> Result<(), StorageError> {
+        self.alarm.clone().watch(|| self.write_sweep(compacted, budget))
+    }
+
+    fn write_sweep(&mut self, compacted: u64, budget: usize) -> Result<(), StorageError> {
         let mut meta = self.meta.clone();
         self.backend.stage().map_err(io_failed)?;
         let txn = self.begin()?;
@@ -298,14 +322,26 @@ fn builder(cache: usize) -> redb::Builder {
 }
 
 /// Opens the file without writing to it, and checks every page of it.
-fn verify(path: &Path, disk: &Disk, cache: usize) -> Result<(), TablesError> {
+fn verify(path: &Path, disk: &Disk, cache: usize) -> Result<Database, TablesError> {
     let file = disk.open(path, Create::No).map_err(TablesError::Io)?;
     let backend = Arc::new(Backend::isolated(file).map_err(TablesError::Io)?);
     let mut db = builder(cache).create_with_backend(Handle(backend)).map_err(open_failed)?;
     if !db.check_integrity().map_err(open_failed)? {
         return Err(TablesError::Corrupt("pages do not match their checksums".into()));
     }
-    read_meta(&db).map(drop)
+    read_meta(&db)?;
+    Ok(db)
+}
+
+/// Checks each entry: a checkpoint gives a new checksum to a damaged page that it rewrites.
+fn verify_entries(db: &Database) -> Result<(), StorageError> {
+    let txn = db.begin_read().map_err(failed)?;
+    let heads = txn.open_table(IDX).map_err(failed)?;
+    for entry in ReadableTable::iter(&heads).map_err(failed)? {
+        Head::from_bytes(entry.map_err(failed)?.1.value())?;
+    }
+    let read = TablesRead::new(&txn, Alarm::default())?;
+    read.records(0, u64::MAX)?.try_for_each(|record| record.map(drop))
 }
 
 fn read_meta(db: &Database) -> Result<Meta, TablesError> {

@@ -1,6 +1,8 @@
 //! Reading the tables as of one checkpoint.
 
 use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable};
 
@@ -9,10 +11,41 @@ use crate::record::{Head, Pos, Record};
 use crate::span::Span;
 use crate::storage::StorageError;
 
+/// What is called when the tables are found damaged.
+#[derive(Clone, Default)]
+pub(crate) struct Alarm(pub(crate) Option<Arc<dyn Fn() + Send + Sync>>);
+
+impl std::fmt::Debug for Alarm {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Alarm").finish_non_exhaustive()
+    }
+}
+
+impl Alarm {
+    /// Runs an access to the tables, and reports the damage that it finds. redb panics on some damaged pages.
+    pub(super) fn watch<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let result = catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
+            Err(StorageError::Corrupt { what: "the structure of the tables is damaged".into() })
+        });
+        if let (Err(StorageError::Corrupt { .. }), Some(report)) = (&result, &self.0) {
+            report();
+        }
+        result
+    }
+
+    fn watch_each<T>(
+        self,
+        mut reads: impl Iterator<Item = Result<T, StorageError>>,
+    ) -> impl Iterator<Item = Result<T, StorageError>> {
+        std::iter::from_fn(move || self.watch(|| reads.next().transpose()).transpose())
+    }
+}
+
 /// The tables as of one checkpoint, shared by all readers until the next.
 pub(crate) struct TablesRead {
     rev: ReadOnlyTable<(u64, u32), &'static [u8]>,
     idx: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    alarm: Alarm,
 }
 
 impl std::fmt::Debug for TablesRead {
@@ -38,18 +71,26 @@ impl HeadEntry<'_> {
 }
 
 impl TablesRead {
-    pub(super) fn new(txn: &ReadTransaction) -> Result<Self, StorageError> {
-        Ok(Self { rev: txn.open_table(REV).map_err(failed)?, idx: txn.open_table(IDX).map_err(failed)? })
+    pub(super) fn new(txn: &ReadTransaction, alarm: Alarm) -> Result<Self, StorageError> {
+        Ok(Self {
+            rev: txn.open_table(REV).map_err(failed)?,
+            idx: txn.open_table(IDX).map_err(failed)?,
+            alarm,
+        })
     }
 
     pub(crate) fn head(&self, key: &[u8]) -> Result<Option<Head>, StorageError> {
-        let found = ReadableTable::get(&self.idx, key).map_err(failed)?;
-        found.map(|head| Head::from_bytes(head.value())).transpose()
+        self.alarm.watch(|| {
+            let found = ReadableTable::get(&self.idx, key).map_err(failed)?;
+            found.map(|head| Head::from_bytes(head.value())).transpose()
+        })
     }
 
     pub(crate) fn record(&self, pos: Pos) -> Result<Option<Record>, StorageError> {
-        let found = ReadableTable::get(&self.rev, (pos.rev, pos.sub)).map_err(failed)?;
-        found.map(|record| Record::from_bytes(pos, record.value())).transpose()
+        self.alarm.watch(|| {
+            let found = ReadableTable::get(&self.rev, (pos.rev, pos.sub)).map_err(failed)?;
+            found.map(|record| Record::from_bytes(pos, record.value())).transpose()
+        })
     }
 
     /// The heads in a span, tombstones included, in key order.
@@ -60,10 +101,14 @@ impl TablesRead {
         let range = if span.is_empty() {
             None
         } else {
-            Some(ReadableTable::range::<&[u8]>(&self.idx, span.bounds()).map_err(failed)?)
+            Some(
+                self.alarm
+                    .watch(|| ReadableTable::range::<&[u8]>(&self.idx, span.bounds()).map_err(failed))?,
+            )
         };
         let entries = range.into_iter().flatten();
-        Ok(entries.map(|entry| entry.map(|(key, head)| HeadEntry { key, head }).map_err(failed)))
+        let heads = entries.map(|entry| entry.map(|(key, head)| HeadEntry { key, head }).map_err(failed));
+        Ok(self.alarm.clone().watch_each(heads))
     }
 
     /// The records of the revisions `from..=upto`, in order.
@@ -76,12 +121,12 @@ impl TablesRead {
         let range = if from > upto {
             None
         } else {
-            Some(ReadableTable::range::<(u64, u32)>(&self.rev, bounds).map_err(failed)?)
+            Some(self.alarm.watch(|| ReadableTable::range::<(u64, u32)>(&self.rev, bounds).map_err(failed))?)
         };
-        Ok(range.into_iter().flatten().map(|entry| {
+        Ok(self.alarm.clone().watch_each(range.into_iter().flatten().map(|entry| {
             let (pos, record) = entry.map_err(failed)?;
             let (rev, sub) = pos.value();
             Record::from_bytes(Pos { rev, sub }, record.value())
-        }))
+        })))
     }
 }

@@ -52,7 +52,7 @@ fn a_checkpoint_brings_records_heads_and_position() {
     let generation = frozen(0, &[record(1, "a", 0, Kind::Put), record(2, "b", 0, Kind::Put)]);
     tables.checkpoint(&generation, 100).unwrap();
     drop(tables);
-    let tables = Tables::open(&path, &Disk::default(), CACHE).unwrap();
+    let tables = Tables::open(&path, &Disk::default(), CACHE, Alarm::default()).unwrap();
     assert_eq!(tables.meta().position, generation.position);
     assert_eq!((revisions(&tables), keys(&tables)), (vec![1, 2], vec!["a".into(), "b".into()]));
     let head: Option<Head> = tables.read().unwrap().head(b"a").unwrap();
@@ -133,10 +133,42 @@ fn damage_is_named_and_the_file_left_alone() {
         [("noise", noise), ("empty", Vec::new()), ("middle", middle), ("cut off", whole[..8_192].to_vec())]
     {
         std::fs::write(&path, &bytes).unwrap();
-        let error = Tables::open(&path, &Disk::default(), CACHE).unwrap_err();
+        let error = Tables::open(&path, &Disk::default(), CACHE, Alarm::default()).unwrap_err();
         assert!(matches!(error, TablesError::Corrupt(_)), "{name}: {error:?}");
         assert_eq!(std::fs::read(&path).unwrap(), bytes, "{name}: nothing changed");
     }
     std::fs::write(&path, &whole).unwrap();
-    assert_eq!(revisions(&Tables::open(&path, &Disk::default(), CACHE).unwrap()).len(), 499);
+    assert_eq!(
+        revisions(&Tables::open(&path, &Disk::default(), CACHE, Alarm::default()).unwrap()).len(),
+        499
+    );
+}
+
+#[test]
+fn damage_raises_the_alarm_when_it_is_read_and_is_then_found_in_a_file_of_any_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("t.redb");
+    let mut tables = Tables::create(&path, &Disk::default(), CACHE).unwrap();
+    let records: Vec<_> = (1..500).map(|rev| record(rev, &format!("key{rev}"), 0, Kind::Put)).collect();
+    tables.checkpoint(&frozen(0, &records), 100).unwrap();
+    // The page's checksum covers this damaged record.
+    let txn = tables.db.begin_write().unwrap();
+    txn.open_table(REV).unwrap().insert((7, 0), [0_u8; 20].as_slice()).unwrap();
+    txn.commit().unwrap();
+    tables.settle().unwrap();
+
+    let raised = Arc::new(std::sync::OnceLock::new());
+    let flag = Arc::clone(&raised);
+    let alarm = Alarm(Some(Arc::new(move || {
+        flag.get_or_init(|| true);
+    })));
+    let tables = tables.with_alarm(alarm.clone());
+    assert!(tables.read().unwrap().records(1, 6).unwrap().all(|record| record.is_ok()));
+    assert!(raised.get().is_none());
+    assert!(tables.read().unwrap().records(1, 9).unwrap().any(|record| record.is_err()));
+    assert!(raised.get().is_some());
+    drop(tables);
+
+    let error = Tables::open(&path, &Disk::default(), CACHE, alarm).unwrap_err();
+    assert!(matches!(&error, TablesError::Corrupt(why) if why.contains("revision 7")), "{error:?}");
 }
