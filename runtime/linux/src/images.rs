@@ -65,6 +65,14 @@ fn info(image: cri::Image) -> ImageInfo {
     }
 }
 
+/// Whether a name is one that a release gives its images: `REPOSITORY:TAG.RELEASE.ID`, with 12 digits of the ID.
+fn is_of_release(name: &str) -> bool {
+    let mut parts = name.rsplit(':').next().unwrap_or_default().rsplitn(3, '.');
+    parts.next().is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
+        && parts.next().is_some_and(|release| !release.bytes().all(|digit| digit.is_ascii_digit()))
+        && parts.next().is_some()
+}
+
 fn store(error: &RuntimeError) -> ImageError {
     ImageError::Store(sampan_util::error::chain(error))
 }
@@ -132,7 +140,8 @@ impl ImageService for LinuxImages {
         let mut images: Vec<_> = listed.into_iter().map(info).collect();
         for image in &mut images {
             // Other users' images must stay, and so must the image for sandboxes: not every runtime reports it as pinned.
-            let holds = image.names.iter().any(|name| name.contains("/pause:"));
+            // A release removes its images itself; no registry may have them.
+            let holds = image.names.iter().any(|name| name.contains("/pause:") || is_of_release(name));
             image.pinned |= holds || foreign.contains(&image.id);
         }
         Ok(images)
@@ -157,6 +166,16 @@ impl ImageService for LinuxImages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_images_of_releases_are_told_from_others() {
+        assert!(is_of_release("docker.io/library/a:1.2.shop.3f2a9c1b7d04"));
+        for other in
+            ["a:1.2.3f2a9c1b7d04", "a.b.c:5000/a:3f2a9c1b7d04", "a:shop.3f2a9c1b7d04", "a:1.shop.latest"]
+        {
+            assert!(!is_of_release(other), "{other}");
+        }
+    }
 
     #[test]
     fn a_registry_without_a_response_differs_from_one_that_refuses() {

@@ -30,6 +30,8 @@ pub(crate) struct Release {
     pub(crate) uid: String,
     pub(crate) generation: i64,
     pub(crate) spec: Spec,
+    /// Whether the spec has any field.
+    pub(crate) is_configured: bool,
     pub(crate) client: kube::Client,
     pub(crate) applier: Applier,
     recorder: Recorder,
@@ -103,6 +105,7 @@ impl Release {
             uid: text(&object, "/metadata/uid").to_owned(),
             generation: object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default(),
             spec: spec.map_err(|error| format!("the spec of the Release cannot be read: {error}"))?,
+            is_configured: object.get("spec").and_then(Value::as_object).is_some_and(|spec| !spec.is_empty()),
             client: client.clone(),
             applier,
             recorder: Recorder::new(client.clone(), COMPONENT, ""),

@@ -104,6 +104,13 @@ impl Inbox {
         status.offer(Offered::of(bundle, permission).bundle(), permission)
     }
 
+    /// Whether the bundle replaces the running one at once and without a way back, by what this server last knew.
+    #[must_use]
+    pub fn is_direct(&self, bundle: &Bundle) -> bool {
+        let status: Status = read(&self.status_file(&bundle.contents.name)).unwrap_or_default();
+        status.is_direct(&Offered::of(bundle, Permission::Newer).bundle())
+    }
+
     /// Offers a bundle of the machine's store to its Release, now or when the server starts.
     ///
     /// # Errors

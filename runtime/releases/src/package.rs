@@ -1,9 +1,11 @@
 //! What the cluster keeps of a verified bundle: its objects, and descriptions of its images. The images' files stay in the
 //! store of the server that got the bundle.
 //!
-//! Workloads refer to an image by a pinned name, `REPOSITORY:TAG.RELEASE.ID`, which never gets other content. So a new
-//! image with an old tag reaches no pod before the switch, rolls out at it, and goes back with the objects.
+//! Nodes store each image under a pinned name, `REPOSITORY:TAG.RELEASE.ID`, which never gets other content. Workloads use
+//! it only if the plain name has other content already. So a new image with an old tag reaches no pod before the switch,
+//! rolls out at it, and goes back with the objects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sampan_bundle::{Bundle, CompiledCode, Contents, MANIFESTS, Substitution, Variables};
@@ -13,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::records;
-use crate::state::{Naming, UNVERSIONED};
-use crate::workloads::{items, rename_images, text};
+use crate::state::UNVERSIONED;
+use crate::workloads::{always_pulls, items, text, visit_containers};
 
 /// The number of digits of an image's ID in its pinned name.
 const ID_DIGITS: usize = 12;
@@ -58,6 +60,8 @@ pub(crate) struct Rendering {
     /// The objects in the order in which they are applied.
     pub(crate) objects: Vec<Value>,
     pub(crate) images: Vec<Image>,
+    /// The plain names of the images that the objects call by their pinned names.
+    pub(crate) pinned: BTreeSet<String>,
     pub(crate) code: Vec<Code>,
     /// The variables without a value.
     pub(crate) undefined: Vec<String>,
@@ -73,12 +77,10 @@ pub(crate) fn complete(name: &str) -> String {
     name.parse::<Reference>().map_or_else(|_| name.to_owned(), |name| name.to_string())
 }
 
-/// The pinned form of an image's name. A name with a digest is its own.
+/// The pinned form of an image's name.
 fn pin(name: &Reference, release: &str, id: &Digest) -> String {
-    if name.digest().is_some() {
-        return name.to_string();
-    }
-    let tag: String = name.tag().unwrap_or_default().chars().take(TAG_LENGTH).collect();
+    let tag = if name.digest().is_some() { "by-digest" } else { name.tag().unwrap_or_default() };
+    let tag: String = tag.chars().take(TAG_LENGTH).collect();
     let id: String = id.hex().chars().take(ID_DIGITS).collect();
     format!("{}:{tag}.{release}.{id}", name.repository())
 }
@@ -88,6 +90,15 @@ pub(crate) fn unpin<'a>(name: &'a str, release: &str) -> Option<&'a str> {
     let (rest, id) = name.rsplit_once('.')?;
     let is_id = id.len() == ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     rest.strip_suffix(release)?.strip_suffix('.').filter(|_| is_id)
+}
+
+/// The releases that have this plain name for an image with these names.
+pub(crate) fn users<'a>(plain: &str, names: &'a [String]) -> Vec<&'a str> {
+    let user = |name: &'a String| {
+        let (release, _) = name.strip_prefix(plain)?.strip_prefix('.')?.split_once('.')?;
+        (unpin(name, release) == Some(plain)).then_some(release)
+    };
+    names.iter().filter_map(user).collect()
 }
 
 impl Image {
@@ -157,8 +168,32 @@ impl Package {
         self.images.into_iter().flat_map(|image| [image.name, image.pinned])
     }
 
-    /// Fills in the variables, and names the images.
-    pub(crate) fn render(self, variables: Option<&Variables>, naming: Naming) -> Result<Rendering, String> {
+    /// The images that need their pinned names because of the running release, which pins `pinned`. An unchanged image
+    /// keeps the name that it has there, so that its pods go on; the second value has the plain names of those.
+    pub(crate) fn pins_after(
+        &self,
+        running: &Self,
+        pinned: &BTreeSet<String>,
+    ) -> (BTreeSet<String>, BTreeSet<String>) {
+        let (mut pins, mut unchanged) = (BTreeSet::new(), BTreeSet::new());
+        for image in &self.images {
+            let Some(before) = running.images.iter().find(|before| before.name == image.name) else {
+                continue;
+            };
+            // A digest names one content, whichever of its platforms are packed.
+            let is_same = before.pinned == image.pinned || image.name.contains('@');
+            pins.extend((!is_same || pinned.contains(&image.name)).then(|| image.name.clone()));
+            unchanged.extend(is_same.then(|| image.name.clone()));
+        }
+        (pins, unchanged)
+    }
+
+    /// Fills in the variables, and gives the images in `pinned` their pinned names.
+    pub(crate) fn render(
+        self,
+        variables: Option<&Variables>,
+        pinned: &BTreeSet<String>,
+    ) -> Result<Rendering, String> {
         let Self { mut objects, substitution, images, code } = self;
         let (none, mut undefined) = (Variables::new(), Vec::new());
         let variables = match substitution {
@@ -170,15 +205,22 @@ impl Package {
             let rendered = sampan_bundle::substitute(objects, variables).map_err(|error| chain(&error))?;
             (objects, undefined) = (rendered.objects, rendered.undefined.into_iter().collect());
         }
-        let pinned = |name: &str| {
-            let name = complete(name);
-            images.iter().find(|image| image.name == name).map(|image| image.pinned.clone())
+        let adapt = |container: &mut Value| {
+            let name = complete(text(container, "/image"));
+            let Some(image) = images.iter().find(|image| image.name == name) else { return };
+            // The Linux runtime would replace the signed image with whatever a registry has.
+            let must_not_pull = matches!(image.content, Content::Linux(_)) && always_pulls(container);
+            let Some(members) = container.as_object_mut() else { return };
+            if must_not_pull {
+                members.insert("imagePullPolicy".to_owned(), "IfNotPresent".into());
+            }
+            if pinned.contains(&name) {
+                members.insert("image".to_owned(), image.pinned.as_str().into());
+            }
         };
-        if naming == Naming::Pinned {
-            objects.iter_mut().for_each(|object| rename_images(object, &pinned));
-        }
+        objects.iter_mut().for_each(|object| visit_containers(object, &adapt));
         objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
-        Ok(Rendering { objects, images, code, undefined })
+        Ok(Rendering { objects, images, pinned: pinned.clone(), code, undefined })
     }
 }
 
@@ -207,30 +249,54 @@ mod tests {
         assert_eq!(complete(&longest), longest);
         longest.parse::<Reference>().unwrap();
         let by_digest = format!("example.com/a@{id}");
-        assert_eq!(pin(&by_digest.parse().unwrap(), "shop", &id), by_digest);
+        assert_eq!(
+            pin(&by_digest.parse().unwrap(), "shop", &id),
+            "example.com/a:by-digest.shop.abababababab"
+        );
+        let names = ["a:1", "a:1.shop.abababababab", "a:1.2.bar.abababababab"].map(str::to_owned);
+        assert_eq!(users("a:1", &names), ["shop"]);
+    }
+
+    fn package(images: &[(&str, &str)]) -> Package {
+        let image = |(name, content): &(&str, &str)| {
+            let id = Digest::of(content.as_bytes());
+            let content =
+                Content::Linux(LinuxImage { name: (*name).into(), digest: id, platforms: Vec::new() });
+            Image::new(&name.parse().unwrap(), "shop", &id, content)
+        };
+        Package { images: images.iter().map(image).collect(), ..Package::default() }
+    }
+
+    fn names(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| complete(name)).collect()
     }
 
     #[test]
-    fn images_are_pinned_after_the_variables_are_filled_in() {
-        let id = Digest::of(b"image");
-        let content = Content::Linux(LinuxImage { name: "app:1".into(), digest: id, platforms: Vec::new() });
-        let image = Image::new(&"app:1".parse().unwrap(), "shop", &id, content);
+    fn only_new_content_under_a_running_name_is_pinned_and_an_unchanged_image_keeps_its_name() {
+        let running = package(&[("plain:1", "a"), ("pinned:1", "b"), ("changed:1", "c")]);
+        let new = package(&[("plain:1", "a"), ("pinned:1", "b"), ("changed:1", "d"), ("new:1", "e")]);
+        assert_eq!(
+            new.pins_after(&running, &names(&["pinned:1"])),
+            (names(&["pinned:1", "changed:1"]), names(&["plain:1", "pinned:1"]))
+        );
+    }
+
+    #[test]
+    fn images_are_pinned_after_the_variables_are_filled_in_and_no_linux_image_is_pulled() {
         let spec = json!({"containers": [{"name": "c", "image": "app:${TAG}"}]});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
-        let variables = Variables::from([("TAG".to_owned(), "1".to_owned())]);
-        for (substitution, naming, expected) in [
-            (Substitution::Always, Naming::Pinned, image.pinned.as_str()),
-            (Substitution::Always, Naming::Tags, "app:1"),
-            (Substitution::Never, Naming::Pinned, "app:${TAG}"),
+        let images = package(&[("app:1", "a"), ("app:latest", "b")]);
+        for (substitution, tag, pinned, image, policy) in [
+            (Substitution::Always, "1", names(&["app:1"]), images.images[0].pinned.as_str(), ""),
+            (Substitution::Always, "1", names(&[]), "app:1", ""),
+            (Substitution::Always, "latest", names(&[]), "app:latest", "IfNotPresent"),
+            (Substitution::Never, "1", names(&["app:1"]), "app:${TAG}", ""),
         ] {
-            let package = Package {
-                objects: vec![pod.clone()],
-                substitution,
-                images: vec![image.clone()],
-                code: Vec::new(),
-            };
-            let rendering = package.render(Some(&variables), naming).unwrap();
-            assert_eq!(text(&rendering.objects[0], "/spec/containers/0/image"), expected);
+            let package = Package { objects: vec![pod.clone()], substitution, ..images.clone() };
+            let variables = Variables::from([("TAG".to_owned(), tag.to_owned())]);
+            let rendering = package.render(Some(&variables), &pinned).unwrap();
+            let container = &rendering.objects[0]["spec"]["containers"][0];
+            assert_eq!((text(container, "/image"), text(container, "/imagePullPolicy")), (image, policy));
         }
     }
 }

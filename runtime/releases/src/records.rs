@@ -118,7 +118,7 @@ impl Release {
         };
         self.package(&revision.bundle)
             .await?
-            .render(variables.as_ref(), revision.naming)
+            .render(variables.as_ref(), &revision.pinned)
             .map_err(Report::Failed)
     }
 

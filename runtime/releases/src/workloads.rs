@@ -33,26 +33,26 @@ pub(crate) fn is(object: &Value, kind: &str) -> bool {
     condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
 }
 
-/// Replaces the images of containers, wherever an object has them. No registry is asked for the new names.
-pub(crate) fn rename_images(value: &mut Value, rename: &dyn Fn(&str) -> Option<String>) {
+/// Passes each container to `visit`, wherever an object has it.
+pub(crate) fn visit_containers(value: &mut Value, visit: &dyn Fn(&mut Value)) {
     match value {
         Value::Object(members) => {
             for (key, member) in members {
                 let containers = member.as_array_mut().filter(|_| CONTAINERS.contains(&key.as_str()));
-                for container in containers.into_iter().flatten() {
-                    let Some(name) = rename(text(container, "/image")) else { continue };
-                    let policy =
-                        if text(container, "/imagePullPolicy") == "Never" { "Never" } else { "IfNotPresent" };
-                    if let Some(members) = container.as_object_mut() {
-                        members.insert("image".to_owned(), name.into());
-                        members.insert("imagePullPolicy".to_owned(), policy.into());
-                    }
-                }
-                rename_images(member, rename);
+                containers.into_iter().flatten().for_each(visit);
+                visit_containers(member, visit);
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| rename_images(item, rename)),
+        Value::Array(items) => items.iter_mut().for_each(|item| visit_containers(item, visit)),
         _ => {}
+    }
+}
+
+/// Whether a container's pull policy is `Always`, which is the default for the tag `latest`.
+pub(crate) fn always_pulls(container: &Value) -> bool {
+    match text(container, "/imagePullPolicy") {
+        "" => crate::package::complete(text(container, "/image")).ends_with(":latest"),
+        policy => policy == "Always",
     }
 }
 
@@ -164,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_images_of_containers_are_renamed() {
-        let with = |container: Value| json!({"data": {"image": "a"}, "spec": {"initContainers": [container], "containers": [{"image": "b"}]}});
-        let mut object = with(json!({"image": "a", "imagePullPolicy": "Always"}));
-        rename_images(&mut object, &|image| (image == "a").then(|| "a:pinned".to_owned()));
-        assert_eq!(object, with(json!({"image": "a:pinned", "imagePullPolicy": "IfNotPresent"})));
+    fn only_containers_are_visited() {
+        let with = |container: Value| json!({"data": {"image": "a"}, "spec": {"initContainers": [container], "containers": [container]}});
+        let mut object = with(json!({"image": "a"}));
+        visit_containers(&mut object, &|container| container["image"] = "b".into());
+        assert_eq!(object, with(json!({"image": "b"})));
     }
 }

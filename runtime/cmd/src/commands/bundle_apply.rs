@@ -18,7 +18,7 @@ use crate::output::print;
 enum KnownTags {
     /// Running pods may use it: the release moves it after its switch.
     Keep,
-    /// The agent's server may be a version that knows no releases.
+    /// The bundle has no way back, or the agent's server may be a version that knows no releases.
     Move,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn run(
         };
         return Err(CommandError::new(format!("{}: {why}; {flag} applies it nevertheless", rejected())));
     }
-    import(&bundle, &data_dir, KnownTags::Keep)?;
+    import(&bundle, &data_dir, if inbox.is_direct(&bundle) { KnownTags::Move } else { KnownTags::Keep })?;
     inbox.offer(&bundle, permission).doing(|| format!("nothing can be written to {}", data_dir.display()))?;
     print(&describe(contents));
     print("The images are imported, and the server applies the manifests.\n");

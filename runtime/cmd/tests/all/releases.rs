@@ -225,6 +225,7 @@ async fn an_agent_gets_the_images_first_and_the_switch_waits_for_the_window_and_
     assert_eq!(vendor.apply(&vendor.make("1", App::Works), &server.data_dir(), &["--wait"]), None);
     let pod = site.runs("1").await;
     assert_eq!(pod["spec"]["containers"][0]["env"][1]["value"], "nowhere");
+    assert_eq!(pod["spec"]["containers"][0]["image"], IMAGE);
 
     let later = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(72);
     site.configure(json!({"window": {"days": [later.strftime("%a").to_string()]}})).await;

@@ -12,7 +12,7 @@ use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
 
 use super::{Installer, Order, Outcome, Task};
 use crate::machine::{self, store};
-use crate::package::{Content, unpin};
+use crate::package::{Content, Image, unpin, users};
 
 /// The handler of the Linux runtime's images.
 const LINUX: &str = "oci";
@@ -38,29 +38,36 @@ impl Installer {
         self.data_dir.join("releases/files").join(&order.release)
     }
 
-    pub(super) async fn fulfil(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
+    /// Returns the plain names that have other content here.
+    pub(super) async fn fulfil(&self, order: &Order, stage: &Stage) -> Result<Vec<String>, Outcome> {
         for image in &order.images {
-            let mut names = vec![&image.pinned];
-            if matches!(
-                (&order.task, &image.content),
-                (Task::Tag, _) | (Task::Settle { .. }, Content::Wasm { .. })
-            ) {
-                names.push(&image.name);
-            }
-            for name in names {
-                match &image.content {
-                    Content::Wasm { description, .. } => {
-                        Box::pin(self.store_wasm(order, name, description, stage)).await?
-                    }
-                    Content::Linux(linux) => Box::pin(self.store_linux(order, name, linux, stage)).await?,
-                }
+            Box::pin(self.store(order, image, &image.pinned, stage)).await?;
+        }
+        // A pod that waits for a plain name must find the code with it.
+        Box::pin(self.adopt_code(order, stage)).await?;
+        let mut taken = Vec::new();
+        for image in &order.images {
+            let holder = self.images.status(&image.name).await.map_err(fault)?;
+            if gets_plain_name(order, image, holder.as_ref()) {
+                Box::pin(self.store(order, image, &image.name, stage)).await?;
+            } else if holder.is_some() && !image.name.contains('@') {
+                taken.push(image.name.clone());
             }
         }
-        Box::pin(self.adopt_code(order, stage)).await?;
         match &order.task {
-            Task::Stage => self.compile(order, stage).await,
-            Task::Tag => Ok(()),
-            Task::Settle { keep } => self.remove_unneeded(order, keep).await,
+            Task::Stage => self.compile(order, stage).await?,
+            Task::Tag => {}
+            Task::Settle { keep } => self.remove_unneeded(order, keep).await?,
+        }
+        Ok(taken)
+    }
+
+    async fn store(&self, order: &Order, image: &Image, name: &str, stage: &Stage) -> Result<(), Outcome> {
+        match &image.content {
+            Content::Wasm { description, .. } => {
+                Box::pin(self.store_wasm(order, name, description, stage)).await
+            }
+            Content::Linux(linux) => Box::pin(self.store_linux(order, name, linux, stage)).await,
         }
     }
 
@@ -176,9 +183,7 @@ impl Installer {
                 Ok(library.module(&module)?.is_some()
                     && !copy_own_code(&images, &module, &own, Path::new("/dev/null")))
             };
-            // Only a node that is about to compile gains by a download.
-            let is_at_hand = order.task == Task::Stage || store(&self.data_dir).blob(&code.file).is_file();
-            if code.variant != target.variant() || !is_at_hand || !blocking(is_lacking).await? {
+            if code.variant != target.variant() || !blocking(is_lacking).await? {
                 continue;
             }
             let (file, expected) = (self.file(order, &code.file, None, stage).await?, code.file);
@@ -250,12 +255,32 @@ impl Installer {
     }
 }
 
+/// Whether an order gives an image its plain name, which `holder` has on the node.
+fn gets_plain_name(order: &Order, image: &Image, holder: Option<&ImageInfo>) -> bool {
+    let is_used = !order.pinned.contains(&image.name);
+    let Some(holder) = holder else { return is_used || order.task != Task::Stage };
+    if holder.names.contains(&image.pinned) {
+        return true;
+    }
+    let users = users(&image.name, &holder.names);
+    match order.task {
+        Task::Stage => false,
+        Task::Tag => true,
+        Task::Settle { .. } if is_used => true,
+        // Other programs may use the Linux runtime, and the names there.
+        Task::Settle { .. } if users.is_empty() => holder.handler != LINUX,
+        Task::Settle { .. } => users.iter().all(|user| *user == order.release),
+    }
+}
+
 /// The names of an image that a release has given it and no longer needs.
 fn unneeded(image: &ImageInfo, release: &str, keep: &BTreeSet<String>) -> Vec<String> {
     let pinned = image.names.iter().filter(|name| !keep.contains(*name));
     // The plain name goes first: only the pinned one tells whose it is.
     let own = pinned.filter_map(|name| Some([unpin(name, release)?.to_owned(), name.clone()])).flatten();
-    let own: Vec<String> = own.filter(|name| image.names.contains(name) && !keep.contains(name)).collect();
+    let is_shared = |name: &str| users(name, &image.names).iter().any(|user| *user != release);
+    let own: Vec<String> =
+        own.filter(|name| image.names.contains(name) && !keep.contains(name) && !is_shared(name)).collect();
     match image.handler.as_str() {
         // That runtime removes an image with all its names.
         LINUX if !own.is_empty() && image.names.iter().all(|name| own.contains(name)) => {
@@ -271,6 +296,42 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_plain_name_moves_only_after_success_and_never_away_from_others() {
+        const NEW: &str = "a:1.shop.111111111111";
+        let linux = LinuxImage { name: "a:1".into(), digest: Digest::of(b"a"), platforms: Vec::new() };
+        let image = Image { name: "a:1".into(), pinned: NEW.into(), content: Content::Linux(linux) };
+        let settle = || Task::Settle { keep: BTreeSet::new() };
+        for (task, is_pinned, holder, expected) in [
+            (Task::Stage, false, None, true),
+            (Task::Stage, true, None, false),
+            (Task::Stage, false, Some(NEW), true),
+            (Task::Stage, false, Some("mine:1"), false),
+            (settle(), false, Some("mine:1"), true),
+            (settle(), true, Some("mine:1"), false),
+            (settle(), true, Some("a:1.shop.000000000000"), true),
+            (settle(), true, Some("a:1.other.000000000000"), false),
+        ] {
+            let order = Order {
+                release: "shop".into(),
+                task,
+                images: Vec::new(),
+                pinned: is_pinned.then(|| image.name.clone()).into_iter().collect(),
+                others: Vec::new(),
+                code: Vec::new(),
+            };
+            let holder = holder.map(|name| ImageInfo {
+                id: "id".into(),
+                names: vec!["a:1".into(), name.into()],
+                digests: Vec::new(),
+                size_bytes: 0,
+                handler: LINUX.into(),
+                pinned: false,
+            });
+            assert_eq!(gets_plain_name(&order, &image, holder.as_ref()), expected, "{order:?} {holder:?}");
+        }
+    }
+
+    #[test]
     fn only_a_releases_own_unneeded_names_are_removed() {
         const OLD: &str = "a:1.shop.000000000000";
         let keep = BTreeSet::from(["a:2".to_owned(), "a:2.shop.111111111111".to_owned()]);
@@ -279,7 +340,9 @@ mod tests {
             ("wasm", vec!["a:2.shop.111111111111", "a:2"], vec![]),
             ("wasm", vec!["a:2.shop.000000000000", "a:2"], vec!["a:2.shop.000000000000"]),
             ("wasm", vec!["a:1.other.000000000000", "a:1"], vec![]),
+            ("wasm", vec![OLD, "a:1.other.000000000000", "a:1"], vec![OLD]),
             (LINUX, vec![OLD], vec!["id"]),
+            (LINUX, vec![OLD, "a:1"], vec!["id"]),
             (LINUX, vec![OLD, "mine:1"], vec![]),
             (LINUX, vec![], vec![]),
         ] {

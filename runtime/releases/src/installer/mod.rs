@@ -40,11 +40,11 @@ const REST: (u32, Duration) = (2, Duration::from_secs(300));
 /// What a node is to do with a release's images. All tasks store them under their pinned names first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Task {
-    /// Compile them.
+    /// Give them those plain names that are free, and compile them.
     Stage,
     /// Give them their plain names too.
     Tag,
-    /// Give those for WebAssembly their plain names too, and remove the release's images that have none of these names.
+    /// Give them their plain names too, unless others need these, and remove the release's images that have none of these names.
     Settle { keep: BTreeSet<String> },
 }
 
@@ -54,6 +54,8 @@ pub(crate) struct Order {
     task: Task,
     /// The bundle's images that the node needs.
     pub(crate) images: Vec<Image>,
+    /// The plain names of the images that workloads call by their pinned names.
+    pinned: BTreeSet<String>,
     /// The names of the other images that it needs: built-in ones, and those that a variable names.
     others: Vec<String>,
     code: Vec<Code>,
@@ -61,7 +63,8 @@ pub(crate) struct Order {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
-    Done,
+    /// With the plain names that have other content on the node.
+    Done(Vec<String>),
     /// What the node is doing, or a fault that may pass.
     Working(String),
     /// An image cannot run on this node.
@@ -90,7 +93,7 @@ impl Order {
             has_module(&images, code) || !(others.is_empty() || has_module(&rendering.images, code))
         };
         let code = rendering.code.iter().filter(is_needed).cloned().collect();
-        Self { release: release.to_owned(), task, images, others, code }
+        Self { release: release.to_owned(), task, images, pinned: rendering.pinned.clone(), others, code }
     }
 
     /// Whether none of the release's pods can run on the node.
@@ -182,7 +185,8 @@ impl Jobs {
             let (installer, work, progress) = (Arc::clone(&self.installer), Arc::clone(order), stage.clone());
             let task = async move {
                 let begun = Instant::now();
-                let outcome = installer.fulfil(&work, &progress).await.err().unwrap_or(Outcome::Done);
+                let outcome =
+                    installer.fulfil(&work, &progress).await.map_or_else(|fault| fault, Outcome::Done);
                 let is_fault = matches!(outcome, Outcome::Working(_));
                 let rest = if is_fault { (begun.elapsed() * REST.0).min(REST.1) } else { Duration::ZERO };
                 ended.send_replace(Some((outcome, Instant::now() + rest)));

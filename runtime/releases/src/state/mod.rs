@@ -9,6 +9,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -48,6 +49,8 @@ pub(crate) struct Status {
     pub(crate) source_error: Option<String>,
     /// Why the variables cannot be read.
     pub(crate) variables_error: Option<String>,
+    /// Whether the spec has any field; `bundle apply` sees only the status.
+    pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
     /// These three are derived from the rest.
     pub(crate) phase: String,
@@ -80,14 +83,17 @@ pub(crate) struct Revision {
     /// The key of the record with the variables; empty if the manifests are applied as they are.
     pub(crate) variables: String,
     pub(crate) naming: Naming,
+    /// The plain names of the images that workloads call by their pinned names.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) pinned: BTreeSet<String>,
 }
 
 /// How workloads name the bundle's images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Naming {
-    /// By names that never get other content.
+    /// As the manifests do, but by a pinned name if the plain one has other content.
     Pinned,
-    /// As the manifests do; the tags are moved at the switch. For nodes that know no pinned names.
+    /// As the manifests do; the tags are moved at the switch. For direct updates, and nodes that know no pinned names.
     Tags,
 }
 
@@ -147,8 +153,10 @@ pub(crate) enum Report {
     Pending(String),
     /// Pods hold the update.
     Held(String),
-    /// The nodes have the images.
-    Prepared(Naming),
+    /// The nodes have the images; with the plain names of those that are to be pinned.
+    Prepared(Naming, BTreeSet<String>),
+    /// A direct update has applied its objects, and deleted the old ones.
+    Replaced,
     /// Nodes and cluster may have changed during the wait.
     Stale,
     /// Nothing delays the switch; with the key of the snapshot.
@@ -181,6 +189,7 @@ impl Notice {
 pub(crate) struct Wanted {
     pub(crate) generation: i64,
     pub(crate) suspended: bool,
+    pub(crate) is_configured: bool,
     /// The key of the site's variables, or why they cannot be read.
     pub(crate) variables: Result<String, String>,
 }
@@ -226,6 +235,15 @@ impl Status {
         self.current.is_some() && self.next.is_some() && self.fallback().is_none()
     }
 
+    /// Whether a bundle replaces the running one at once and for good: neither has a version, and nobody has configured
+    /// the Release.
+    pub(crate) fn is_direct(&self, bundle: &Bundle) -> bool {
+        let is_plain = |bundle: &Bundle| bundle.version == UNVERSIONED && bundle.origin == Origin::File;
+        !self.configured
+            && is_plain(bundle)
+            && self.current.as_ref().is_none_or(|current| is_plain(&current.bundle))
+    }
+
     /// The bundles that run or may run soon.
     pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
         let revisions = self.current.iter().chain(self.next.iter().map(|next| &next.revision));
@@ -236,7 +254,8 @@ impl Status {
     pub(crate) fn adopt(&mut self, bundle: Bundle, now: Timestamp) -> bool {
         let is_first = self.current.is_none() && !self.next.as_ref().is_some_and(Update::has_switched);
         if is_first {
-            let revision = Revision { bundle, variables: String::new(), naming: Naming::Tags };
+            let revision =
+                Revision { bundle, variables: String::new(), naming: Naming::Tags, pinned: BTreeSet::new() };
             self.current = Some(revision.clone());
             // The server may not have applied the file yet.
             self.next = Some(Update::new(revision, Step::Applying, now));
@@ -250,6 +269,7 @@ impl Status {
             self.rejected.clear();
         }
         self.rejected.retain(|rejected| now.duration_since(rejected.time).unsigned_abs() < REJECTION_TTL);
+        self.configured = wanted.is_configured;
         self.variables_error = wanted.variables.clone().err();
         let revision = wanted.variables.as_ref().ok().and_then(|variables| self.choose(variables, wanted));
         match &self.next {
@@ -274,6 +294,7 @@ impl Status {
             bundle: bundle.clone(),
             variables: variables.to_owned(),
             naming: Naming::Pinned,
+            pinned: BTreeSet::new(),
         };
         let available =
             self.available.iter().filter(|bundle| !wanted.suspended || bundle.origin == Origin::File);
@@ -306,8 +327,8 @@ impl Status {
                 };
             }
             (_, Report::Failed(why)) => return self.fail(seen, why, now),
-            (Step::Preparing, Report::Prepared(naming)) => {
-                next.revision.naming = *naming;
+            (Step::Preparing, Report::Prepared(naming, pinned)) => {
+                (next.revision.naming, next.revision.pinned) = (*naming, pinned.clone());
                 (Step::Checking, Vec::new())
             }
             (Step::Checking, Report::Done) => (Step::Waiting, Vec::new()),
@@ -317,6 +338,12 @@ impl Status {
                 (Step::Applying, Notice::normal("Applying", format!("Applying {name}")))
             }
             (Step::Applying, Report::Done) => (Step::Verifying, Vec::new()),
+            (Step::Applying, Report::Replaced) => {
+                let replaced = self.current.replace(seen.revision.clone()).map(|current| current.bundle);
+                let replaced = replaced.filter(|replaced| replaced.digest != seen.revision.bundle.digest);
+                self.previous = replaced.or(self.previous.take());
+                (Step::Verifying, Vec::new())
+            }
             (Step::Verifying, Report::Done) => (Step::Pruning, Vec::new()),
             (Step::RollingBack, Report::Done) => (Step::Restoring, Vec::new()),
             (Step::Pruning, Report::Done) => {

@@ -13,7 +13,7 @@ fn offer(status: &mut Status, version: &str) -> Result<(), String> {
 }
 
 fn wanted(variables: &str) -> Wanted {
-    Wanted { generation: 0, suspended: false, variables: Ok(variables.into()) }
+    Wanted { generation: 0, suspended: false, is_configured: false, variables: Ok(variables.into()) }
 }
 
 /// Runs until nothing is left to do, or a first release is overdue. Returns the steps, and the reasons of the events.
@@ -28,7 +28,8 @@ fn run(status: &mut Status, variables: &str, fails_at: Option<Step>) -> (Vec<Ste
         };
         let report = match next.step {
             step if Some(step) == fails_at => Report::Failed("it broke".into()),
-            Step::Preparing => Report::Prepared(Naming::Pinned),
+            Step::Preparing => Report::Prepared(Naming::Pinned, BTreeSet::new()),
+            Step::Applying if status.is_direct(&next.revision.bundle) => Report::Replaced,
             Step::Waiting => Report::Cleared("snapshot".into()),
             _ => Report::Done,
         };
@@ -199,4 +200,20 @@ fn an_adopted_bundle_is_applied_as_it_is_and_never_removed() {
     assert_eq!(run(&mut status.clone(), "", Some(Step::Verifying)).0, [Step::Applying, Step::Verifying]);
     run(&mut status, "", None);
     assert_eq!((status.current.unwrap().naming, status.phase.as_str()), (Naming::Tags, "Ready"));
+}
+
+#[test]
+fn without_versions_and_a_spec_a_bundle_replaces_the_last_one_even_if_it_never_gets_ready() {
+    let file = |digest: &str| Bundle { digest: digest.into(), ..bundle(UNVERSIONED, Origin::File) };
+    let mut status = Status::default();
+    for digest in ["a", "b", "a"] {
+        status.offer(file(digest), Permission::Newer).unwrap();
+        status.plan(&wanted(""), NOW);
+        let (steps, _) = run(&mut status, "", Some(Step::Verifying));
+        assert_eq!(steps.last(), Some(&Step::Verifying));
+        assert_eq!(status.current.as_ref().unwrap().bundle.digest, digest);
+    }
+    assert!(!status.is_direct(&bundle("1", Origin::File)));
+    status.plan(&Wanted { is_configured: true, ..wanted("") }, NOW);
+    assert!(!status.is_direct(&file("c")));
 }

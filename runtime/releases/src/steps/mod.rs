@@ -7,6 +7,7 @@ mod nodes;
 mod objects;
 mod probe;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -108,7 +109,12 @@ impl<'a> Worker<'a> {
     async fn turn(&mut self) -> Result<Option<Duration>, String> {
         let release = self.release;
         let variables = self.read_variables().await;
-        let wanted = Wanted { generation: release.generation, suspended: release.spec.suspend, variables };
+        let wanted = Wanted {
+            generation: release.generation,
+            suspended: release.spec.suspend,
+            is_configured: release.is_configured,
+            variables,
+        };
         let status = release.update(&mut |status, now| status.plan(&wanted, now)).await?;
         let age = self.begin(&status);
         let mut pause = (age / 10).clamp(MIN_PAUSE, MAX_PAUSE);
@@ -155,30 +161,46 @@ impl<'a> Worker<'a> {
         Ok(records::key(self.variables.insert(json!(variables))))
     }
 
-    /// Has the nodes fetch and compile the images.
-    async fn prepare(&mut self, revision: &Revision) -> Result<Report, Report> {
-        let release = self.release;
+    /// Has the nodes fetch and compile the images, and decides how workloads name these.
+    async fn prepare(&mut self, status: &Status, revision: &Revision) -> Result<Report, Report> {
+        let (release, is_direct) = (self.release, status.is_direct(&revision.bundle));
         if let Some(variables) = &self.variables {
             release.put(variables).await.map_err(Report::Pending)?;
         }
-        let rendering = release.render(revision).await?;
+        let (mut pinned, unchanged) = match &status.current {
+            Some(current) => {
+                let running = release.package(&current.bundle).await?;
+                release.package(&revision.bundle).await?.pins_after(&running, &current.pinned)
+            }
+            None => Default::default(),
+        };
+        let rendering = release.render(&Revision { pinned: pinned.clone(), ..revision.clone() }).await?;
         // At a server's first start, its node registers a moment later.
-        if self.age() < NODE_WAIT
-            && !rendering.images.is_empty()
-            && release.nodes().await.map_err(Report::Pending)?.is_empty()
+        let needs_node = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
+        if self.age() < NODE_WAIT && needs_node && release.nodes().await.map_err(Report::Pending)?.is_empty()
         {
             return Ok(Report::Pending("the cluster has no node yet".to_owned()));
         }
         let supply = release.supply(&rendering, Task::Stage, &mut self.completed).await?;
-        let naming = supply.all()?;
-        if naming == Naming::Tags {
+        if is_direct {
+            // A node that has just died counts as ready for a while.
+            return match supply.online() {
+                Err(report) if self.age() < NODE_WAIT || !rendering.code.is_empty() => Err(report),
+                Err(failed @ Report::Failed(_)) => Err(failed),
+                _ => Ok(Report::Prepared(Naming::Tags, BTreeSet::new())),
+            };
+        }
+        supply.all()?;
+        if !supply.outdated.is_empty() {
             let nodes = supply.outdated.join(", ");
             let message = format!(
                 "these nodes run an older sampan, and need `sampan bundle apply` themselves: {nodes}"
             );
             release.record(Notice { is_warning: true, reason: "OutdatedNodes", message });
+            return Ok(Report::Prepared(Naming::Tags, BTreeSet::new()));
         }
-        Ok(Report::Prepared(naming))
+        pinned.extend(supply.taken.difference(&unchanged).cloned());
+        Ok(Report::Prepared(Naming::Pinned, pinned))
     }
 
     /// How long this leader has worked on the step.
@@ -190,7 +212,7 @@ impl<'a> Worker<'a> {
     async fn work(&mut self, status: &Status, next: &Update, pause: &mut Duration) -> Result<Report, Report> {
         let (release, revision) = (self.release, &next.revision);
         match next.step {
-            Step::Preparing => return Box::pin(self.prepare(revision)).await,
+            Step::Preparing => return Box::pin(self.prepare(status, revision)).await,
             Step::Checking => {
                 let rendering = release.render(revision).await?;
                 Box::pin(dry_run::check(&release.applier, &rendering.objects)).await?;
@@ -204,7 +226,13 @@ impl<'a> Worker<'a> {
                 self.checked = Some(Instant::now());
             }
             Step::Waiting => return Box::pin(self.wait(status, next, pause)).await,
-            Step::Applying => Box::pin(self.apply(status, next)).await?,
+            Step::Applying => {
+                Box::pin(self.apply(status, next)).await?;
+                if status.is_direct(&revision.bundle) {
+                    Box::pin(release.prune(&release.render(revision).await?.objects)).await?;
+                    return Ok(Report::Replaced);
+                }
+            }
             Step::Verifying => return Box::pin(self.watch(revision, next)).await,
             Step::Pruning => Box::pin(release.prune(&release.render(revision).await?.objects)).await?,
             Step::RollingBack => Box::pin(self.roll_back(status, next)).await?,
@@ -253,8 +281,11 @@ impl<'a> Worker<'a> {
 
     async fn apply(&mut self, status: &Status, next: &Update) -> Result<(), Report> {
         let (release, rendering) = (self.release, self.release.render(&next.revision).await?);
-        if next.revision.naming == Naming::Tags {
-            release.supply(&rendering, Task::Tag, &mut self.completed).await?.online()?;
+        if next.revision.naming == Naming::Tags
+            && let Err(report) = release.supply(&rendering, Task::Tag, &mut self.completed).await?.online()
+            && (self.age() < NODE_WAIT || !status.is_direct(&next.revision.bundle))
+        {
+            return Err(report);
         }
         if status.is_repeat() {
             return release.restore(&rendering.objects).await;

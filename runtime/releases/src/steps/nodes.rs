@@ -1,6 +1,6 @@
 //! The leader's side of getting images to nodes. See `installer` for the other side.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
@@ -10,14 +10,14 @@ use crate::installer::{INSTALL, Order, Outcome, Task};
 use crate::node_call::{self, CallError};
 use crate::package::{Rendering, complete};
 use crate::records;
-use crate::state::{Naming, Report};
+use crate::state::Report;
 use crate::workloads::{images_for, is, items, text};
 
 /// How many nodes are called at a time.
 pub(super) const CONCURRENT_CALLS: usize = 16;
 
-/// The orders that nodes have completed during a step, which are not sent again.
-pub(super) type Completed = HashSet<String>;
+/// The orders that nodes have completed during a step, which are not sent again, with the names that they found taken.
+pub(super) type Completed = HashMap<String, Vec<String>>;
 
 /// What the nodes have answered.
 #[derive(Default)]
@@ -26,6 +26,8 @@ pub(super) struct Supply {
     offline: Vec<String>,
     /// Nodes that need images of the bundle and know no releases.
     pub(super) outdated: Vec<String>,
+    /// The plain names that have other content on a node.
+    pub(super) taken: BTreeSet<String>,
     working: Vec<String>,
     failed: Vec<String>,
 }
@@ -40,15 +42,14 @@ impl Supply {
         }
     }
 
-    /// Succeeds if all nodes have, with the names that all of them understand.
-    pub(super) fn all(&self) -> Result<Naming, Report> {
+    /// Succeeds if all nodes have.
+    pub(super) fn all(&self) -> Result<(), Report> {
         self.online()?;
         match summary(&self.offline) {
             Some(offline) => {
                 Err(Report::Pending(format!("{offline}; cordon or delete a node to go on without it")))
             }
-            None if self.outdated.is_empty() => Ok(Naming::Pinned),
-            None => Ok(Naming::Tags),
+            None => Ok(()),
         }
     }
 }
@@ -88,7 +89,9 @@ impl Release {
             }
             let (has_images, order) = (!order.images.is_empty(), json!(order));
             let key = records::key(&json!([text(&node, "/metadata/uid"), order]));
-            if !completed.contains(&key) {
+            if let Some(taken) = completed.get(&key) {
+                supply.taken.extend(taken.iter().cloned());
+            } else {
                 let call = async move {
                     let response = node_call::call(&self.client, &name, INSTALL, &order).await;
                     (name, key, has_images, response)
@@ -100,7 +103,10 @@ impl Release {
             futures::stream::iter(calls).buffer_unordered(CONCURRENT_CALLS).collect::<Vec<_>>().boxed().await;
         for (node, key, has_images, response) in responses {
             match response.map(serde_json::from_value::<Outcome>) {
-                Ok(Ok(Outcome::Done)) => drop(completed.insert(key)),
+                Ok(Ok(Outcome::Done(taken))) => {
+                    supply.taken.extend(taken.iter().cloned());
+                    completed.insert(key, taken);
+                }
                 Ok(Ok(Outcome::Working(what))) => supply.working.push(format!("node {node}: {what}")),
                 Ok(Ok(Outcome::Failed(why))) => supply.failed.push(format!("node {node}: {why}")),
                 Ok(Err(error)) => supply.working.push(format!("node {node}: {error}")),
