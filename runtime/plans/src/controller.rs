@@ -285,6 +285,8 @@ impl Controller {
             self.poll(&plan.job, begin, &machines).boxed().await;
             let is_restarting = status.machines.iter().any(|entry| entry.step == Step::Upgrading);
             round.is_busy |= !decision.polls.is_empty() && (opening.is_none() || is_restarting);
+            // A server that is down is not polled, and no event tells of the return of one without a node.
+            round.is_busy |= status.machines.iter().any(|entry| entry.server && entry.is_active());
             round.opening =
                 round.opening.into_iter().chain(opening.map(|opens| Window::pause(now, opens))).min();
             round.polls.insert(plan.job.clone(), decision.polls);
