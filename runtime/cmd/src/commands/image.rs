@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use sampan_cri::{ImageInfo, ImageService as _, Progress};
 use sampan_images::{Library, LibraryError, VolumeLibrary};
+use sampan_join::MachineRole;
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
 use sampan_wasm::ImageStore;
@@ -35,9 +36,11 @@ pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
     let volumes = VolumeLibrary::open(library.clone()).doing(unusable)?;
     let text = match args.command {
         ImageCommand::Import { name, file, volume: true } => import_volume(&volumes, &name, &file)?,
-        ImageCommand::Import { name, file, volume: false } => import(&library, &path, &name, &file)?,
+        ImageCommand::Import { name, file, volume: false } => {
+            import(&library, &path, &name, &file, is_agent(&data_dir))?
+        }
         ImageCommand::Pull { names, private_registry } => {
-            pull(&path, &names, &RegistriesFile::new(private_registry, &data_dir))?
+            pull(&path, &names, &RegistriesFile::new(private_registry, &data_dir), is_agent(&data_dir))?
         }
         ImageCommand::Ls => {
             let runs = library.list().doing(cannot_read)?.into_iter().map(|held| held.info);
@@ -69,12 +72,24 @@ pub(super) fn find(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
     Ok(data_dir)
 }
 
-fn import(library: &Library, images: &Path, name: &str, file: &Path) -> Result<String, CommandError> {
+/// Whether the machine has joined a cluster as an agent, so that a server can compile for it.
+fn is_agent(data_dir: &Path) -> bool {
+    let joined = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
+    joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server))
+}
+
+fn import(
+    library: &Library,
+    images: &Path,
+    name: &str,
+    file: &Path,
+    is_agent: bool,
+) -> Result<String, CommandError> {
     let held =
         library.import(name, file).map_err(|error| CommandError::new(sampan_util::error::chain(&error)))?;
     let name = held.info.names.first().map_or(name, String::as_str);
     match store(images) {
-        Ok(store) => runtime()?.block_on(compile(&store, name, &held.info.id))?,
+        Ok(store) => runtime()?.block_on(compile(&store, name, &held.info.id, is_agent))?,
         Err(error) => warn(&format!("{name} is not compiled yet: {error}")),
     }
     Ok(format!("{name} {}\n", short(&held.info.id)))
@@ -86,10 +101,11 @@ fn import_volume(volumes: &VolumeLibrary, name: &str, file: &Path) -> Result<Str
     Ok(format!("{} {}\n", info.names.first().map_or(name, String::as_str), short(&info.id)))
 }
 
-pub(super) fn pull(
+fn pull(
     images: &Path,
     names: &[String],
     registries: &RegistriesFile,
+    is_agent: bool,
 ) -> Result<String, CommandError> {
     let store = store(images)?.with_registry(registries.client());
     let mut text = String::new();
@@ -97,7 +113,7 @@ pub(super) fn pull(
         for name in names {
             let info = follow(&store, name, name, store.pull(name, &[])).await;
             let info = info.map_err(|error| CommandError::new(error.to_string()))?;
-            compile(&store, name, &info.id).await?;
+            compile(&store, name, &info.id, is_agent).await?;
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{} {}", info.names.first().unwrap_or(name), short(&info.id));
         }
@@ -118,8 +134,9 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     runtime.doing(|| "failed to start the async runtime".to_owned())
 }
 
-/// Compiles an image. Only a lack of memory is an error: after other failures the node tries again, and tells its pods.
-async fn compile(store: &ImageStore, name: &str, id: &str) -> Result<(), CommandError> {
+/// Compiles an image. Only a lack of memory is an error, and not on an agent: after other failures the node tries again,
+/// and tells its pods.
+async fn compile(store: &ImageStore, name: &str, id: &str, is_agent: bool) -> Result<(), CommandError> {
     let mut compiled = follow(store, name, id, store.optimise(id)).await;
     if let Err(error @ ArtifactError::OutOfMemory { .. }) = compiled {
         compiled = follow(store, name, id, store.load(id)).await;
@@ -131,6 +148,11 @@ async fn compile(store: &ImageStore, name: &str, id: &str) -> Result<(), Command
         Ok(image) => {
             sampan_wasm::image_warnings(&image).iter().for_each(|text| warn(&format!("{name}: {text}")))
         }
+        Err(ArtifactError::OutOfMemory { needed, spare }) if is_agent => warn(&format!(
+            "{name} is not compiled yet: that needs about {} MiB of memory, and this node can spare {} MiB; a server will compile it when the first pod starts",
+            needed.div_ceil(1 << 20),
+            spare >> 20
+        )),
         Err(error @ ArtifactError::OutOfMemory { .. }) => {
             return Err(CommandError::new(format!("{name} is stored, but cannot run here: {error}")));
         }

@@ -16,7 +16,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use self::text::mistakes;
+use crate::agents::{joining, node_ready};
 use crate::cluster::{Cluster, TEST_TIMEOUT, binary, is_ready, limited_program, program_as, restarts_of};
+use crate::machine::first;
 use crate::privileges::Privileges;
 use crate::request::Request;
 
@@ -238,6 +240,24 @@ fn check_and_import_succeed_with_little_memory_and_fail_with_too_little() {
     let import = ["image", "import", "large", file.to_str().unwrap(), "--data-dir", data];
     let (code, message) = Cgroup::new("import", "64M").run(&import);
     assert!(code == Some(1) && message.contains("compiling the module needs about"), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, for a cgroup"]
+async fn an_import_on_a_small_agent_leaves_the_compilation_to_a_server() {
+    let server = first(&[]).await;
+    let mut agent = joining("edge", &server);
+    agent.spawn();
+    node_ready(&server.client().await, &agent, "True").await;
+    let (file, functions) =
+        (agent.data_dir().with_file_name("large.wasm"), "(func (drop (i64.const -1)))".repeat(500_000));
+    fs::write(&file, wat::parse_str(format!(r#"(module (func (export "_start")) {functions})"#)).unwrap())
+        .unwrap();
+    let data = agent.data_dir();
+    let import = ["image", "import", "large", file.to_str().unwrap(), "--data-dir", data.to_str().unwrap()];
+    let (code, message) = Cgroup::new("agent", "64M").run(&import);
+    assert!(code == Some(0) && message.contains("a server will compile it"), "{message}");
+    agent.stop();
 }
 
 #[tokio::test]
