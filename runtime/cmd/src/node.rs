@@ -319,7 +319,7 @@ fn containers(
         );
     }
     config.rotation = settings.pods.logs;
-    config.log_flush_interval = settings.pods.log_flush_interval;
+    config.log_flush_interval = crate::diagnosis::log_flush_interval(settings);
     config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())
         .doing(|| "the WebAssembly runtime cannot start".to_owned())?;

@@ -44,8 +44,24 @@ impl Process {
             arguments: settings::redact_arguments(&arguments),
             log_roots,
         };
+        process.write(directory)
+    }
+
+    /// Changes the node's name in the record in `directory`.
+    ///
+    /// # Errors
+    /// When the file cannot be read or written.
+    pub fn set_node(directory: &Path, node: &str) -> io::Result<()> {
+        let process = Self::read(directory)?;
+        if process.node == node {
+            return Ok(());
+        }
+        Self { node: node.to_owned(), ..process }.write(directory)
+    }
+
+    fn write(&self, directory: &Path) -> io::Result<()> {
         // Without a sync, which would delay every start.
-        std::fs::write(directory.join(FILE), serde_json::to_vec_pretty(&process)?)
+        std::fs::write(directory.join(FILE), serde_json::to_vec_pretty(self)?)
     }
 
     pub(crate) fn read(directory: &Path) -> io::Result<Self> {

@@ -180,6 +180,12 @@ impl Config {
         }))
     }
 
+    /// The pause between two exports of logs; `None` if logs are not exported.
+    #[must_use]
+    pub fn log_delay(&self) -> Option<Duration> {
+        self.logs.as_ref().map(|_| self.delay)
+    }
+
     /// The variables that are set, with absolute paths: for a service, which has another working directory.
     ///
     /// # Errors

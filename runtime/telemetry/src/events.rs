@@ -41,7 +41,7 @@ impl Telemetry {
             KeyValue::string("k8s.event.reporter.name", text(component)),
             KeyValue::int("k8s.event.count", count(event).into()),
         ];
-        let resource = Resource::new(&self.0.common, &attributes);
+        let resource = Resource::new(&self.0.common(), &attributes);
         self.0.push(Class::Events, otlp::logs(resource, "sampan/events", vec![record]));
     }
 

@@ -388,7 +388,7 @@ impl Worker {
         for log in logs {
             if batch.len() < self.batch_size
                 && let Some((request, position)) =
-                    self.logs.read(log, files, self.batch_size - batch.len(), &self.inbox.common)
+                    self.logs.read(log, files, self.batch_size - batch.len(), &self.inbox.common())
             {
                 batch.extend(request);
                 positions.push(position);

@@ -23,7 +23,7 @@ pub struct Telemetry(pub(crate) Arc<Inbox>);
 #[derive(Debug)]
 pub(crate) struct Inbox {
     /// The attributes of every resource.
-    pub(crate) common: BTreeMap<String, String>,
+    common: Mutex<Arc<BTreeMap<String, String>>>,
     pub(crate) metric_interval: Duration,
     pub(crate) wake: Notify,
     /// One for each class that is exported.
@@ -45,8 +45,14 @@ impl Telemetry {
         let Some((level, text)) = rest.trim_start().split_once(' ') else { return };
         let time = time.parse().unwrap_or_else(|_| Timestamp::now());
         let record = LogRecord::new(time, text.to_owned()).with_severity(level);
-        let resource = Resource::new(&self.0.common, &[("service.version", env!("CARGO_PKG_VERSION"))]);
+        let resource = Resource::new(&self.0.common(), &[("service.version", env!("CARGO_PKG_VERSION"))]);
         self.0.push(Class::OwnLog, otlp::logs(resource, "sampan", vec![record]));
+    }
+
+    /// Changes the node's name in all later records.
+    pub fn set_node(&self, name: &str) {
+        let mut common = self.0.common.lock();
+        Arc::make_mut(&mut *common).insert("k8s.node.name".to_owned(), name.to_owned());
     }
 
     /// Whether logs are exported, and with them events.
@@ -59,7 +65,11 @@ impl Telemetry {
 impl Inbox {
     pub(crate) fn new(common: BTreeMap<String, String>, metric_interval: Duration, active: &[Class]) -> Self {
         let queues = Mutex::new(active.iter().map(|class| (*class, Queue::default())).collect());
-        Self { common, metric_interval, wake: Notify::new(), queues }
+        Self { common: Mutex::new(Arc::new(common)), metric_interval, wake: Notify::new(), queues }
+    }
+
+    pub(crate) fn common(&self) -> Arc<BTreeMap<String, String>> {
+        Arc::clone(&self.common.lock())
     }
 
     pub(crate) fn exports(&self, class: Class) -> bool {

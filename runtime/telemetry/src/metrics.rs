@@ -39,7 +39,7 @@ impl Telemetry {
             let disk = rustix::fs::statvfs(&data_dir).ok().map(|disk| {
                 (disk.f_blocks.saturating_mul(disk.f_frsize), disk.f_bavail.saturating_mul(disk.f_frsize))
             });
-            for request in sample(&self.0.common, &summary, disk, otlp::nanos(Timestamp::now())) {
+            for request in sample(&self.0.common(), &summary, disk, otlp::nanos(Timestamp::now())) {
                 self.0.push(Class::Metrics, request);
             }
         }

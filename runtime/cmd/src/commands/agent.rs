@@ -55,6 +55,7 @@ async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
         // The name may have got an ID.
         let mut named = Box::new(settings.clone());
         named.node.name.clone_from(&joined.name);
+        crate::diagnosis::set_node(&named.node);
         match run_as(&named, joined, &mut stop).await? {
             Ended::Stopped(code) => return Ok(code),
             Ended::Removed(why) => forget_removed(settings, &why)?,

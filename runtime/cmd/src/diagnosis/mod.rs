@@ -30,6 +30,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 static LOG: LogFile = LogFile::new();
 static EVENTS: LogFile = LogFile::new();
 static TELEMETRY: OnceLock<Telemetry> = OnceLock::new();
+/// The pause between two exports of logs, if they are exported.
+static LOG_DELAY: OnceLock<Duration> = OnceLock::new();
 static EXPORTER: Mutex<Option<Exporter>> = Mutex::new(None);
 
 /// Takes a formatted message of the log. Nothing that this calls may log.
@@ -96,14 +98,38 @@ fn export(config: Config, settings: &NodeSettings, directory: &Path, log_roots: 
         daily_limit: settings.otlp.otlp_daily_limit,
         spool_size: settings.otlp.otlp_spool_size,
     };
+    let log_delay = config.log_delay();
     match Exporter::start(config, options) {
         Ok(exporter) => {
+            if let Some(delay) = log_delay {
+                LOG_DELAY.get_or_init(|| delay);
+            }
             drop(TELEMETRY.set(exporter.telemetry()));
             *EXPORTER.lock() = Some(exporter);
             tracing::info!(daily_limit = settings.otlp.otlp_daily_limit, "exporting by OTLP");
         }
         Err(error) => tracing::error!(%error, "failed to start the OTLP export; running without it"),
     }
+}
+
+/// Takes over the node's name after joining, which may have appended an ID to it.
+pub(crate) fn set_node(settings: &NodeSettings) {
+    if !settings.supervisor.owns_process() {
+        return;
+    }
+    if let Some(telemetry) = TELEMETRY.get() {
+        telemetry.set_node(&settings.name);
+    }
+    if let Err(error) = Process::set_node(&settings.data_dir.join("logs"), &settings.name) {
+        tracing::debug!(%error, "failed to record the node's name for support bundles");
+    }
+}
+
+/// How long containers' lines may be buffered. The exporter reads them from their files, so they must not wait longer
+/// than it does.
+pub(crate) fn log_flush_interval(settings: &NodeSettings) -> Duration {
+    let configured = settings.pods.log_flush_interval;
+    LOG_DELAY.get().map_or(configured, |delay| configured.min(*delay))
 }
 
 fn record_event(event: &k8s_openapi::api::core::v1::Event) {

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, DeleteParams, LogParams};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{Api, DeleteParams, ListParams, LogParams};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::agents::{create, joining, until};
+use crate::agents::{create, until};
 use crate::machine::{Machine, first};
 use crate::unattended::{gateway, script};
 
@@ -172,7 +172,8 @@ async fn a_servers_bundle_has_no_secret_whether_it_runs_or_is_down() {
 #[ignore = "takes more than 15 s"]
 async fn the_bundle_of_an_agent_that_hangs_comes_from_its_mirror() {
     let server = first(&[]).await;
-    let (client, mut agent) = (server.client().await, joining("a1", &server));
+    let (client, url, join_token) = (server.client().await, server.url(), server.token("agent"));
+    let mut agent = Machine::agent("a1", &["--node-ip=127.0.0.1", "--server", &url, "--token", &join_token]);
     plant_settings(&mut agent);
     agent.spawn();
     let token = plant_objects(&client, &agent).await;
@@ -181,7 +182,7 @@ async fn the_bundle_of_an_agent_that_hangs_comes_from_its_mirror() {
     let pid = rustix::process::Pid::from_raw(process["pid"].as_i64().unwrap().try_into().unwrap()).unwrap();
     let files = until("the mirror has the pod", &agent, || async {
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
-        let files = bundle(&agent, &[&token, "::agent:"]);
+        let files = bundle(&agent, &[&token, join_token.rsplit('.').next().unwrap()]);
         rustix::process::kill_process(pid, rustix::process::Signal::CONT).unwrap();
         files.keys().any(|name| name.starts_with("logs/pods/")).then_some(files)
     })
@@ -274,4 +275,39 @@ async fn the_export_catches_up_on_a_pod_that_was_deleted_before_a_restart() {
     }
     server.stop();
     assert_eq!(once.map(|wanted| receiver.count(wanted)), [1; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_with_an_id_exports_steady_lines_at_once_under_its_whole_name() {
+    let ((receiver, endpoint), server) = (Receiver::start(), first(&["--disable-agent"]).await);
+    receiver.is_up.store(true, Ordering::Relaxed);
+    let (url, token) = (server.url(), server.ok(&["token", "create", "--with-node-id"]));
+    let mut agent = Machine::agent("gw", &["--node-ip=127.0.0.1", "--server", &url, "--token", token.trim()]);
+    agent.add_arguments(&["--container-log-flush-interval=24h"]);
+    agent.set_environment(vec![
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.into()),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/json".into()),
+        ("OTEL_BLRP_SCHEDULE_DELAY", "200".into()),
+    ]);
+    agent.spawn();
+    let client = server.client().await;
+    let nodes = Api::<Node>::all(client.clone());
+    let name = until("the node", &agent, || async {
+        nodes.list(&ListParams::default()).await.ok()?.items.pop()?.metadata.name
+    })
+    .await;
+    assert!(name.starts_with("gw-"), "{name}");
+    let mut pod = script("talker", "for i in $(seq 40); do echo line-$i; sleep 0.01; done; sleep 9999");
+    pod["spec"]["nodeName"] = name.as_str().into();
+    post(&client, &agent, "pods", &pod).await;
+    until("the last line", &agent, || async { (receiver.count("line-40") > 0).then_some(()) }).await;
+    let accepted = receiver.accepted.lock().clone();
+    let (before, _) = accepted.split_once("\"line-40\"").unwrap();
+    let (_, node) = before.rsplit_once("k8s.node.name").unwrap();
+    assert!(node.contains(&name), "{node}");
+    agent.kill();
+    assert!(
+        bundle(&agent, &[])["state/pods.json"].contains("talker"),
+        "the mirror is found by the node's name"
+    );
 }
