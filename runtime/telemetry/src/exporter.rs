@@ -32,6 +32,8 @@ const TURN: usize = 16;
 /// forgets no bytes although the file is rarely written.
 const PREPAID_PARTS: u64 = 128;
 const MINUTE: Duration = Duration::from_secs(60);
+/// How often logs that grow are checked for a rotation between two rounds.
+const ROTATION_CHECK: Duration = Duration::from_secs(1);
 /// How long requests may take after the exporter was asked to stop, and then the rest of its work.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -225,10 +227,21 @@ impl Worker {
     async fn run(&mut self, delay: Duration, stop: &CancellationToken) {
         while !stop.is_cancelled() {
             if !self.round(Round::Ordinary).await {
-                stop.run_until_cancelled(tokio::time::timeout(delay, self.inbox.wake.notified())).await;
+                stop.run_until_cancelled(tokio::time::timeout(delay, self.pause())).await;
             }
         }
         self.round(Round::Last).await;
+    }
+
+    /// Returns when a round is urgent: a queue fills, or a log was rotated, so that its next rotation may delete lines.
+    pub(crate) async fn pause(&self) {
+        while self.logs.is_growing() {
+            let is_woken = tokio::time::timeout(ROTATION_CHECK, self.inbox.wake.notified()).await.is_ok();
+            if is_woken || self.logs.has_rotated() {
+                return;
+            }
+        }
+        self.inbox.wake.notified().await;
     }
 
     /// Gives each class a turn. Returns whether one of them has more to do at once.

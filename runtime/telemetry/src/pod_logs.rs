@@ -78,18 +78,21 @@ pub(crate) struct PodLogs {
     pub(crate) cursors: Cursors,
     /// The listing and the size of the newest file at the last survey.
     surveyed: BTreeMap<String, (Listing, u64)>,
+    /// The live logs that had grown at the last survey.
+    growing: Vec<String>,
     /// Compressed files by ID and offset.
     open: BTreeMap<(u32, u64), Box<dyn BufRead>>,
 }
 
 impl PodLogs {
     pub(crate) fn new(roots: Vec<PathBuf>, cursors: Cursors) -> Self {
-        Self { roots, cursors, surveyed: BTreeMap::new(), open: BTreeMap::new() }
+        Self { roots, cursors, surveyed: BTreeMap::new(), growing: Vec::new(), open: BTreeMap::new() }
     }
 
     /// Finds the logs with lines to export, and deletes unsent logs that have none left. `lost` is called with a log's key
     /// and the least number of its bytes that were deleted before they were read.
     pub(crate) fn survey(&mut self, lost: &mut dyn FnMut(&str, u64)) -> io::Result<Vec<Log>> {
+        self.growing.clear();
         let listings = self.list(None)?;
         self.surveyed.retain(|key, _| listings.contains_key(key));
         self.cursors.retain(|key, cursors| {
@@ -106,6 +109,9 @@ impl PodLogs {
             if !is_growing && state.0.is_live && self.unread(&key) == 0 {
                 continue;
             }
+            if is_growing && state.0.is_live {
+                self.growing.push(key.clone());
+            }
             // A log that is being rotated or moved waits for the next survey.
             let Ok(files) = self.update(&key, &state.0, lost) else { continue };
             if self.unread(&key) > 0 {
@@ -119,6 +125,19 @@ impl PodLogs {
             self.open.clear();
         }
         Ok(logs)
+    }
+
+    /// Whether a log had grown at the last survey.
+    pub(crate) fn is_growing(&self) -> bool {
+        !self.growing.is_empty()
+    }
+
+    /// Whether such a log has other files by now.
+    pub(crate) fn has_rotated(&self) -> bool {
+        self.growing.iter().any(|key| {
+            let before = self.surveyed.get(key).map(|(listing, _)| listing);
+            self.list(key.split('/').next()).is_ok_and(|listings| listings.get(key) != before)
+        })
     }
 
     fn unread(&self, key: &str) -> u64 {

@@ -157,6 +157,20 @@ async fn an_outage_with_rotation_deletion_and_restarts_leaves_no_gap_and_no_dupl
 }
 
 #[tokio::test]
+async fn a_rotation_ends_the_pause_between_rounds() {
+    let node = Node::new();
+    node.write("web", "0.log", 0..10);
+    let (mut worker, _) = node.start(200);
+    while Box::pin(worker.round(Round::Ordinary)).await {}
+    tokio::time::pause();
+    let minute = std::time::Duration::from_secs(60);
+    node.write("web", "0.log", 0..20);
+    assert!(tokio::time::timeout(minute, worker.pause()).await.is_err());
+    node.write("web", "0.log.1.gz", 0..20);
+    assert!(tokio::time::timeout(minute, worker.pause()).await.is_ok());
+}
+
+#[tokio::test]
 async fn a_refused_batch_is_counted_and_does_not_block_the_next() {
     let node = Node::new();
     node.write("web", "0.log", 0..4);
