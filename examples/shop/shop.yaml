@@ -3,6 +3,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: front
+  # In a bundle, the script's placeholders are not variables of the site.
+  annotations: {sampan.dev/substitute: disabled}
 data:
   index.html: |
     <!doctype html>
