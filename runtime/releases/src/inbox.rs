@@ -111,6 +111,13 @@ impl Inbox {
         status.is_direct(&Offered::of(bundle, Permission::Newer).bundle())
     }
 
+    /// Whether a release with the bundle's name runs, by what this server last knew.
+    #[must_use]
+    pub fn is_update(&self, bundle: &Bundle) -> bool {
+        read::<Status>(&self.status_file(&bundle.contents.name))
+            .is_some_and(|status| status.current.is_some())
+    }
+
     /// Offers a bundle of the machine's store to its Release, now or when the server starts.
     ///
     /// # Errors

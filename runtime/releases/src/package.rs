@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::records;
 use crate::state::UNVERSIONED;
-use crate::workloads::{always_pulls, items, text, visit_containers};
+use crate::workloads::{always_pulls, has_linux, images_for, items, text, visit_containers};
 
 /// The number of digits of an image's ID in its pinned name.
 const ID_DIGITS: usize = 12;
@@ -230,6 +230,17 @@ impl Rendering {
         let name = complete(name);
         self.images.iter().find(|image| image.name == name || image.pinned == name)
     }
+
+    /// Whether this is a Linux image of the bundle.
+    pub(crate) fn is_linux(&self, name: &str) -> bool {
+        matches!(self.image(name), Some(Image { content: Content::Linux(_), .. }))
+    }
+
+    /// A Linux image that one of the nodes is to run, although none of them has a runtime for it.
+    pub(crate) fn lacks_runtime(&self, nodes: &[Value]) -> Option<String> {
+        let mut wanted = nodes.iter().flat_map(|node| images_for(&self.objects, node, &|_| true));
+        if nodes.iter().any(has_linux) { None } else { wanted.find(|name| self.is_linux(name)) }
+    }
 }
 
 #[cfg(test)]
@@ -279,6 +290,16 @@ mod tests {
             new.pins_after(&running, &names(&["pinned:1"])),
             (names(&["pinned:1", "changed:1"]), names(&["plain:1", "pinned:1"]))
         );
+    }
+
+    #[test]
+    fn a_linux_image_needs_a_node_with_its_runtime() {
+        let pod = json!({"kind": "Pod", "spec": {"containers": [{"image": "app:1"}]}});
+        let package = Package { objects: vec![pod], ..package(&[("app:1", "a")]) };
+        let rendering = package.render(None, &names(&[])).unwrap();
+        let linux = json!({"metadata": {"labels": {(sampan_api::images::LINUX_LABEL): "true"}}});
+        assert_eq!(rendering.lacks_runtime(&[json!({})]).as_deref(), Some("app:1"));
+        assert_eq!(rendering.lacks_runtime(&[json!({}), linux]), None);
     }
 
     #[test]

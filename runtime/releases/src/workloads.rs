@@ -33,6 +33,12 @@ pub(crate) fn is(object: &Value, kind: &str) -> bool {
     condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
 }
 
+/// Whether a node has a runtime for Linux containers.
+pub(crate) fn has_linux(node: &Value) -> bool {
+    node.pointer("/metadata/labels")
+        .is_some_and(|labels| labels.get(sampan_api::images::LINUX_LABEL).is_some())
+}
+
 /// Passes each container to `visit`, wherever an object has it.
 pub(crate) fn visit_containers(value: &mut Value, visit: &dyn Fn(&mut Value)) {
     match value {

@@ -64,7 +64,12 @@ pub(super) fn run(
         };
         return Err(CommandError::new(format!("{}: {why}; {flag} applies it nevertheless", rejected())));
     }
-    import(&bundle, &data_dir, if inbox.is_direct(&bundle) { KnownTags::Move } else { KnownTags::Keep })?;
+    if inbox.is_direct(&bundle) {
+        import(&bundle, &data_dir, KnownTags::Move)?;
+    } else if !inbox.is_update(&bundle) {
+        // During an update, agents' pods that always pull would get these images before the switch.
+        import(&bundle, &data_dir, KnownTags::Keep)?;
+    }
     inbox.offer(&bundle, permission).doing(|| format!("nothing can be written to {}", data_dir.display()))?;
     print(&describe(contents));
     print("The images are imported, and the server applies the manifests.\n");

@@ -205,7 +205,7 @@ async fn a_full_disk_delays_a_release_and_does_not_fail_it() {
             drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
         }
     }
-    let scene = Box::pin(Scene::new()).await;
+    let mut scene = Box::pin(Scene::new()).await;
     let disk = Mounted(scene.cluster.data_dir().join("bundles"));
     let mount = |options: &str| {
         assert!(
@@ -217,8 +217,12 @@ async fn a_full_disk_delays_a_release_and_does_not_fail_it() {
                 .success()
         );
     };
+    // The server has a mount namespace of its own, which is a copy from its start.
+    scene.cluster.stop();
     mount("size=64k,mode=700");
     scene.registry.publish(&scene.vendor, "2", App::Works);
+    scene.cluster.resume().await;
+    scene.site = Site(scene.cluster.client().await);
     scene.ends_with("SourceError", "not enough disk space", "1").await;
     mount("remount,size=64m");
     scene.ends_with("Ready", "version 2", "2").await;

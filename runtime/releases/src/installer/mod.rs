@@ -26,8 +26,8 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::node_call;
-use crate::package::{Code, Content, Image, Rendering};
-use crate::workloads::images_for;
+use crate::package::{Code, Image, Rendering};
+use crate::workloads::{has_linux, images_for};
 
 /// The names of the calls.
 pub(crate) const INSTALL: &str = "releases/install";
@@ -74,11 +74,7 @@ pub(crate) enum Outcome {
 impl Order {
     /// The order for a node.
     pub(crate) fn new(release: &str, rendering: &Rendering, node: &Value, task: Task) -> Self {
-        let labels = node.pointer("/metadata/labels");
-        let has_linux = labels.is_some_and(|labels| labels.get(sampan_api::images::LINUX_LABEL).is_some());
-        let runs = |name: &str| {
-            has_linux || !matches!(rendering.image(name), Some(Image { content: Content::Linux(_), .. }))
-        };
+        let runs = |name: &str| has_linux(node) || !rendering.is_linux(name);
         let (mut images, mut others) = (Vec::<Image>::new(), Vec::new());
         for name in images_for(&rendering.objects, node, &runs) {
             match rendering.image(&name) {

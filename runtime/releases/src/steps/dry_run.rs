@@ -12,7 +12,8 @@ use crate::workloads::text;
 /// The kinds that the API looks up when it admits a pod.
 const NEEDED_BY_PODS: [&str; 3] = ["ServiceAccount", "PriorityClass", "RuntimeClass"];
 
-pub(super) async fn check(applier: &Applier, objects: &[Value]) -> Result<(), Report> {
+/// With `is_patient`, a missing namespace or kind is waited for: another bundle or a manifest may bring it.
+pub(super) async fn check(applier: &Applier, objects: &[Value], is_patient: bool) -> Result<(), Report> {
     let definitions: Vec<Definition> = objects
         .iter()
         .filter(|object| text(object, "/kind") == "CustomResourceDefinition")
@@ -41,6 +42,9 @@ pub(super) async fn check(applier: &Applier, objects: &[Value]) -> Result<(), Re
         if let Err(error) = checked
             && !is_premature(objects, object, &error)
         {
+            if is_patient && (error.is_unknown_kind() || error.code() == 404) {
+                return Err(Report::Pending(format!("{}: {error}", describe(object))));
+            }
             return Err(fault(object, &error));
         }
     }

@@ -177,9 +177,14 @@ impl<'a> Worker<'a> {
         let rendering = release.render(&Revision { pinned: pinned.clone(), ..revision.clone() }).await?;
         // At a server's first start, its node registers a moment later.
         let needs_node = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
-        if self.age() < NODE_WAIT && needs_node && release.nodes().await.map_err(Report::Pending)?.is_empty()
-        {
+        let nodes = release.nodes().await.map_err(Report::Pending)?;
+        if self.age() < NODE_WAIT && needs_node && nodes.is_empty() {
             return Ok(Report::Pending("the cluster has no node yet".to_owned()));
+        }
+        if let Some(image) = rendering.lacks_runtime(&nodes) {
+            return Err(Report::Failed(format!(
+                "image {image} needs a node with a runtime for Linux containers"
+            )));
         }
         let supply = release.supply(&rendering, Task::Stage, &mut self.completed).await?;
         if is_direct {
@@ -215,7 +220,12 @@ impl<'a> Worker<'a> {
             Step::Preparing => return Box::pin(self.prepare(status, revision)).await,
             Step::Checking => {
                 let rendering = release.render(revision).await?;
-                Box::pin(dry_run::check(&release.applier, &rendering.objects)).await?;
+                Box::pin(dry_run::check(
+                    &release.applier,
+                    &rendering.objects,
+                    status.is_direct(&revision.bundle),
+                ))
+                .await?;
                 if !rendering.undefined.is_empty() {
                     let message = format!(
                         "these variables have no value, and are empty: {}",

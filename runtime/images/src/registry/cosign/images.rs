@@ -80,6 +80,23 @@ fn restricted(settings: &Registries, name: &str) -> Option<Reference> {
     name.parse::<Reference>().ok().filter(|image| settings.signatures.applies_to(image))
 }
 
+async fn check(
+    http: &Arc<Http>,
+    image: &Reference,
+    credentials: &[PullCredentials],
+) -> Result<Proof, ImageError> {
+    let proof = Box::pin(super::check(http, image, credentials)).await?;
+    proof.ok_or_else(|| ImageError::Store("the signature was not checked".to_owned()))
+}
+
+/// The name from which a release may have made this one, as `REPOSITORY:TAG.RELEASE.ID` with 12 digits of the ID.
+fn unpinned(image: &Reference) -> Option<Reference> {
+    let (rest, id) = image.tag()?.rsplit_once('.')?;
+    let (tag, _) = rest.rsplit_once('.')?;
+    let is_id = id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    format!("{}:{tag}", image.repository()).parse().ok().filter(|_| is_id)
+}
+
 fn is_signed(image: &ImageInfo, proof: &Proof) -> bool {
     let suffix = format!("@{}", proof.digest);
     image.digests.iter().any(|name| name.ends_with(&suffix))
@@ -126,14 +143,30 @@ impl ImageService for SignedImages {
             return check_alias(&settings, reference, found);
         };
         let http = Arc::new(Http::new(settings, self.registry.timeouts, Access::default()));
-        let Some(proof) = super::check(&http, &image, credentials).await? else {
-            return Err(ImageError::Store("the signature was not checked".to_owned()));
+        let (found, proof) = match check(&http, &image, credentials).await {
+            Ok(proof) => {
+                let mut found = self.inner.pull(reference, credentials).await?;
+                if !is_signed(&found, &proof) {
+                    // The tag has moved meanwhile, or names an imported image.
+                    found = self.inner.pull(&by_digest(&image, &proof), credentials).await?;
+                }
+                (found, proof)
+            }
+            // No registry has a release's pinned name. The image counts if it is the signed one with the plain name.
+            Err(error) => {
+                let (Some(plain), Some(stored)) = (unpinned(&image), self.inner.status(reference).await?)
+                else {
+                    return Err(error);
+                };
+                let proof = check(&http, &plain, credentials).await?;
+                let found = self.inner.pull(&by_digest(&image, &proof), credentials).await?;
+                if found.id != stored.id {
+                    let why = format!("it is not the signed image {plain}");
+                    return Err(ImageError::Pull { name: reference.to_owned(), why });
+                }
+                (found, proof)
+            }
         };
-        let mut found = self.inner.pull(reference, credentials).await?;
-        if !is_signed(&found, &proof) {
-            // The tag has moved meanwhile, or names an imported image.
-            found = self.inner.pull(&by_digest(&image, &proof), credentials).await?;
-        }
         if let Err(error) = self.save(&image, &Record { id: found.id.clone(), proof }) {
             tracing::warn!(%image, %error, "failed to record a signature; the image's next start needs its registry");
         }
@@ -191,5 +224,17 @@ impl ImageService for SignedImages {
 impl ImageVolumes for SignedImages {
     fn path(&self, id: &str) -> Option<PathBuf> {
         self.volumes.as_ref()?.path(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pinned_name_has_a_plain_one() {
+        let plain = |name: &str| unpinned(&name.parse().unwrap()).map(|plain| plain.to_string());
+        assert_eq!(plain("a.example/b:1.2.shop.3f2a9c1b7d04").as_deref(), Some("a.example/b:1.2"));
+        assert_eq!((plain("a.example/b:1.2.3"), plain("a.example/b:1.3f2a9c1b7d04")), (None, None));
     }
 }
