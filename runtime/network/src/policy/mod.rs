@@ -33,6 +33,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::service::{Endpoint, Place, Protocol};
 use crate::{Cidrs, Family, StandIn};
 use pods::PodAddress;
+use scope::Scope;
 use starting::Starting;
 use table::{Party, PolicyTable};
 
@@ -211,6 +212,7 @@ impl Policies {
         let policies = informers.reader::<NetworkPolicy>();
         async move {
             let mut known: Option<Known> = None;
+            let (mut scope, mut waiting) = (Scope::default(), Vec::new());
             let work = async {
                 if !policies.synced().await {
                     return std::future::pending::<()>().await;
@@ -218,12 +220,13 @@ impl Policies {
                 loop {
                     let policies = policies.list();
                     if policies.is_empty() {
-                        known = None;
+                        (known, scope) = (None, Scope::default());
                         self.0.put(None);
+                        waiting.clear();
                         *self.0.starting.lock() = Starting::default();
                         self.0.known.send_replace(true);
                     } else {
-                        let parameters = self.0.view_parameters(&policies);
+                        let parameters = self.0.view_parameters(&scope, &policies);
                         known = known.take().filter(|known| known.parameters == parameters);
                         let known = known.get_or_insert_with(|| {
                             self.0.known.send_replace(false);
@@ -232,10 +235,17 @@ impl Policies {
                         // Without all namespaces and pods, the table would forbid connections that are allowed.
                         if known.namespaces.synced().await && known.pods.synced().await {
                             let mut pods = known.pods.list();
-                            let waiting = self.0.starting.lock().complete(&mut pods);
+                            waiting.extend(self.0.starting.lock().complete(&mut pods));
+                            if self.0.is_narrow.load(Relaxed) {
+                                scope.update(&policies, &self.0.node, &pods);
+                            }
+                            if self.0.view_parameters(&scope, &policies) != known.parameters {
+                                // A policy selects a pod of this node for the first time, and its peers are needed.
+                                continue;
+                            }
                             let table = PolicyTable::new(&policies, &known.namespaces.list(), &pods);
                             self.0.put(Some(Arc::new(table)));
-                            drop(waiting);
+                            waiting.clear();
                             self.0.known.send_replace(true);
                             tokio::time::sleep(SETTLE).await;
                         }
@@ -250,11 +260,11 @@ impl Policies {
 
 impl Inner {
     /// The query parameters that select the pods for these policies.
-    fn view_parameters(&self, policies: &[Arc<NetworkPolicy>]) -> Vec<(&'static str, String)> {
+    fn view_parameters(&self, scope: &Scope, policies: &[Arc<NetworkPolicy>]) -> Vec<(&'static str, String)> {
         let mut parameters = vec![("sampanView", "policy".to_owned())];
         if self.is_narrow.load(Relaxed) {
             parameters.push(("sampanNode", self.node.clone()));
-            parameters.extend(scope::pods(policies).map(|pods| ("sampanPods", pods)));
+            parameters.extend(scope.pods(policies).map(|pods| ("sampanPods", pods)));
         }
         parameters
     }
@@ -305,6 +315,12 @@ impl Inner {
         };
         if let Some(pod) = [Some(address), other].into_iter().flatten().find_map(|ip| table.pod_with(ip)) {
             return Party::Pod(pod);
+        }
+        // Pods of nodes without privileges have loopback addresses outside 127.0.0.0/16, and may not be watched.
+        let may_be_pod = matches!(address, IpAddr::V4(ip) if matches!(ip.octets(), [127, 1..=255, _, _]))
+            && !other.is_some_and(|other| self.own_pods.contains(other));
+        if may_be_pod && self.is_narrow.load(Relaxed) {
+            return Party::Outside(address);
         }
         if address.is_loopback() || self.addresses.borrow().contains(&address) {
             return Party::Machine;

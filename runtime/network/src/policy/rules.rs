@@ -192,7 +192,7 @@ impl Port {
 }
 
 /// An invalid selector selects nothing.
-fn read(selector: &Selector) -> LabelSelector {
+pub(super) fn read(selector: &Selector) -> LabelSelector {
     let json = serde_json::to_value(selector).ok();
     LabelSelector::from_json(json.as_ref()).unwrap_or_else(|_| LabelSelector::nothing())
 }

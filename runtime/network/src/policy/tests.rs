@@ -237,3 +237,15 @@ fn the_own_nodes_host_ports_and_ingress_ports_do_not_lead_past_policies() {
         );
     }
 }
+
+#[test]
+fn a_pod_with_a_loopback_address_that_is_not_watched_is_not_taken_for_the_machine() {
+    let (cluster, own) = ("10.42.0.0/16".parse().unwrap(), "10.42.1.0/24".parse().unwrap());
+    let policies = Policies::new("node-a", cluster, own, watch::channel(BTreeSet::new()).1);
+    policies.watch_few_pods();
+    policies.0.put(Some(Arc::new(table(&[json!({"podSelector": {}, "policyTypes": ["Ingress"]})]))));
+    for (client, expected) in [("127.0.0.1", true), ("127.42.1.254", true), ("127.42.9.2", false)] {
+        let accepted = policies.may_accept(&ObjectKey::new("x", "a"), client.parse().unwrap());
+        assert_eq!(accepted, expected, "{client}");
+    }
+}

@@ -12,10 +12,10 @@ use sampan_client::{Change, Informer, ObjectKey, Reader};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Inner, Proxy};
-use crate::service::{CachedService, CachedSlice};
+use crate::service::{At, CachedService, CachedSlice};
 
 /// How long clients wait for a server before they get the endpoints on this node.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The services whose endpoints are watched.
 #[derive(Default)]
@@ -58,6 +58,25 @@ impl Inner {
             }
         } else if !change.object().clients_can_wait() {
             self.watch_endpoints(key);
+        } else {
+            self.watch_endpoints_for_policies();
+        }
+    }
+
+    /// While there are policies, watches the services with an address outside the cluster's: [`Proxy::may_enter`] cannot
+    /// wait for their endpoints.
+    pub(super) fn watch_endpoints_for_policies(self: &Arc<Self>) {
+        if self.demand.source.get().is_none() || self.config.policies.is_empty() {
+            return;
+        }
+        let mut services = Vec::new();
+        for (front, port) in self.table.read().fronts() {
+            if port.is_unfetched && !matches!(front.at, At::Cluster(_)) {
+                services.push(ObjectKey::new(port.name.namespace.as_str(), port.name.service.as_str()));
+            }
+        }
+        for service in services {
+            self.watch_endpoints(service);
         }
     }
 

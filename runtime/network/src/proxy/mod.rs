@@ -270,10 +270,9 @@ impl Proxy {
             on_node.chain([At::External(SocketAddr::new(to.ip(), port))])
         });
         let table = self.0.table.read();
-        let mut endpoints = fronts
-            .filter_map(|at| table.find(&Front { protocol, at }))
-            .flat_map(|port| port.endpoints(Via::Shortcut).iter());
-        endpoints.all(|endpoint| config.policies.may_connect(pod, endpoint.address, protocol))
+        let allowed = |endpoint: &Endpoint| config.policies.may_connect(pod, endpoint.address, protocol);
+        let mut ports = fronts.filter_map(|at| table.find(&Front { protocol, at }));
+        ports.all(|port| !port.is_unfetched && port.endpoints(Via::Shortcut).iter().all(allowed))
     }
 
     /// The address at which this machine serves a service's address. Any other address is returned unchanged.
@@ -363,6 +362,7 @@ impl Proxy {
             let mut firewall = tokio::time::interval(FIREWALL_CHECK);
             // Until then, clients wait in the sockets' queues.
             shutdown.run_until_cancelled(inner.config.policies.known()).await;
+            inner.watch_endpoints_for_policies();
             let serving = shutdown.clone().run_until_cancelled_owned(Arc::clone(inner).serve());
             let serving = inner.threads.first().spawn(serving.map(drop).boxed());
             while !shutdown.is_cancelled() {
@@ -373,7 +373,10 @@ impl Proxy {
                     Ok(()) = announced.changed() => inner.address_changed(),
                     Ok(()) = routed.changed() => inner.offload_all(),
                     _ = troubled.changed() => {}
-                    Ok(()) = policies.changed() => inner.policies_changed(),
+                    Ok(()) = policies.changed() => {
+                        inner.watch_endpoints_for_policies();
+                        inner.policies_changed();
+                    }
                     _ = again.tick(), if has_trouble => inner.try_again(),
                     _ = firewall.tick() => inner.offload.lock().check_firewall(),
                     () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_over()),

@@ -214,6 +214,8 @@ async fn endpoints_on_demand_are_fetched_once_for_the_first_client() {
     let local = sampan_client::Informer::<CachedSlice>::new(kube::Api::all(client.clone()), "");
     harness.proxy.fetch_endpoints_on_demand(client, local.reader());
     harness.named("unused", at("127.43.9.200", 4901));
+    let ports = json!([{"port": 4903, "nodePort": 31903}]);
+    harness.named("exposed", json!({"type": "NodePort", "clusterIP": "127.43.9.202", "ports": ports}));
     harness.service(at("127.43.9.201", 4902));
     for _ in 0..2 {
         assert_eq!(ask("127.43.9.201:4902", "x").await.unwrap(), format!("{served} x"));

@@ -116,14 +116,11 @@ pub struct CachedEndpoint {
 }
 
 impl CachedService {
-    /// Whether its endpoints can be fetched when the first client comes. Datagrams cannot be held, and for addresses other
-    /// than the cluster's, health checks and policies need the endpoints before a connection is made.
+    /// Whether its endpoints can be fetched when the first client comes. Datagrams cannot be held, and health checks need
+    /// the endpoints without a client.
     pub(crate) fn clients_can_wait(&self) -> bool {
-        let options = self.options();
-        let is_exposed =
-            options.is_balancer || !options.balancers.is_empty() || !options.external_ips.is_empty();
         self.addresses.is_empty()
-            || (!is_exposed && self.ports.iter().all(|port| port.protocol == "TCP" && port.on_nodes == 0))
+            || (self.options().health_port == 0 && self.ports.iter().all(|port| port.protocol == "TCP"))
     }
 
     pub(crate) fn options(&self) -> &Options {
