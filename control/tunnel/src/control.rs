@@ -4,6 +4,7 @@
 
 use sampan_transport::{KeyId, Stream, frame};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
 use crate::servers::{ServerInfo, ServersView};
@@ -59,7 +60,7 @@ pub async fn send_servers(stream: Stream, mut view: watch::Receiver<ServersView>
     };
     // The node sends nothing: the read returns only at the end of the stream. There may be no change for
     // months, so that the end would not be noticed otherwise.
-    let listening = async { drop(tokio::io::copy(&mut read, &mut tokio::io::sink()).await) };
+    let listening = async { while read.read_u8().await.is_ok() {} };
     tokio::select! {
         () = sending => {}
         () = listening => {}

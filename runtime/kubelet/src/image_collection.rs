@@ -34,6 +34,9 @@ const VOLUME: &str = "volume/";
 /// The handler of the Linux runtime's images.
 const LINUX: &str = "oci";
 
+/// How often a metered node repeats the event that it cannot free enough.
+const METERED_EVENT: Duration = Duration::from_secs(3600);
+
 /// The images, and which of them are in use.
 struct Observed {
     images: Vec<ImageInfo>,
@@ -59,23 +62,23 @@ struct Plan {
 
 /// Checks regularly whether images must be removed, for ever.
 pub(crate) async fn run(context: Arc<Context>) {
-    let mut seen = HashMap::new();
+    let (mut seen, mut reported) = (HashMap::new(), None);
     loop {
-        collect(&context, &mut seen).await;
+        collect(&context, &mut seen, &mut reported).await;
         tokio::time::sleep(context.config.periods.images).await;
     }
 }
 
-async fn collect(context: &Context, seen: &mut HashMap<String, Seen>) {
+async fn collect(context: &Context, seen: &mut HashMap<String, Seen>, reported: &mut Option<Instant>) {
     let Some(mut observed) = observe(context).await else { return };
     note(seen, &observed, Instant::now());
     let own = &context.config.image_dir;
     if let Some(linux) =
         context.config.images.linux_directory().await.filter(|linux| !is_same_disk(linux, own))
     {
-        free_disk(context, &linux, &observed.split_off_linux(), seen).await;
+        free_disk(context, &linux, &observed.split_off_linux(), seen, reported).await;
     }
-    free_disk(context, own, &observed, seen).await;
+    free_disk(context, own, &observed, seen, reported).await;
 }
 
 /// Whether two directories share their free space. Subvolumes of one btrfs do, although their devices differ.
@@ -85,8 +88,15 @@ fn is_same_disk(one: &Path, other: &Path) -> bool {
     device(one) == device(other) || machine::disk(one) == machine::disk(other)
 }
 
-/// Removes some of the `observed` images, which are in `directory`, if its disk is too full.
-async fn free_disk(context: &Context, directory: &Path, observed: &Observed, seen: &HashMap<String, Seen>) {
+/// Removes some of the `observed` images, which are in `directory`, if its disk is too full. `reported` is the time of the
+/// last event about a failure.
+async fn free_disk(
+    context: &Context,
+    directory: &Path,
+    observed: &Observed,
+    seen: &HashMap<String, Seen>,
+    reported: &mut Option<Instant>,
+) {
     let settings = &context.config.image_collection;
     let Some(wanted) = to_free(machine::disk(directory), settings) else { return };
     let plan = plan(observed, seen, wanted, settings.min_age, Instant::now());
@@ -98,6 +108,10 @@ async fn free_disk(context: &Context, directory: &Path, observed: &Observed, see
             wanted - plan.missing
         );
         tracing::warn!(directory = %directory.display(), "{message}");
+        if context.config.metered && reported.is_some_and(|at| at.elapsed() < METERED_EVENT) {
+            return;
+        }
+        *reported = Some(Instant::now());
         let node = &context.config.node_name;
         let node = ObjectReference {
             kind: Some("Node".into()),
