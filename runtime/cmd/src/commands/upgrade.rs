@@ -27,7 +27,8 @@ const PENDING: u8 = 3;
 
 pub(super) fn run(args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
     let directory = || data_dir::existing(args.data.data_dir.clone()).map(|path| Directory::new(&path));
-    match (&args.command, &args.binary) {
+    // After an option, the parser takes the subcommand for a file's name.
+    match (&args.command, args.binary.as_deref().filter(|binary| *binary != "status")) {
         (Some(UpgradeCommand::Sign { file, key }), _) => sign(file, key),
         (None, Some(binary)) => upgrade(args, binary, &directory()?),
         (Some(UpgradeCommand::Status), _) | (None, None) => Ok(report(directory()?.last_upgrade())),
@@ -63,7 +64,7 @@ fn read_signature(path: &str) -> Result<String, CommandError> {
     File::open(path)
         .and_then(|file| file.take(Signed::MAX_FILE).read_to_end(&mut text))
         .doing(|| format!("failed to read the signature {path}, which 'sampan upgrade sign' writes"))?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Ok(sampan_upgrade::signature_text(&text))
 }
 
 fn upgrade(args: &UpgradeArgs, binary: &str, directory: &Directory) -> Result<ExitCode, CommandError> {
@@ -144,8 +145,10 @@ fn report(upgrade: Option<Upgrade>) -> ExitCode {
 /// what that user has recorded. The process must have only one thread.
 fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
     let cannot = || format!("failed to become the owner of {}", data_dir.display());
-    // The service has created this directory, unless it has never run.
-    let Ok(owner) = std::fs::symlink_metadata(data_dir.join(Directory::NAME)) else { return Ok(()) };
+    // The service has created these directories, unless it has never run. The outer one's owner controls the inner one.
+    let inner = data_dir.join(Directory::NAME);
+    let mut owners = inner.parent().into_iter().chain([inner.as_path()]).flat_map(std::fs::symlink_metadata);
+    let Some(owner) = owners.find(|owner| owner.uid() != 0) else { return Ok(()) };
     let (own, user, group) =
         (rustix::process::geteuid(), Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
     if own == user {
