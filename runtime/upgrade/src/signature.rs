@@ -2,8 +2,10 @@
 //!
 //! The signed message begins with [`HEADER`]. That of a bundle is a JSON object, so neither signature passes for the other.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use ring::digest::{Context, SHA256};
@@ -56,6 +58,12 @@ impl Signed {
     }
 }
 
+/// The text of a signature file, which an editor or a shell may have saved in another encoding.
+#[must_use]
+pub fn signature_text(bytes: &[u8]) -> String {
+    sampan_util::text::decode(bytes).unwrap_or_default()
+}
+
 fn parse(text: &str) -> Option<(Signed, Vec<u8>)> {
     let mut lines = text.lines();
     lines.next().filter(|line| *line == HEADER)?;
@@ -88,6 +96,17 @@ pub(crate) fn sha256(path: &Path) -> io::Result<String> {
     }
 }
 
+/// A text that changes whenever the file is replaced or written to.
+pub(crate) fn stamp(path: &Path) -> Option<String> {
+    let file = std::fs::metadata(path).ok()?;
+    Some(format!("{} {} {} {}.{}", file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}
+
+/// The SHA-256 of a file; it is read only if its [`stamp`] is not known. Blocks.
+pub(crate) fn digest_of(path: &Path, known: &BTreeMap<String, String>) -> Option<String> {
+    known.get(&stamp(path)?).cloned().or_else(|| sha256(path).ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,6 +117,15 @@ mod tests {
     }
 
     #[test]
+    fn a_known_digest_holds_until_the_file_changes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let known = BTreeMap::from([(stamp(file.path()).unwrap(), "known".to_owned())]);
+        assert_eq!(digest_of(file.path(), &known).unwrap(), "known");
+        std::fs::write(&file, "abc").unwrap();
+        assert!(digest_of(file.path(), &known).unwrap().starts_with("ba7816"));
+    }
+
+    #[test]
     fn a_signature_holds_for_its_key_size_and_digest_only() {
         let (file, (private, public)) = (tempfile::NamedTempFile::new().unwrap(), keys());
         std::fs::write(&file, "abc").unwrap();
@@ -105,6 +133,11 @@ mod tests {
         let signed = Signed::verify(&text, &public).unwrap();
         assert_eq!(signed.sha256(), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
         assert_eq!(Signed::verify(&text.replace('\n', "\r\n"), &public).unwrap().size(), 3);
+        let marked = format!("\u{feff}{text}");
+        for bytes in [marked.as_bytes().to_vec(), marked.encode_utf16().flat_map(u16::to_le_bytes).collect()]
+        {
+            assert_eq!(Signed::verify(&signature_text(&bytes), &public).unwrap(), signed);
+        }
         assert!(Signed::verify(&text, &keys().1).is_err());
         for changed in [text.replace("size 3", "size 4"), text.replace("ba7816", "ba7817"), String::new()] {
             assert!(
