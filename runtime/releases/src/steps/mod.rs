@@ -172,7 +172,7 @@ impl<'a> Worker<'a> {
                 let running = release.package(&current.bundle).await?;
                 release.package(&revision.bundle).await?.pins_after(&running, &current.pinned)
             }
-            None => Default::default(),
+            None => (BTreeSet::new(), BTreeSet::new()),
         };
         let rendering = release.render(&Revision { pinned: pinned.clone(), ..revision.clone() }).await?;
         // At a server's first start, its node registers a moment later.
