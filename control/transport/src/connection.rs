@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,11 +42,15 @@ pub(crate) struct Shared {
     unnamed: Mutex<FuturesUnordered<Naming>>,
     keep_alive: Option<Arc<KeepAlive>>,
     account: Arc<Account>,
+    usage: Usage,
     /// The traffic that is in the account already.
     recorded: parking_lot::Mutex<Traffic>,
     /// Ends the task of QUIC's keep-alives, which would keep the connection open.
     _keeping: Option<DropGuard>,
 }
+
+/// Held by a connection and by each half of its streams. It is set when a stream begins.
+pub(crate) type Usage = Arc<AtomicBool>;
 
 impl Shared {
     fn traffic(&self) -> Traffic {
@@ -147,11 +152,29 @@ impl Connection {
             unnamed,
             keep_alive,
             account,
+            usage: Usage::default(),
             recorded,
             _keeping: keeping,
         });
         shared.account.register(Arc::downgrade(&shared));
         Self(shared)
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.0.usage.store(true, Ordering::Relaxed);
+        Arc::clone(&self.0.usage)
+    }
+
+    /// Waits until the connection has had no stream for at least `time`. Only one task may wait for this.
+    pub async fn unused_for(&self, time: Duration) {
+        loop {
+            let had_streams = Arc::strong_count(&self.0.usage) > 1;
+            self.0.usage.store(had_streams, Ordering::Relaxed);
+            tokio::time::sleep(time).await;
+            if !self.0.usage.load(Ordering::Relaxed) {
+                return;
+            }
+        }
     }
 
     pub(crate) fn keep_alive(&self) -> Option<&KeepAlive> {

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, Usage};
 use crate::identity::Role;
 use crate::mux;
 use crate::purpose::{Purpose, UnknownPurpose};
@@ -33,6 +33,7 @@ pub struct ReadHalf {
     raw: RawRead,
     /// The opener waits for the acceptor's answer before the first byte.
     answer_due: Option<Purpose>,
+    _usage: Option<Usage>,
 }
 
 /// What is written to a stream. Over TCP, when only this half is dropped, the other side may notice it
@@ -40,6 +41,7 @@ pub struct ReadHalf {
 #[derive(Debug)]
 pub struct WriteHalf {
     raw: RawWrite,
+    _usage: Option<Usage>,
 }
 
 #[derive(Debug)]
@@ -67,8 +69,8 @@ impl Stream {
         write.write_all(&purpose.number().to_be_bytes()).await?;
         write.flush().await?;
         Ok(Self {
-            read: ReadHalf { raw: read, answer_due: Some(purpose) },
-            write: WriteHalf { raw: write },
+            read: ReadHalf { raw: read, answer_due: Some(purpose), _usage: None },
+            write: WriteHalf { raw: write, _usage: None },
             on: None,
         })
     }
@@ -86,8 +88,8 @@ impl Stream {
             Ok(purpose) if purpose.permitted(opener, acceptor) => {
                 write.write_all(&[SERVED]).await?;
                 write.flush().await?;
-                let read = ReadHalf { raw: read, answer_due: None };
-                return Ok((purpose, Self { read, write: WriteHalf { raw: write }, on: None }));
+                let read = ReadHalf { raw: read, answer_due: None, _usage: None };
+                return Ok((purpose, Self { read, write: WriteHalf { raw: write, _usage: None }, on: None }));
             }
             Ok(purpose) => {
                 (NOT_PERMITTED, format!("a {opener} may not open {purpose} streams to a {acceptor}"))
@@ -101,6 +103,7 @@ impl Stream {
     }
 
     pub(crate) fn carried_by(mut self, connection: &Connection) -> Self {
+        (self.read._usage, self.write._usage) = (Some(connection.usage()), Some(connection.usage()));
         self.on = Some(connection.clone());
         self
     }

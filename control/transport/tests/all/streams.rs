@@ -231,3 +231,17 @@ async fn a_connection_lasts_as_long_as_its_last_stream() {
         assert_eq!(why, "the peer closed it", "{kind:?}");
     }
 }
+
+#[tokio::test]
+async fn a_connection_is_in_use_as_long_as_half_of_a_stream_is() {
+    const TIME: Duration = Duration::from_millis(20);
+    for kind in KINDS {
+        let cluster = Cluster::new();
+        let (node, _server) = cluster.pair(kind).await;
+        let (read, write) = node.open(Purpose::Api).await.unwrap().split();
+        drop(read);
+        assert!(timeout(TIME * 5, node.unused_for(TIME)).await.is_err());
+        drop(write);
+        timeout(TEST_TIMEOUT, node.unused_for(TIME)).await.unwrap();
+    }
+}

@@ -15,6 +15,8 @@ use sampan_apiserver::http1;
 
 /// The time limit for connecting to a pod of this machine; it is exceeded only if the pod's queue is full.
 const DIAL: Duration = Duration::from_secs(5);
+/// After this time without a stream, a connection for pods is closed: its keep-alives cost as much as those of the main one.
+const UNUSED: Duration = Duration::from_secs(300);
 
 /// Connects a stream to one of this node's pods, after a response that says so.
 pub(crate) async fn serve(mut stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
@@ -136,8 +138,14 @@ async fn udp(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<UdpSocket,
 
 /// Serves the streams that a server opens on a connection for pods, until it ends.
 pub(crate) async fn serve_line(connection: Connection, node: NodeRouter) {
-    while let Ok((purpose, stream)) = connection.accept().await {
-        take(purpose, stream, &node, None);
+    let serving = async {
+        while let Ok((purpose, stream)) = connection.accept().await {
+            take(purpose, stream, &node, None);
+        }
+    };
+    tokio::select! {
+        () = serving => {}
+        () = connection.unused_for(UNUSED) => connection.close("no stream has used it for a while"),
     }
 }
 

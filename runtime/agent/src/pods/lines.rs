@@ -1,6 +1,6 @@
 //! A node's connections for pods: one to each server through which pods are reached, opened by either side when the
 //! first stream needs it. They stay open when the node moves to another server, so that pods' connections
-//! do not break.
+//! do not break, and end when they are not used.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

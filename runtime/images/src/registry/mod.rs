@@ -164,7 +164,6 @@ impl Registry {
 
     /// The same client with other time limits.
     #[must_use]
-    #[cfg(feature = "testing")]
     pub fn with_timeouts(self, timeouts: Timeouts) -> Self {
         Self { timeouts, ..self }
     }
