@@ -305,7 +305,7 @@ async fn an_agent_with_an_id_exports_steady_lines_at_once_under_its_whole_name()
     let (before, _) = accepted.split_once("\"line-40\"").unwrap();
     let (_, node) = before.rsplit_once("k8s.node.name").unwrap();
     assert!(node.contains(&name), "{node}");
-    agent.kill();
+    agent.stop();
     assert!(
         bundle(&agent, &[])["state/pods.json"].contains("talker"),
         "the mirror is found by the node's name"
