@@ -24,7 +24,7 @@ use crate::settings::Mode;
 pub(crate) const SERVER_FILE: &str = "server";
 
 /// The known entries of a data directory.
-const ENTRIES: [&str; 20] = [
+const ENTRIES: [&str; 18] = [
     crate::registries::DEFAULT,
     "db",
     "tls",
@@ -38,8 +38,6 @@ const ENTRIES: [&str; 20] = [
     "agent",
     "snapshots",
     "manifests",
-    "bundles",
-    "releases",
     "static-pods",
     "storage",
     "server",

@@ -72,7 +72,7 @@ impl Inbox {
     /// The inbox of the server with this data directory.
     #[must_use]
     pub fn new(data_dir: &Path) -> Self {
-        Self { directory: data_dir.join("releases") }
+        Self { directory: data_dir.join("runtime/releases") }
     }
 
     pub(crate) fn offers_directory(&self) -> PathBuf {

@@ -206,7 +206,7 @@ async fn a_full_disk_delays_a_release_and_does_not_fail_it() {
         }
     }
     let mut scene = Box::pin(Scene::new()).await;
-    let disk = Mounted(scene.cluster.data_dir().join("bundles"));
+    let disk = Mounted(scene.cluster.data_dir().join("runtime/bundles"));
     let mount = |options: &str| {
         assert!(
             Command::new("mount")

@@ -35,7 +35,7 @@ impl Installer {
     /// The directory of the files that were downloaded for a release. Those of Linux images stay, so that the next
     /// release needs only its new layers.
     fn downloads(&self, order: &Order) -> PathBuf {
-        self.data_dir.join("releases/files").join(&order.release)
+        self.data_dir.join("runtime/releases/files").join(&order.release)
     }
 
     /// Returns the plain names that have other content here.
