@@ -82,9 +82,17 @@ pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
 fn tokens(tokens: &[TokenInfo], now: Timestamp) -> String {
     let width =
         tokens.iter().map(|token| option_list(&token.options).len()).fold("OPTIONS".len(), usize::max);
+    // Scripts read the description from the fourth column, so the others appear only where they say something.
+    let has_options = tokens.iter().any(|token| !token.options.is_default());
+    let more = |uses: &str, waiting: &str, options: &str| {
+        if has_options { format!("{uses:<10} {waiting:<8} {options:<width$} ") } else { String::new() }
+    };
     let mut text = format!(
-        "{:<12} {:<8} {:<22} {:<10} {:<8} {:<width$} DESCRIPTION\n",
-        "ID", "ROLE", "EXPIRES", "USES", "WAITING", "OPTIONS"
+        "{:<12} {:<8} {:<22} {}DESCRIPTION\n",
+        "ID",
+        "ROLE",
+        "EXPIRES",
+        more("USES", "WAITING", "OPTIONS")
     );
     for token in tokens {
         let expires = match token.expires.map(Timestamp::from_second) {
@@ -104,9 +112,9 @@ fn tokens(tokens: &[TokenInfo], now: Timestamp) -> String {
         };
         let waiting = if token.options.approval { token.waiting.to_string() } else { "-".to_owned() };
         let line = format!(
-            "{:<12} {role:<8} {expires:<22} {uses:<10} {waiting:<8} {:<width$} {}",
+            "{:<12} {role:<8} {expires:<22} {}{}",
             token.id,
-            option_list(&token.options),
+            more(&uses, &waiting, &option_list(&token.options)),
             token.description
         );
         let _ = writeln!(text, "{}", line.trim_end());
@@ -294,6 +302,12 @@ fn rotation(status: &RotationStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tokens_without_options_have_four_columns() {
+        let text = tokens(&[], Timestamp::UNIX_EPOCH);
+        assert_eq!(Vec::from_iter(text.split_whitespace()), ["ID", "ROLE", "EXPIRES", "DESCRIPTION"]);
+    }
 
     #[test]
     fn members_are_listed_with_the_levels_that_they_support() {
