@@ -8,6 +8,8 @@ use crate::Variables;
 
 /// How deeply expressions may be nested.
 const MAX_DEPTH: usize = 16;
+/// By how many bytes a string may grow. Nested replacements multiply its length.
+const MAX_GROWTH: usize = 1 << 20;
 
 /// Replaces expressions, and records which variables they name.
 pub(crate) struct Expander<'a> {
@@ -44,6 +46,7 @@ impl<'a> Expander<'a> {
             let (expression, after) =
                 split(after, '}').filter(|_| depth < MAX_DEPTH).ok_or_else(malformed)?;
             result.push_str(&self.evaluate(expression, depth + 1)?.ok_or_else(malformed)?);
+            check_growth(result.len().saturating_sub(text.len()))?;
             rest = after;
         }
         Ok(result + rest)
@@ -90,10 +93,20 @@ impl<'a> Expander<'a> {
             let (old, new) = split(arguments, '/').unwrap_or((arguments, ""));
             let old = self.nested(&old.replace("\\/", "/"), depth)?;
             let new = self.nested(&new.replace("\\/", "/"), depth)?;
+            if mode == "/" && !old.is_empty() {
+                check_growth(value.matches(&old).count().saturating_mul(new.len()))?;
+            }
             return Ok(Some(replace(value, mode, &old, &new)));
         }
         Ok(transform(value, &self.nested(operation, depth)?))
     }
+}
+
+fn check_growth(bytes: usize) -> Result<(), String> {
+    if bytes > MAX_GROWTH {
+        return Err(format!("variables add more than {MAX_GROWTH} bytes to one string"));
+    }
+    Ok(())
 }
 
 /// Splits at the first `end` that is outside nested expressions and not an escaped slash.
@@ -180,5 +193,15 @@ mod tests {
         let mut expander = Expander::new(&variables);
         expander.expand("${B} ${EMPTY} ${X:=1} ${Y} $${Z}").unwrap();
         assert_eq!((expander.named.len(), Vec::from_iter(expander.undefined)), (4, vec!["Y".to_owned()]));
+    }
+
+    #[test]
+    fn a_string_that_variables_make_too_long_is_refused() {
+        let variables: Variables = [("A".to_owned(), "x".repeat(1024))].into();
+        let expand = |text: &str| Expander::new(&variables).expand(text);
+        assert_eq!(expand(&"${A}".repeat(1024)).unwrap().len(), 1 << 20);
+        for text in ["${A}".repeat(2048), "${A//x/${A//x/${A//x/${A}}}}".to_owned()] {
+            assert!(expand(&text).unwrap_err().contains("more than 1048576 bytes"));
+        }
     }
 }

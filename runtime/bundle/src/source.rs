@@ -189,17 +189,16 @@ impl Offer {
         entry: &Entry,
         parts: &Path,
         to: &Path,
-        here: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), BundleError> {
         if entry.size == 0 {
             return Ok(std::fs::write(to, [])?);
         }
         let wanted = BlobRequest { digest: entry.digest, size: entry.size };
         let fetched = match &self.source.0 {
-            Place::Registry(repository, _) => repository.download(wanted, parts, to, here).await,
+            Place::Registry(repository, _) => repository.download(wanted, parts, to).await,
             Place::Web(file) => {
                 let offset = self.offsets.get(path).copied().unwrap_or_default();
-                let fetched = file.download(offset, wanted, parts, to, here).await;
+                let fetched = file.download(offset, wanted, parts, to).await;
                 if matches!(fetched, Err(TransferError::Mismatch(_)))
                     && file_head(file).await?.0 != self.signed.list
                 {

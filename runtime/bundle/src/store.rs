@@ -109,12 +109,8 @@ impl Store {
     }
 
     /// Downloads the files of an offered bundle that the store lacks, and adds the bundle. After an error, a
-    /// cancellation or a crash, the next call continues. `progress` gets the bytes that have come, and all that must.
-    pub async fn fetch(
-        &self,
-        offer: &Offer,
-        progress: &(dyn Fn(u64, u64) + Send + Sync),
-    ) -> Result<Bundle, BundleError> {
+    /// cancellation or a crash, the next call continues.
+    pub async fn fetch(&self, offer: &Offer) -> Result<Bundle, BundleError> {
         let (store, signed) = (self.clone(), offer.signed.clone());
         let (locks, missing) = blocking(move || {
             let turn = store.lock_file("fetch.lock")?;
@@ -125,12 +121,9 @@ impl Store {
             Ok((locks, missing))
         })
         .await?;
-        let total = missing.iter().fold(0_u64, |sum, (_, entry)| sum.saturating_add(entry.size));
-        let (parts, mut before) = (self.directory.join(PARTS), 0);
+        let parts = self.directory.join(PARTS);
         for (path, entry) in &missing {
-            let here = move |done: u64| progress(before + done, total);
-            offer.download(path, entry, &parts, &self.blob(&entry.digest), &here).await?;
-            before += entry.size;
+            offer.download(path, entry, &parts, &self.blob(&entry.digest)).await?;
         }
         let (store, signed) = (self.clone(), offer.signed.clone());
         blocking(move || {

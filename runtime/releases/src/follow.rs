@@ -164,7 +164,7 @@ impl Follower<'_> {
             Vec::new()
         };
         self.release.update(&mut begin).await.map_err(Trouble::Transient)?;
-        Ok(Box::pin(self.machine.store().fetch(offer, &|_, _| {})).await?)
+        Ok(Box::pin(self.machine.store().fetch(offer)).await?)
     }
 
     /// The keys that may sign the bundle; at least one.

@@ -44,7 +44,7 @@ async fn fetch(vendor: &Vendor, url: &str) -> Result<Bundle, BundleError> {
     let source = source(url, Selector::Address);
     let revision = Box::pin(source.resolve(None)).await?;
     let offer = Box::pin(source.offer(&revision, &vendor.keys)).await?;
-    Box::pin(vendor.store().fetch(&offer, &|done, total| assert!(done <= total))).await
+    Box::pin(vendor.store().fetch(&offer)).await
 }
 
 #[tokio::test]

@@ -165,7 +165,7 @@ async fn a_pushed_bundle_comes_back_from_a_real_registry() {
         let source = Source::new(&url, selector, &client(), &Access::default()).unwrap();
         let offer = source.offer(&source.resolve(None).await.unwrap(), &keys).await.unwrap();
         let store = Store::new(&directory.path().join("store"));
-        assert_eq!(replicas(&store.fetch(&offer, &|_, _| {}).await.unwrap(), None), 2);
+        assert_eq!(replicas(&store.fetch(&offer).await.unwrap(), None), 2);
     }
 }
 

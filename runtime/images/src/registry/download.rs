@@ -158,11 +158,10 @@ pub(super) async fn fetch_or_restart(
     wanted: BlobRequest,
     parts: &Path,
     to: &Path,
-    here: &Report<'_>,
 ) -> Result<(), Failure> {
     let mut is_resumed = parts.join(wanted.digest.hex()).exists() || to.with_extension("part").exists();
     loop {
-        match fetch(source, wanted, parts, to, here).await {
+        match fetch(source, wanted, parts, to, &|_| {}).await {
             Err(Failure::Mismatch(_)) if is_resumed => is_resumed = false,
             other => return other,
         }

@@ -123,7 +123,7 @@ impl Copier<'_> {
         match &self.from {
             Supply::Registry(repository) if media_type::document(&blob.media_type) == Document::Other => {
                 let wanted = BlobRequest { digest, size: blob.size };
-                repository.download(wanted, &self.blobs.with_extension("parts"), &to, &|_| {}).await?;
+                repository.download(wanted, &self.blobs.with_extension("parts"), &to).await?;
             }
             Supply::Registry(repository) => {
                 let document = repository.manifest(&blob.digest).await?;

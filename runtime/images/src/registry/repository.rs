@@ -203,14 +203,8 @@ impl Repository {
 
     /// Downloads a blob to the file `to`, which appears only with the right content. What has come so far is in `to` with
     /// the extension `part` or in the directory `parts`, and the next call continues from there.
-    pub async fn download(
-        &self,
-        wanted: BlobRequest,
-        parts: &Path,
-        to: &Path,
-        here: &(dyn Fn(u64) + Send + Sync),
-    ) -> Result<(), TransferError> {
-        with_any_session!(self, |session| download::fetch_or_restart(session, wanted, parts, to, here))
+    pub async fn download(&self, wanted: BlobRequest, parts: &Path, to: &Path) -> Result<(), TransferError> {
+        with_any_session!(self, |session| download::fetch_or_restart(session, wanted, parts, to))
     }
 
     /// Uploads a blob unless the repository has it, and returns whether it did.

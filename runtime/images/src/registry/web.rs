@@ -111,10 +111,9 @@ impl WebFile {
         wanted: BlobRequest,
         parts: &Path,
         to: &Path,
-        here: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), TransferError> {
         let slice = Slice(self, offset);
-        let fetched = download::fetch_or_restart(&slice, wanted, parts, to, here).await;
+        let fetched = download::fetch_or_restart(&slice, wanted, parts, to).await;
         fetched.map_err(|failure| self.error(&failure))
     }
 
