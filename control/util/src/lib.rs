@@ -5,6 +5,7 @@ pub mod error;
 pub mod file;
 pub mod hex;
 pub mod process;
+pub mod system;
 mod task;
 pub mod text;
 
