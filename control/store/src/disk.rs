@@ -12,12 +12,10 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
-use rustix::fs::{Advice, AtFlags, OFlags, StatxFlags};
+use crate::system;
 
 /// The least that a device writes.
 const SECTOR: usize = 512;
-/// Direct writes that need more than this are not worth it.
-const PAGE: usize = 4096;
 
 /// What the store is about to do to its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +112,7 @@ impl Disk {
         file.sync_data()?;
         // After a sync that failed the page cache may show what the device does not have, and
         // never will: what is read from here on is read from the device.
-        if let Err(error) = rustix::fs::fadvise(&file.file, 0, None, Advice::DontNeed) {
+        if let Err(error) = system::drop_page_cache(&file.file) {
             tracing::debug!(%error, path = %path.display(), "failed to drop the page cache of a file");
         }
         Ok(file)
@@ -127,12 +125,8 @@ impl Disk {
     pub(crate) fn open_direct(&self, path: &Path) -> io::Result<(DiskFile, usize)> {
         let file = self.open(path, Create::No)?;
         // Where tests make the disk fail, they look at files through the page cache.
-        let wanted = if self.faults.is_none() { direct_alignment(&file.file) } else { None };
-        let align = wanted.filter(|_| {
-            let flags = rustix::fs::fcntl_getfl(&file.file);
-            flags.and_then(|flags| rustix::fs::fcntl_setfl(&file.file, flags | OFlags::DIRECT)).is_ok()
-        });
-        Ok((file, align.unwrap_or(SECTOR)))
+        let align = if self.faults.is_none() { system::write_directly(&file.file) } else { None };
+        Ok((file, align.unwrap_or(SECTOR).max(SECTOR)))
     }
 
     fn check(&self, op: DiskOp<'_>) -> io::Result<()> {
@@ -201,15 +195,6 @@ impl DiskFile {
         self.disk.counters.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
-}
-
-/// What direct writes to a file must be aligned to, where it takes any.
-fn direct_alignment(file: &File) -> Option<usize> {
-    let stat = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-    let known = stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
-    let align = usize::try_from(stat.stx_dio_offset_align.max(stat.stx_dio_mem_align)).ok()?;
-    (known && stat.stx_dio_offset_align > 0 && align.is_power_of_two() && align <= PAGE)
-        .then_some(align.max(SECTOR))
 }
 
 /// Makes created, renamed and removed names in a directory durable.

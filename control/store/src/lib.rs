@@ -28,6 +28,7 @@ mod seal;
 mod snapshot;
 mod span;
 mod storage;
+mod system;
 mod tables;
 mod txn;
 mod types;

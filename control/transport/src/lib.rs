@@ -25,6 +25,7 @@ mod nat;
 mod purpose;
 mod quic;
 mod stream;
+mod system;
 mod tls;
 mod traffic;
 mod verify;

@@ -160,9 +160,7 @@ pub(crate) fn client_config(
 
 /// Enlarges the socket's buffers: with the kernel's default of about 200 KiB, bursts of pods' packets are lost.
 pub(crate) fn widen_socket(socket: &std::net::UdpSocket) {
-    // Only a privileged process may exceed the machine's limit; others get as much as the limit allows.
-    let widened = sockopt::set_socket_recv_buffer_size_force(socket, DATAGRAMS)
-        .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, DATAGRAMS))
+    let widened = crate::system::set_receive_buffer(socket, DATAGRAMS)
         .and_then(|()| sockopt::set_socket_send_buffer_size(socket, DATAGRAMS));
     if let Err(error) = widened {
         tracing::debug!(%error, "failed to enlarge the UDP socket's buffers");

@@ -4,13 +4,11 @@
 //! limits. A [`Pool`] divides a resource among pods and services, and [`Connections`] applies a share of descriptors
 //! to the clients of a server. This crate does not know what a pod is.
 
-mod cgroup;
 mod connections;
 pub mod limits;
-mod memory;
 mod pool;
+mod system;
 
-pub use cgroup::cpu_millis;
 pub use connections::{Connection, Connections, InFlight};
-pub use memory::{Memory, anonymous_memory, memory};
 pub use pool::{Lease, Pool, Share, Shares};
+pub use system::{Memory, anonymous_memory, cpu_millis, memory};

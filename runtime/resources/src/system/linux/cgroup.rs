@@ -29,8 +29,7 @@ pub(crate) fn number(file: &Path) -> Option<u64> {
 }
 
 /// The CPUs that this process may use, in thousandths of a core: by its affinity and the quotas of its cgroups.
-#[must_use]
-pub fn cpu_millis() -> u64 {
+pub(crate) fn cpu_millis() -> u64 {
     let cores = rustix::thread::sched_getaffinity(None).map_or(1, |set| set.count().max(1));
     let millis = u64::from(cores) * 1000;
     quota_millis(Path::new("/")).map_or(millis, |quota| quota.clamp(1, millis))

@@ -4,16 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::cgroup::{directories, field, number};
-
-/// Memory, in bytes. Both numbers are zero if the kernel reports nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
-    /// All memory.
-    pub total: u64,
-    /// Memory that is available without swapping. It includes the page cache, and so the code of running programs.
-    pub available: u64,
-}
+use super::cgroup::{directories, field, number};
+use crate::Memory;
 
 /// The files of a cgroup version: its limits, its usage, and the reclaimable parts of that in `memory.stat`.
 struct Version {
@@ -36,15 +28,11 @@ const VERSIONS: [Version; 2] = [
     },
 ];
 
-/// The memory that this process may use, and how much of it is available now.
-#[must_use]
-pub fn memory() -> Memory {
+pub(crate) fn memory() -> Memory {
     measure(Path::new("/"))
 }
 
-/// The resident memory of a process that no file backs, in bytes; `None` as `pid` means this process.
-#[must_use]
-pub fn anonymous_memory(pid: Option<u32>) -> u64 {
+pub(crate) fn anonymous_memory(pid: Option<u32>) -> u64 {
     let process = pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     field(&status, "RssAnon:").unwrap_or(0).saturating_mul(1024)
@@ -80,7 +68,7 @@ impl Version {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cgroup::tests::write;
+    use crate::system::linux::cgroup::tests::write;
 
     #[test]
     fn the_tightest_limit_of_the_machine_and_all_cgroups_counts() {

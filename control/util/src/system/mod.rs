@@ -3,7 +3,15 @@
 //! The Linux side uses what only that kernel has. The portable side uses what Linux and macOS have in common, and no
 //! address but 127.0.0.1. It is compiled for every system, so that it can be run and tested on Linux.
 
+#[cfg(target_os = "linux")]
+mod linux;
+mod portable;
+
 use std::sync::LazyLock;
+
+pub use portable::peak_resident_bytes;
+
+use crate::process::Usage;
 
 /// The environment variable that selects the portable side on Linux, with the value `1`.
 pub const PORTABLE_VARIABLE: &str = "SAMPAN_PORTABLE";
@@ -30,4 +38,9 @@ macro_rules! by_system {
             portable::$name($($argument),*)
         }
     )*};
+}
+
+by_system! {
+    /// What this process has used.
+    pub(crate) fn process_usage() -> Usage;
 }
