@@ -9,8 +9,7 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 
 use wasmtime::{
-    Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy,
-    WasmBacktraceDetails,
+    Config, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy, WasmBacktraceDetails,
 };
 
 use crate::layout::Layout;
@@ -53,6 +52,8 @@ pub(crate) fn config_with(class: EngineClass, reservation: Option<u64>) -> Confi
     // Epochs would need a thread that ticks, and both together cost half as much again as either.
     config.consume_fuel(true);
     config.wasm_wide_arithmetic(true);
+    // With Mach ports, wasmtime aborts the process if a signal reaches its thread, such as `SIGCHLD` from a compiler.
+    config.macos_use_mach_ports(false);
     // Backtraces have files and lines if the module has DWARF sections.
     config.wasm_backtrace_details(WasmBacktraceDetails::Enable);
     config.wasm_backtrace_max_frames(NonZeroUsize::new(MAX_FRAMES));
@@ -105,7 +106,7 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
     let kept = usize::try_from(layout.kept_per_handler).unwrap_or(0);
     pool.linear_memory_keep_resident(kept).table_keep_resident(kept / 8).async_stack_keep_resident(kept / 8);
     // Where the kernel can list the changed pages, only those are reset.
-    pool.pagemap_scan(Enabled::Auto);
+    pool.pagemap_scan(crate::system::pagemap_scan());
     pool
 }
 

@@ -40,6 +40,7 @@ mod program;
 mod record;
 mod self_test;
 mod stdin;
+mod system;
 mod threads;
 mod throttling;
 mod tls;

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// The nice value of the guests' threads relative to the node's.
-const NICE: i32 = 10;
 /// The number of threads for file operations and logs of each runtime, at most.
 const BLOCKING_THREADS: usize = 32;
 
@@ -61,9 +59,8 @@ fn runtime(name: &str, workers: usize) -> std::io::Result<Runtime> {
         .build()
 }
 
-/// Lowers the priority. On Linux the call affects only the calling thread.
 fn lower_priority() {
-    if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+    if let Err(error) = crate::system::lower_thread_priority() {
         tracing::debug!(%error, "failed to lower the priority of guest threads");
     }
 }

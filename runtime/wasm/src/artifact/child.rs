@@ -17,6 +17,7 @@ use wasmtime::Engine;
 use super::{Digest, Target};
 use super::{count, footprint};
 use crate::engine::Tier;
+use crate::system;
 
 /// The environment variable with a [`Target`] in JSON.
 pub(super) const TARGET: &str = "SAMPAN_COMPILE_TARGET";
@@ -24,9 +25,6 @@ pub(super) const TARGET: &str = "SAMPAN_COMPILE_TARGET";
 pub(super) const REFUSED: u8 = 65;
 /// Exit code: the arguments are wrong, or the system failed.
 const FAILED: u8 = 70;
-/// The compiler's nice value, the same as that of guests: a pod that waits for its code is as important as one that
-/// runs. At a lower priority, a busy machine would leave it waiting for minutes.
-const NICE: i32 = 10;
 
 /// How a module is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,11 +123,12 @@ fn parsed<T: std::str::FromStr>(argument: &OsStr) -> Result<T, Failure> {
 
 /// Lowers the priority, limits the memory, and makes this process the first that the kernel kills for memory.
 fn apply_limits(memory: u64) -> io::Result<()> {
-    // Without the permission for it the kernel's own choice applies.
-    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    // Only threads that start later get the lower priority: the one that enforces the limit must not wait for them.
+    system::prefer_for_oom_kill();
+    // On Linux, only threads that start later get the lower priority: the one that enforces the limit must not wait for them.
     footprint::enforce(memory)?;
-    Ok(rustix::process::setpriority_process(None, NICE)?)
+    // The priority is that of guests: a pod that waits for its code is as important as one that runs. At a lower one, a
+    // busy machine would leave it waiting for minutes.
+    Ok(rustix::process::setpriority_process(None, system::NICE)?)
 }
 
 /// Compiles a module or a component for this node's engines, or with the optimising compiler for a target.

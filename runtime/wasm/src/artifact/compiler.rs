@@ -9,6 +9,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use sampan_util::system::{PORTABLE_VARIABLE, is_portable};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
@@ -85,8 +86,7 @@ impl Compiler {
     #[must_use]
     pub fn this_program() -> Self {
         Self::Process(CompilerProcess {
-            // This path works even after the file on disk was replaced by a newer version.
-            program: PathBuf::from("/proc/self/exe"),
+            program: crate::system::own_program(),
             arguments: vec!["compile".into()],
             environment: Vec::new(),
             memory: (sampan_resources::memory().total / 2).clamp(MEMORY.0, MEMORY.1),
@@ -218,6 +218,7 @@ impl CompilerProcess {
             .env_clear()
             .env("RAYON_NUM_THREADS", threads.to_string())
             .env("MALLOC_ARENA_MAX", "2")
+            .envs(is_portable().then_some((PORTABLE_VARIABLE, "1")))
             .envs((mode == Mode::Paged).then_some(("MIMALLOC_ARENA_RESERVE", "0")))
             // Returning freed pages at once is slower, and worth it only if memory is scarce.
             .envs((threads == 1).then_some(("MIMALLOC_PURGE_DELAY", "0")))

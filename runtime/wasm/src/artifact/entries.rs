@@ -24,7 +24,8 @@ use wasmtime::Engine;
 use super::Digest;
 use super::durable;
 use super::key::NodeKey;
-use super::native::{self, Verified};
+use super::native::Verified;
+use crate::system;
 
 const CODE: &str = "code";
 const MAC: &str = "mac";
@@ -51,7 +52,7 @@ impl Draft {
     /// # Errors
     /// Those of the file system.
     pub(super) fn open_trusted(&self) -> io::Result<Verified> {
-        native::executable(File::open(self.code())?).map(Verified::vouch)
+        system::loadable(File::open(self.code())?).map(Verified::vouch)
     }
 }
 
@@ -99,7 +100,7 @@ impl Entries {
         let entry = self.directory.join(module.hex());
         let mut code = match File::open(entry.join(CODE)) {
             // If this is a copy, the copy is verified.
-            Ok(code) => native::executable(code)?,
+            Ok(code) => system::loadable(code)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // An incomplete entry would be in the way of a complete one.
                 durable::remove(&entry)?;

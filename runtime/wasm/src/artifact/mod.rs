@@ -25,6 +25,8 @@ pub(crate) use self::compiler::memory_of_compilers;
 pub use self::compiler::{Compiler, CompilerProcess};
 pub use self::error::ArtifactError;
 pub use self::foreign::{CodeSource, CompiledFile, copy_own_code};
+#[cfg(test)]
+pub(crate) use self::native::tests as testing;
 pub use self::target::{Processor, Target, UnknownProcessor};
 pub use self::types::{Artifact, ArtifactKind};
 

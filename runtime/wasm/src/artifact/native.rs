@@ -2,52 +2,18 @@
 //! for this engine, but not that it is unchanged.
 
 use std::fs::File;
-use std::io::{self, Seek as _};
-use std::os::fd::AsRawFd as _;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 
-use rustix::fs::{Advice, MemfdFlags, SealFlags, StatVfsMountFlags};
-use rustix::io::Errno;
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module};
 
 use super::{ArtifactKind, Flavor};
+use crate::system;
 
 /// A file of compiled code whose authentication code has been checked through this descriptor.
 pub(super) struct Verified(File);
-
-/// A file with the same content whose pages may be mapped as code: `code` itself, unless its file system is mounted
-/// `noexec`. Then it is a sealed copy in memory, which all instances share and which is freed with its last mapping.
-///
-/// # Errors
-/// Those of the file system, and when there is no memory for the copy.
-pub(super) fn executable(code: File) -> io::Result<File> {
-    if rustix::fs::fstatvfs(&code)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
-        sealed_copy(code)
-    } else {
-        Ok(code)
-    }
-}
-
-/// A copy in memory that nobody can change, positioned at its start.
-fn sealed_copy(mut code: File) -> io::Result<File> {
-    let create = |flags| {
-        rustix::fs::memfd_create("sampan-code", flags | MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)
-    };
-    // The flag forbids `execve`, not mappings. `vm.memfd_noexec` may require it; Linux before 6.3 does not know it.
-    let mut copy = File::from(match create(MemfdFlags::NOEXEC_SEAL) {
-        Err(Errno::INVAL) => create(MemfdFlags::empty())?,
-        created => created?,
-    });
-    io::copy(&mut code, &mut copy)?;
-    rustix::fs::fcntl_add_seals(
-        &copy,
-        SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL,
-    )?;
-    // The original's pages are not read again. This is only advice, so its failure does not matter.
-    let _ = rustix::fs::fadvise(&code, 0, None, Advice::DontNeed);
-    copy.rewind()?;
-    Ok(copy)
-}
 
 impl Verified {
     /// Marks a file as verified. Only the cache calls this, after it has checked the code's authenticity
@@ -61,58 +27,124 @@ impl Verified {
         io::copy(&mut self.0, output)
     }
 
-    /// Maps the code into memory.
+    /// Loads the code from the descriptor that was checked, even if the file in the cache has been replaced since.
     ///
     /// # Errors
     /// When it was not compiled for this engine.
+    pub(super) fn load(&self, engine: &Engine, flavor: Flavor) -> wasmtime::Result<ArtifactKind> {
+        self.load_through(system::descriptor_path(&self.0), engine, flavor)
+    }
+
+    /// Maps the code if the descriptor has a path, which wasmtime needs to map a component; else copies it into memory.
     #[allow(
         unsafe_code,
-        reason = "mapped code cannot be checked by the engine; the caller has vouched for it"
+        reason = "native code cannot be checked by the engine; the caller has vouched for it"
     )]
-    pub(super) fn load(&self, engine: &Engine, flavor: Flavor) -> wasmtime::Result<ArtifactKind> {
-        // Components can only be mapped by path. This path refers to the descriptor that was
-        // checked, even if the file in the cache has been replaced since.
-        let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
+    fn load_through(
+        &self,
+        path: Option<PathBuf>,
+        engine: &Engine,
+        flavor: Flavor,
+    ) -> wasmtime::Result<ArtifactKind> {
+        let is_module = match flavor {
+            Flavor::CoreP1 => true,
+            Flavor::HttpP2 | Flavor::HttpP3 | Flavor::CommandP2 | Flavor::CommandP3 | Flavor::Reactor => {
+                false
+            }
+        };
         // SAFETY: the file has the compiler's output, unchanged (see `vouch`), and stays so:
         // it is sealed, or in a directory of our own and removed, never written, while it is mapped.
         unsafe {
-            match flavor {
-                Flavor::CoreP1 => {
+            match (is_module, path) {
+                (true, Some(_)) => {
                     Module::deserialize_open_file(engine, self.0.try_clone()?).map(ArtifactKind::CoreCommand)
                 }
-                Flavor::HttpP2 | Flavor::HttpP3 | Flavor::CommandP2 | Flavor::CommandP3 | Flavor::Reactor => {
-                    Component::deserialize_file(engine, path).map(ArtifactKind::Component)
-                }
+                (true, None) => Module::deserialize(engine, self.read()?).map(ArtifactKind::CoreCommand),
+                (false, Some(path)) => Component::deserialize_file(engine, path).map(ArtifactKind::Component),
+                (false, None) => Component::deserialize(engine, self.read()?).map(ArtifactKind::Component),
             }
         }
+    }
+
+    fn read(&self) -> io::Result<Vec<u8>> {
+        let mut code = vec![0; self.0.metadata()?.len().try_into().map_err(io::Error::other)?];
+        self.0.read_exact_at(&mut code, 0)?;
+        Ok(code)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::io::Write as _;
+pub(crate) mod tests {
+    use wasmtime::Store;
 
     use super::*;
+    use crate::engine::{EngineClass, config};
+
+    fn engine() -> Engine {
+        Engine::new(config(EngineClass::Handler).consume_fuel(false)).unwrap()
+    }
+
+    fn function(result: i32) -> String {
+        format!(r#"(func (export "f") (result i32) i32.const {result})"#)
+    }
+
+    /// The code of a module whose function returns `result`.
+    pub(crate) fn compiled(result: i32) -> Vec<u8> {
+        engine()
+            .precompile_module(&wat::parse_str(format!("(module {})", function(result))).unwrap())
+            .unwrap()
+    }
+
+    fn compiled_component(result: i32) -> Vec<u8> {
+        let text = format!(
+            r#"(component (core module $m {}) (core instance $i (instantiate $m))
+                (func (export "f") (result s32) (canon lift (core func $i "f"))))"#,
+            function(result)
+        );
+        engine().precompile_component(&wat::parse_str(text).unwrap()).unwrap()
+    }
+
+    fn call(engine: &Engine, code: ArtifactKind) -> i32 {
+        let mut store = Store::new(engine, ());
+        match code {
+            ArtifactKind::CoreCommand(module) => {
+                let instance = wasmtime::Instance::new(&mut store, &module, &[]).unwrap();
+                instance.get_typed_func::<(), i32>(&mut store, "f").unwrap().call(&mut store, ()).unwrap()
+            }
+            ArtifactKind::Component(component) => {
+                let linker = wasmtime::component::Linker::new(engine);
+                let instance = linker.instantiate(&mut store, &component).unwrap();
+                instance
+                    .get_typed_func::<(), (i32,)>(&mut store, "f")
+                    .unwrap()
+                    .call(&mut store, ())
+                    .unwrap()
+                    .0
+            }
+        }
+    }
+
+    /// Runs a file with the code of [`compiled`].
+    pub(crate) fn result_of(code: File) -> i32 {
+        let engine = engine();
+        call(&engine, Verified::vouch(code).load(&engine, Flavor::CoreP1).unwrap())
+    }
 
     #[test]
-    fn a_copy_in_memory_cannot_be_changed_and_its_code_runs() {
-        let engine = Engine::default();
-        let module = wat::parse_str(r#"(module (func (export "f") (result i32) i32.const 7))"#).unwrap();
-        let mut original = tempfile::tempfile().unwrap();
-        original.write_all(&engine.precompile_module(&module).unwrap()).unwrap();
-        original.rewind().unwrap();
-        let mut copy = sealed_copy(original.try_clone().unwrap()).unwrap();
-        assert!(copy.write_all(b"x").is_err() && copy.set_len(0).is_err());
-        original.set_len(0).unwrap();
-        let ArtifactKind::CoreCommand(module) = Verified::vouch(copy).load(&engine, Flavor::CoreP1).unwrap()
-        else {
-            panic!("not a core module");
-        };
-        let mut store = wasmtime::Store::new(&engine, ());
-        let instance = wasmtime::Instance::new(&mut store, &module, &[]).unwrap();
-        assert_eq!(
-            instance.get_typed_func::<(), i32>(&mut store, "f").unwrap().call(&mut store, ()).unwrap(),
-            7
-        );
+    fn the_verified_code_runs_although_its_file_was_exchanged() {
+        let (directory, engine) = (tempfile::tempdir().unwrap(), engine());
+        let (path, other) = (directory.path().join("code"), directory.path().join("other"));
+        for (flavor, [checked, forged]) in
+            [(Flavor::CoreP1, [7, 8].map(compiled)), (Flavor::CommandP2, [7, 8].map(compiled_component))]
+        {
+            std::fs::write(&path, checked).unwrap();
+            let verified = Verified::vouch(system::loadable(File::open(&path).unwrap()).unwrap());
+            std::fs::write(&other, forged).unwrap();
+            std::fs::rename(&other, &path).unwrap();
+            // The cache loads a file again if the first engine refuses it.
+            for path in [None, system::descriptor_path(&verified.0), None] {
+                assert_eq!(call(&engine, verified.load_through(path, &engine, flavor).unwrap()), 7);
+            }
+        }
     }
 }

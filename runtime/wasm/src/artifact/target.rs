@@ -106,6 +106,10 @@ impl Target {
     /// This process's engines, with all features of the processor.
     #[must_use]
     pub fn of_this_node() -> Option<Self> {
+        // Every target is a Linux machine: a Mac neither takes code from others nor gives them its own.
+        if !crate::system::RUNS_CODE_FOR_LINUX {
+            return None;
+        }
         let (processor, layout) = (Processor::of_this_machine()?, Layout::of_this_process());
         let flags = processor.flags().iter().zip(detect_features()).filter(|(_, is_present)| *is_present);
         Some(Self {

@@ -5,8 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, sockopt};
+use rustix::net::sockopt;
 use sampan_resources::Lease;
+use socket2::{Domain, Type};
 use tokio::net::UdpSocket;
 use wasmtime::Result;
 use wasmtime::component::Resource;
@@ -15,6 +16,7 @@ use wasmtime_wasi::sockets::SocketAddrUse;
 use super::bindings::sdk::sampan::lan::udp::{self, Datagram, Settings};
 use super::{delete, give};
 use crate::guest::Guest;
+use crate::system;
 
 /// The most bytes of a datagram.
 const MAX_BYTES: usize = 65_535;
@@ -36,14 +38,10 @@ fn open(guest: &Guest, settings: &Settings) -> io::Result<Socket> {
     }
     let descriptor = guest.container().account.take_descriptors(1).map_err(io::Error::other)?;
     let local: SocketAddr = parse(&settings.local)?;
-    let family = if local.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = rustix::net::socket_with(
-        family,
-        SocketType::DGRAM,
-        SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-        None,
-    )?;
-    sockopt::set_socket_reuseaddr(&socket, true)?;
+    let domain = Domain::for_address(local);
+    let socket = socket2::Socket::new(domain, Type::DGRAM, None)?;
+    socket.set_nonblocking(true)?;
+    system::share_port(&socket)?;
     if local.is_ipv4() {
         sockopt::set_socket_broadcast(&socket, true)?;
         sockopt::set_ip_multicast_ttl(&socket, settings.hops.into())?;
@@ -51,15 +49,13 @@ fn open(guest: &Guest, settings: &Settings) -> io::Result<Socket> {
         sockopt::set_ipv6_v6only(&socket, true)?;
         sockopt::set_ipv6_multicast_hops(&socket, settings.hops.into())?;
     }
-    let socket = UdpSocket::from_std(socket.into())?;
     let mut index = 0;
     if let Some(name) = &settings.interface {
         let named =
             |error: io::Error| io::Error::other(format!("the interface {name:?} cannot be used: {error}"));
-        index = netdevice::name_to_index(&socket, name).map_err(|error| named(error.into()))?;
-        socket.bind_device(Some(name.as_bytes())).map_err(named)?;
+        index = system::bind_to_interface(&socket, domain, name).map_err(named)?;
     }
-    rustix::net::bind(&socket, &local)?;
+    socket.bind(&local.into())?;
     for group in &settings.groups {
         match parse(group)? {
             IpAddr::V4(group) => {
@@ -68,7 +64,7 @@ fn open(guest: &Guest, settings: &Settings) -> io::Result<Socket> {
             IpAddr::V6(group) => socket.join_multicast_v6(&group, index)?,
         }
     }
-    Ok(Socket { socket, _descriptor: descriptor })
+    Ok(Socket { socket: UdpSocket::from_std(socket.into())?, _descriptor: descriptor })
 }
 
 impl udp::Host for Guest {}

@@ -35,12 +35,12 @@ fn facts(container: &Container) -> io::Result<Facts> {
 
 /// `None` if the directory has been removed. Blocking.
 fn mount(directory: &Preopen) -> Option<Mount> {
-    let disk = rustix::fs::statfs(&directory.host).ok()?;
-    let block = u64::try_from(disk.f_frsize).ok()?;
+    let disk = rustix::fs::statvfs(&directory.host).ok()?;
+    let block = disk.f_frsize;
     Some(Mount {
         path: directory.guest.clone(),
         read_only: directory.read_only,
-        in_memory: i128::from(disk.f_type) == i128::from(libc::TMPFS_MAGIC),
+        in_memory: crate::system::is_in_memory(&directory.host),
         size: disk.f_blocks * block,
         used: disk.f_blocks.saturating_sub(disk.f_bfree) * block,
         available: disk.f_bavail * block,

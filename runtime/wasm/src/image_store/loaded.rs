@@ -58,7 +58,8 @@ mod tests {
     use sampan_images::{Flavor, ImageConfig};
 
     fn artifact() -> Artifact {
-        let engine = wasmtime::Engine::default();
+        let engine =
+            wasmtime::Engine::new(&crate::engine::config(crate::engine::EngineClass::Command)).unwrap();
         let module = wasmtime::Module::new(&engine, b"\0asm\x01\0\0\0").unwrap();
         Artifact {
             others: Vec::new(),

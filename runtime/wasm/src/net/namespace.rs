@@ -6,12 +6,10 @@
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use sampan_cri::SandboxConfig;
 use tokio::net::TcpListener;
 use wasmtime::StoreContextMut;
@@ -24,15 +22,12 @@ use super::{PodConnectivity, PodNet, Transport, p2, p3};
 use crate::account::{Shortage, reserve_descriptor};
 use crate::guest::Guest;
 use crate::host_ports::bind;
+use crate::system::{enter_network_namespace as enter, own_network_namespace};
 
 /// A pod's network namespace, and the node's to return to.
 pub(super) struct Namespace {
     pod: File,
     node: File,
-}
-
-fn enter(namespace: &File) -> io::Result<()> {
-    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }
 
 /// Returns the thread to the node's namespace when it is dropped, also in a panic.
@@ -55,7 +50,7 @@ impl PodNet {
         network: Arc<dyn PodConnectivity>,
         path: &Path,
     ) -> io::Result<Self> {
-        let namespace = Namespace { pod: File::open(path)?, node: File::open("/proc/thread-self/ns/net")? };
+        let namespace = Namespace { node: own_network_namespace()?, pod: File::open(path)? };
         // A node that lacks the permission to return must not enter.
         enter(&namespace.node)?;
         // Guests use the namespace as guests of host-network pods use the node's.

@@ -111,7 +111,8 @@ fn a_module_is_imported_kept_and_removed() {
 #[test]
 fn an_invalid_module_is_refused_and_changes_nothing() {
     let place = Place::new();
-    let engine = wasmtime::Engine::default();
+    let config = sampan_wasm::engine::config(sampan_wasm::engine::EngineClass::Command);
+    let engine = wasmtime::Engine::new(&config).unwrap();
     for (content, part) in [
         (b"#!/bin/sh\n".to_vec(), "is not WebAssembly"),
         (b"(module)".to_vec(), "text format"),

@@ -13,7 +13,7 @@ use rustix::fs::AtFlags;
 
 use crate::container::Container;
 use crate::fs::inside;
-use crate::host::store::files::{encode, remove};
+use crate::host::store::files::{encode, encode_in, remove};
 use crate::launch::Launch;
 
 /// The directory of objects that are being written. No encoded name begins with a dot.
@@ -49,6 +49,17 @@ pub(super) fn file_name(name: &str) -> io::Result<String> {
     let encoded = Some(encode(name)).filter(|encoded| (1..=255).contains(&encoded.len()));
     encoded.ok_or_else(|| {
         io::Error::other("a name must have 1 to 255 bytes, where a slash or a percent sign counts as three")
+    })
+}
+
+/// The name of an object's file in its bucket's directory.
+fn object_file(directory: &File, name: &str) -> io::Result<String> {
+    file_name(name)?;
+    let encoded = Some(encode_in(directory, name)?).filter(|encoded| encoded.len() <= 255);
+    encoded.ok_or_else(|| {
+        io::Error::other(
+            "a name must have at most 255 bytes, where a capital letter or a byte outside ASCII counts as three on macOS",
+        )
     })
 }
 
@@ -95,7 +106,8 @@ impl Bucket {
     }
 
     pub(super) fn find(&self, name: &str) -> io::Result<Option<File>> {
-        inside::file(&self.directory()?, &file_name(name)?)
+        let directory = self.directory()?;
+        inside::file(&directory, &object_file(&directory, name)?)
     }
 
     pub(super) fn object(&self, name: &str) -> io::Result<File> {
@@ -121,7 +133,7 @@ impl Bucket {
 
     pub(super) fn delete(&self, mut names: impl Iterator<Item = io::Result<String>>) -> io::Result<()> {
         let directory = self.writable()?;
-        names.try_for_each(|name| remove(&directory, &file_name(&name?)?))?;
+        names.try_for_each(|name| remove(&directory, &object_file(&directory, &name?)?))?;
         directory.sync_all()
     }
 
@@ -134,7 +146,7 @@ impl Bucket {
     pub(super) fn rename(&self, name: &str, target: &Self, target_name: &str) -> io::Result<()> {
         self.object(name)?;
         let (from, to) = (self.writable()?, target.writable()?);
-        rustix::fs::renameat(&from, file_name(name)?, &to, file_name(target_name)?)?;
+        rustix::fs::renameat(&from, object_file(&from, name)?, &to, object_file(&to, target_name)?)?;
         to.sync_all().and_then(|()| from.sync_all())
     }
 }
@@ -162,7 +174,7 @@ impl Unfinished {
     pub(super) fn finish(&self, bucket: &Bucket, name: &str) -> io::Result<()> {
         self.file.sync_data()?;
         let to = bucket.writable()?;
-        rustix::fs::renameat(Self::directory(&self.launch)?, &self.name, &to, file_name(name)?)?;
+        rustix::fs::renameat(Self::directory(&self.launch)?, &self.name, &to, object_file(&to, name)?)?;
         to.sync_all()
     }
 }

@@ -9,10 +9,11 @@ use tokio::io::unix::AsyncFd;
 use wasmtime::Result;
 use wasmtime::component::Resource;
 
-use super::{kernel, message, open, read, register};
+use super::{message, open, read, register};
 use crate::guest::Guest;
 use crate::host::bindings::sdk::sampan::device::gpio::{self, Bias, Edge, Mode, Settings};
 use crate::host::{blocking, delete, give};
+use crate::system;
 
 // `GPIO_V2_LINE_FLAG_*`.
 const ACTIVE_LOW: u64 = 1 << 1;
@@ -48,7 +49,7 @@ fn request(chip: &File, offset: u32, settings: Settings) -> io::Result<File> {
         Bias::PullDown => PULL_DOWN,
     };
     let flags = mode | bias | if settings.active_low { ACTIVE_LOW } else { 0 };
-    let line = kernel::request_line(chip, offset, flags, settings.initial, settings.debounce_micros)?;
+    let line = system::request_line(chip, offset, flags, settings.initial, settings.debounce_micros)?;
     rustix::fs::fcntl_setfl(&line, rustix::fs::OFlags::NONBLOCK)?;
     Ok(line)
 }
@@ -82,12 +83,12 @@ impl gpio::HostLine for Guest {
     // This call and the next block if the chip is behind a slow bus.
     async fn get(&mut self, line: Resource<Line>) -> Result<Result<bool, String>> {
         let file = self.table().get(&line)?.file.clone();
-        Ok(blocking(move || kernel::get_line(file.get_ref())).await.map_err(message))
+        Ok(blocking(move || system::get_line(file.get_ref())).await.map_err(message))
     }
 
     async fn set(&mut self, line: Resource<Line>, active: bool) -> Result<Result<(), String>> {
         let file = self.table().get(&line)?.file.clone();
-        Ok(blocking(move || kernel::set_line(file.get_ref(), active)).await.map_err(message))
+        Ok(blocking(move || system::set_line(file.get_ref(), active)).await.map_err(message))
     }
 
     async fn next_edge(&mut self, line: Resource<Line>, millis: u32) -> Result<Result<Option<Edge>, String>> {

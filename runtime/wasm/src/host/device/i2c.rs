@@ -8,12 +8,12 @@ use sampan_resources::Lease;
 use wasmtime::Result;
 use wasmtime::component::Resource;
 
-use super::kernel::{self, Message};
 use super::open;
 use crate::guest::Guest;
 use crate::host::bindings::sdk::sampan::device::i2c_bus;
 use crate::host::bindings::sdk::wasi::i2c::i2c::{self, ErrorCode as Error, NoAcknowledgeSource, Operation};
 use crate::host::{blocking, delete, give};
+use crate::system::{self, I2cMessage as Message};
 
 /// The kernel's limits for one transaction.
 const MAX_MESSAGES: usize = 42;
@@ -24,7 +24,7 @@ impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         match error.raw_os_error() {
             Some(libc::ENXIO) => Self::NoAcknowledge(NoAcknowledgeSource::Address),
-            Some(libc::EREMOTEIO) => Self::NoAcknowledge(NoAcknowledgeSource::Unknown),
+            _ if system::is_unacknowledged(&error) => Self::NoAcknowledge(NoAcknowledgeSource::Unknown),
             Some(libc::EAGAIN) => Self::ArbitrationLoss,
             Some(libc::EIO | libc::EBUSY | libc::ETIMEDOUT) => Self::Bus,
             _ => Self::Other,
@@ -69,7 +69,8 @@ impl Bus {
         let (file, mut messages) = (self.0.clone(), messages(operations)?);
         if !messages.is_empty() {
             messages =
-                blocking(move || kernel::transfer(&file, address, &mut messages).map(|()| messages)).await?;
+                blocking(move || system::transfer_i2c(&file, address, &mut messages).map(|()| messages))
+                    .await?;
         }
         Ok(messages.into_iter().filter(|message| message.read).flat_map(|message| message.bytes).collect())
     }
@@ -120,7 +121,7 @@ impl i2c::HostI2c for Guest {
 }
 
 fn check(file: File) -> io::Result<File> {
-    if kernel::is_plain_i2c(&file)? {
+    if system::is_plain_i2c(&file)? {
         Ok(file)
     } else {
         Err(io::Error::other("the adapter supports only SMBus"))

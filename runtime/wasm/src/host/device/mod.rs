@@ -2,7 +2,6 @@
 
 pub(super) mod gpio;
 pub(super) mod i2c;
-mod kernel;
 pub(super) mod serial;
 
 use std::fs::File;

@@ -6,12 +6,13 @@
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use sha2::{Digest as _, Sha256};
 
 use super::Entry;
 use crate::fs::inside;
+use crate::system;
 
 const MAX_KEY_BYTES: usize = 4096;
 const MAX_HEADER_BYTES: usize = 3 * MAX_KEY_BYTES + 1;
@@ -31,10 +32,14 @@ pub(super) fn within(what: &str, bytes: usize, limit: usize) -> io::Result<()> {
 
 /// A text as a file's name that is not hidden.
 pub(crate) fn encode(key: &str) -> String {
+    encode_also(key, |_| false)
+}
+
+fn encode_also(key: &str, is_encoded: fn(char) -> bool) -> String {
     let mut encoded = String::new();
     for (index, character) in key.char_indices() {
-        if matches!((index, character), (_, '/' | '%' | '\0'..='\x1f') | (0, '.')) {
-            encoded += percent_encoding::percent_encode_byte(character as u8);
+        if is_encoded(character) || matches!((index, character), (_, '/' | '%' | '\0'..='\x1f') | (0, '.')) {
+            encoded.extend(character.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
         } else {
             encoded.push(character);
         }
@@ -42,9 +47,36 @@ pub(crate) fn encode(key: &str) -> String {
     encoded
 }
 
-pub(super) fn file_name(key: &str) -> io::Result<String> {
+/// A key or an object's name as the name of its file in a directory.
+pub(crate) fn encode_in(directory: &File, key: &str) -> io::Result<String> {
+    if system::FOLDS_FILE_NAMES { encode_unfolded(directory, key) } else { Ok(encode(key)) }
+}
+
+/// A name that no other key has, even if the file system ignores case and Unicode normalisation. A file that a user has
+/// put into the directory keeps its name.
+fn encode_unfolded(directory: &File, key: &str) -> io::Result<String> {
+    let plain = encode(key);
+    let unfolded = encode_also(key, |character| character.is_ascii_uppercase() || !character.is_ascii());
+    // Only the directory's list tells the spelling of a name.
+    let exists = plain != unfolded
+        && rustix::fs::statat(directory, &plain, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+        && inside::names(directory)?.flatten().any(|name| name == plain);
+    Ok(if exists { plain } else { unfolded })
+}
+
+/// The name of a store's directory.
+pub(super) fn directory_name(store: &str) -> io::Result<String> {
+    fit(store, encode(store))
+}
+
+/// The name of a key's file.
+pub(super) fn file_name(directory: &File, key: &str) -> io::Result<String> {
+    fit(key, encode_in(directory, key)?)
+}
+
+fn fit(key: &str, encoded: String) -> io::Result<String> {
     within("the key", key.len(), MAX_KEY_BYTES)?;
-    let name = Some(encode(key)).filter(|name| (1..=255).contains(&name.len()));
+    let name = Some(encoded).filter(|name| (1..=255).contains(&name.len()));
     Ok(name.unwrap_or_else(|| format!("{HASHED}{}", sampan_util::hex::encode(&Sha256::digest(key)))))
 }
 
@@ -53,7 +85,7 @@ fn header(name: &str, key: &str) -> String {
 }
 
 pub(super) fn get(directory: &File, key: &str) -> io::Result<Option<Vec<u8>>> {
-    let name = file_name(key)?;
+    let name = file_name(directory, key)?;
     let header = header(&name, key).len();
     let Some(mut bytes) = inside::read(directory, &name, header + MAX_VALUE_BYTES)? else { return Ok(None) };
     bytes.drain(..header.min(bytes.len()));
@@ -63,7 +95,7 @@ pub(super) fn get(directory: &File, key: &str) -> io::Result<Option<Vec<u8>>> {
 /// Replaces or deletes each key atomically and durably. The caller has locked the directory.
 pub(super) fn write(directory: &File, entries: &[Entry]) -> io::Result<()> {
     for (key, value) in entries {
-        let name = file_name(key)?;
+        let name = file_name(directory, key)?;
         let Some(value) = value else {
             remove(directory, &name)?;
             continue;
@@ -114,6 +146,25 @@ pub(super) fn keys(directory: &File, cursor: u64, mut room: usize) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_stay_apart_on_a_file_system_that_ignores_case() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = File::open(root.path()).unwrap();
+        std::fs::write(root.path().join("Photo.JPG"), "").unwrap();
+        for (key, expected) in [
+            ("key-1", "key-1"),
+            ("Key/1", "%4Bey%2F1"),
+            ("%4bey/1", "%254bey%2F1"),
+            ("\u{e9}", "%C3%A9"),
+            ("e\u{301}", "e%CC%81"),
+            ("Photo.JPG", "Photo.JPG"),
+            ("Photo.jpg", "%50hoto.jpg"),
+        ] {
+            assert_eq!(encode_unfolded(&directory, key).unwrap(), expected);
+            assert_eq!(percent_decode_str(expected).decode_utf8().unwrap(), key);
+        }
+    }
 
     #[test]
     fn any_text_is_a_key_and_pages_list_each_key_once() {

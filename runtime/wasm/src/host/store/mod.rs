@@ -36,7 +36,7 @@ impl Bucket {
     fn open(container: &Container, name: &str) -> io::Result<Self> {
         let launch = container.launched()?.clone();
         let root = Path::new(launch.variable("SAMPAN_STORE_DIR").unwrap_or("/var/lib/keyvalue"));
-        let path = root.join(files::file_name(if name.is_empty() { "default" } else { name })?).into();
+        let path = root.join(files::directory_name(if name.is_empty() { "default" } else { name })?).into();
         Ok(Self { launch, path })
     }
 
@@ -78,7 +78,10 @@ impl Bucket {
     }
 
     async fn exists(&self, key: String) -> io::Result<bool> {
-        self.read(move |directory| Ok(inside::file(directory, &files::file_name(&key)?)?.is_some())).await
+        self.read(
+            move |directory| Ok(inside::file(directory, &files::file_name(directory, &key)?)?.is_some()),
+        )
+        .await
     }
 
     /// A page of keys, and the cursor of the next page if there is one.

@@ -7,6 +7,8 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _};
 
 use rustix::ioctl::{Opcode, opcode};
 
+use crate::system::I2cMessage;
+
 /// `gpio_v2_line_config_attribute`.
 #[derive(Clone, Copy, Default)]
 #[repr(C, align(8))]
@@ -67,13 +69,6 @@ const I2C_FUNC_I2C: libc::c_ulong = 1;
 const I2C_M_RD: u16 = 0x01;
 const I2C_M_TEN: u16 = 0x10;
 
-/// The bytes between two start conditions on an I²C bus.
-pub(super) struct Message {
-    /// Whether the device fills the bytes.
-    pub read: bool,
-    pub bytes: Vec<u8>,
-}
-
 /// # Safety
 /// `argument` has the type that the kernel expects for `request`, and its pointers are valid.
 unsafe fn ioctl<T>(file: &File, request: Opcode, argument: &mut T) -> io::Result<u32> {
@@ -83,8 +78,7 @@ unsafe fn ioctl<T>(file: &File, request: Opcode, argument: &mut T) -> io::Result
     u32::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 
-/// Reserves a line of a chip until the returned file is closed. `flags` are `GPIO_V2_LINE_FLAG_*`.
-pub(super) fn request_line(
+pub(in crate::system) fn request_line(
     chip: &File,
     offset: u32,
     flags: u64,
@@ -113,31 +107,33 @@ pub(super) fn request_line(
     Ok(unsafe { File::from_raw_fd(request.fd) })
 }
 
-pub(super) fn get_line(line: &File) -> io::Result<bool> {
+pub(in crate::system) fn get_line(line: &File) -> io::Result<bool> {
     let mut values = LineValues { bits: 0, mask: 1 };
     // SAFETY: this is the request's type.
     unsafe { ioctl(line, GPIO_V2_LINE_GET_VALUES, &mut values) }?;
     Ok(values.bits & 1 == 1)
 }
 
-pub(super) fn set_line(line: &File, active: bool) -> io::Result<()> {
+pub(in crate::system) fn set_line(line: &File, active: bool) -> io::Result<()> {
     // SAFETY: this is the request's type.
     unsafe { ioctl(line, GPIO_V2_LINE_SET_VALUES, &mut LineValues { bits: active.into(), mask: 1 }) }
         .map(drop)
 }
 
-/// Whether an adapter transfers any messages, not only the commands of SMBus.
-pub(super) fn is_plain_i2c(bus: &File) -> io::Result<bool> {
+pub(in crate::system) fn is_plain_i2c(bus: &File) -> io::Result<bool> {
     let mut functions: libc::c_ulong = 0;
     // SAFETY: this is the request's type.
     unsafe { ioctl(bus, I2C_FUNCS, &mut functions) }?;
     Ok(functions & I2C_FUNC_I2C != 0)
 }
 
-/// Transfers messages without a stop condition between them.
-pub(super) fn transfer(bus: &File, address: u16, messages: &mut [Message]) -> io::Result<()> {
+pub(in crate::system) fn transfer_i2c(
+    bus: &File,
+    address: u16,
+    messages: &mut [I2cMessage],
+) -> io::Result<()> {
     let mut raw = Vec::new();
-    for Message { read, bytes } in messages {
+    for I2cMessage { read, bytes } in messages {
         let flags = if *read { I2C_M_RD } else { 0 } | if address > 0x7f { I2C_M_TEN } else { 0 };
         let len = bytes.len().try_into().map_err(io::Error::other)?;
         raw.push(RawMessage { addr: address, flags, len, buf: bytes.as_mut_ptr() });
@@ -146,4 +142,8 @@ pub(super) fn transfer(bus: &File, address: u16, messages: &mut [Message]) -> io
     // SAFETY: this is the request's type; `raw` and the buffers outlive the call and have the stated lengths.
     let done = unsafe { ioctl(bus, I2C_RDWR, &mut Transfer { msgs: raw.as_mut_ptr(), nmsgs }) }?;
     if done == nmsgs { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EIO)) }
+}
+
+pub(in crate::system) fn is_unacknowledged(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EREMOTEIO)
 }

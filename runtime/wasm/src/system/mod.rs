@@ -1,0 +1,111 @@
+//! All that the WebAssembly host does differently on Linux and on the portable side (`sampan_util::system`).
+//!
+//! The portable side refuses network namespaces, GPIO and I²C by name. On both sides, files of containers are opened by
+//! `cap-primitives`, which chooses its own system calls.
+
+#[cfg(target_os = "linux")]
+mod linux;
+mod portable;
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use socket2::{Domain, Socket};
+use wasmtime::Enabled;
+
+/// Whether this machine runs code that was compiled for Linux, as servers and bundles provide it.
+pub(crate) const RUNS_CODE_FOR_LINUX: bool = cfg!(target_os = "linux");
+/// Whether file systems usually take names for the same that differ in case or in Unicode normalisation. It does not
+/// depend on the side, so that both sides find the same data on one machine.
+pub(crate) const FOLDS_FILE_NAMES: bool = cfg!(target_os = "macos");
+/// The nice value of guests and of the compiler.
+pub(crate) const NICE: i32 = 10;
+
+/// The bytes between two start conditions on an I²C bus.
+pub(crate) struct I2cMessage {
+    /// Whether the device fills the bytes.
+    pub read: bool,
+    pub bytes: Vec<u8>,
+}
+
+sampan_util::by_system! {
+    /// A path that starts this program again.
+    pub(crate) fn own_program() -> PathBuf;
+    /// Makes this process the first that the kernel kills for memory, if the kernel lets it choose.
+    pub(crate) fn prefer_for_oom_kill();
+    /// Lowers the priority of the calling thread, and of no other that exists.
+    pub(crate) fn lower_thread_priority() -> io::Result<()>;
+
+    /// A file with the same content from which code can be loaded, positioned at its start if `code` was.
+    pub(crate) fn loadable(code: File) -> io::Result<File>;
+    /// A path that leads to an open file even after its name was given to another one, if the system has such paths.
+    pub(crate) fn descriptor_path(file: &File) -> Option<PathBuf>;
+    /// Whether wasmtime may ask the kernel which pages an instance has changed.
+    pub(crate) fn pagemap_scan() -> Enabled;
+    /// Whether a directory is on a file system in memory.
+    pub(crate) fn is_in_memory(directory: &Path) -> bool;
+
+    /// Opens the network namespace of the calling thread.
+    pub(crate) fn own_network_namespace() -> io::Result<File>;
+    /// Moves the calling thread into a network namespace.
+    pub(crate) fn enter_network_namespace(namespace: &File) -> io::Result<()>;
+    /// Lets a UDP socket bind a port that others have, and receive the same broadcasts and multicasts.
+    pub(crate) fn share_port(socket: &Socket) -> io::Result<()>;
+    /// Restricts a socket to a network interface; returns the interface's index.
+    pub(crate) fn bind_to_interface(socket: &Socket, domain: Domain, name: &str) -> io::Result<u32>;
+
+    /// Reserves a line of a GPIO chip until the returned file is closed. `flags` are `GPIO_V2_LINE_FLAG_*`. Blocking.
+    pub(crate) fn request_line(chip: &File, offset: u32, flags: u64, initial: bool, debounce_micros: u32) -> io::Result<File>;
+    /// Whether a GPIO line is active. Blocking.
+    pub(crate) fn get_line(line: &File) -> io::Result<bool>;
+    /// Sets a GPIO line. Blocking.
+    pub(crate) fn set_line(line: &File, active: bool) -> io::Result<()>;
+    /// Whether an I²C adapter transfers any messages, not only the commands of SMBus. Blocking.
+    pub(crate) fn is_plain_i2c(bus: &File) -> io::Result<bool>;
+    /// Transfers messages on an I²C bus without a stop condition between them. Blocking.
+    pub(crate) fn transfer_i2c(bus: &File, address: u16, messages: &mut [I2cMessage]) -> io::Result<()>;
+    /// Whether an I²C transfer failed because the address or a byte was not acknowledged.
+    pub(crate) fn is_unacknowledged(error: &io::Error) -> bool;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+
+    use socket2::Type;
+
+    use super::*;
+
+    #[test]
+    fn sockets_share_a_port() {
+        for share in [share_port, portable::share_port] {
+            let bind = |address: SocketAddr| {
+                let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+                share(&socket).unwrap();
+                socket.bind(&address.into()).unwrap();
+                socket
+            };
+            let first = bind((Ipv4Addr::LOCALHOST, 0).into());
+            bind(first.local_addr().unwrap().as_socket().unwrap());
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn both_sides_bind_a_socket_to_the_same_interface() {
+        let [linux, portable] = [linux::bind_to_interface, portable::bind_to_interface].map(|bind| {
+            let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+            assert!(bind(&socket, Domain::IPV4, "missing0").is_err());
+            (bind(&socket, Domain::IPV4, "lo").unwrap(), socket.device().unwrap().unwrap())
+        });
+        assert_eq!(portable, linux);
+        assert_eq!(portable.1, b"lo");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn both_sides_find_the_same_program() {
+        assert_eq!(portable::own_program(), linux::own_program().canonicalize().unwrap());
+    }
+}

@@ -1,0 +1,178 @@
+//! The portable side. The functions are documented where they are declared, in the parent module.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::num::NonZeroU32;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use socket2::{Domain, Socket};
+use wasmtime::Enabled;
+
+use super::I2cMessage;
+
+/// The scheduling priority of guests' threads: that of other threads on macOS is 31.
+const GUEST_PRIORITY: i32 = 31 - super::NICE;
+
+/// The path is determined once, while the file is most likely still this program.
+pub(super) fn own_program() -> PathBuf {
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+        std::env::current_exe().unwrap_or_else(|_| {
+            let name = std::env::args_os().next().unwrap_or_default();
+            find_program(&name, &std::env::var_os("PATH").unwrap_or_default())
+        })
+    });
+    PROGRAM.clone()
+}
+
+/// The file that a shell starts for a name; the name itself if there is none, so that errors show it.
+fn find_program(name: &OsStr, search_path: &OsStr) -> PathBuf {
+    let is_program = |path: &PathBuf| {
+        path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    };
+    let found = if name.as_encoded_bytes().contains(&b'/') {
+        Some(name.into())
+    } else {
+        std::env::split_paths(search_path).map(|directory| directory.join(name)).find(is_program)
+    };
+    found.and_then(|path| std::path::absolute(path).ok()).unwrap_or_else(|| name.into())
+}
+
+/// The kernel makes its own choice. The compiler ends itself when memory runs short.
+pub(super) fn prefer_for_oom_kill() {}
+
+/// In POSIX, a nice value is that of the whole process, so this sets the scheduling priority. It has no effect on Linux,
+/// where that is 0 for all ordinary threads.
+#[allow(unsafe_code, reason = "rustix has no functions of POSIX threads")]
+pub(super) fn lower_thread_priority() -> io::Result<()> {
+    let check = |code| if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code)) };
+    // SAFETY: the parameters are plain numbers, the pointers outlive the calls, and the calling thread exists.
+    unsafe {
+        let (mut policy, mut parameters) = (0, std::mem::zeroed::<libc::sched_param>());
+        check(libc::pthread_getschedparam(libc::pthread_self(), &raw mut policy, &raw mut parameters))?;
+        if parameters.sched_priority <= GUEST_PRIORITY {
+            return Ok(());
+        }
+        parameters.sched_priority = GUEST_PRIORITY;
+        check(libc::pthread_setschedparam(libc::pthread_self(), policy, &raw const parameters))
+    }
+}
+
+/// Without a [`descriptor_path`], code is copied into memory, which every file system allows.
+pub(super) fn loadable(code: File) -> io::Result<File> {
+    Ok(code)
+}
+
+pub(super) fn descriptor_path(_: &File) -> Option<PathBuf> {
+    None
+}
+
+pub(super) fn pagemap_scan() -> Enabled {
+    Enabled::No
+}
+
+/// macOS has no such file system, unless an administrator mounts one.
+pub(super) fn is_in_memory(_: &Path) -> bool {
+    false
+}
+
+fn needs_linux<T>(what: &str) -> io::Result<T> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, format!("{what} needs Linux")))
+}
+
+pub(super) fn own_network_namespace() -> io::Result<File> {
+    needs_linux("a network namespace")
+}
+
+pub(super) fn enter_network_namespace(_: &File) -> io::Result<()> {
+    needs_linux("a network namespace")
+}
+
+/// On macOS, `SO_REUSEADDR` alone is enough only for a socket that binds a multicast address.
+pub(super) fn share_port(socket: &Socket) -> io::Result<()> {
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(true)
+}
+
+pub(super) fn bind_to_interface(socket: &Socket, domain: Domain, name: &str) -> io::Result<u32> {
+    let index = nix::net::if_::if_nametoindex(name)?;
+    if domain == Domain::IPV4 {
+        socket.bind_device_by_index_v4(NonZeroU32::new(index))?;
+    } else {
+        socket.bind_device_by_index_v6(NonZeroU32::new(index))?;
+    }
+    Ok(index)
+}
+
+pub(super) fn request_line(_: &File, _: u32, _: u64, _: bool, _: u32) -> io::Result<File> {
+    needs_linux("GPIO")
+}
+
+pub(super) fn get_line(_: &File) -> io::Result<bool> {
+    needs_linux("GPIO")
+}
+
+pub(super) fn set_line(_: &File, _: bool) -> io::Result<()> {
+    needs_linux("GPIO")
+}
+
+pub(super) fn is_plain_i2c(_: &File) -> io::Result<bool> {
+    needs_linux("I2C")
+}
+
+pub(super) fn transfer_i2c(_: &File, _: u16, _: &mut [I2cMessage]) -> io::Result<()> {
+    needs_linux("I2C")
+}
+
+pub(super) fn is_unacknowledged(_: &io::Error) -> bool {
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+
+    use super::*;
+
+    #[test]
+    fn a_program_is_found_as_a_shell_finds_it() {
+        let root = tempfile::tempdir().unwrap();
+        let directories = ["missing", "text", "first", "second"].map(|name| root.path().join(name));
+        for (directory, mode) in directories[1..].iter().zip([0o644, 0o755, 0o755]) {
+            fs::create_dir(directory).unwrap();
+            fs::write(directory.join("sampan"), "").unwrap();
+            fs::set_permissions(directory.join("sampan"), Permissions::from_mode(mode)).unwrap();
+        }
+        let search_path = std::env::join_paths(&directories).unwrap();
+        for (name, expected) in [
+            ("sampan", directories[2].join("sampan")),
+            ("./sampan", std::env::current_dir().unwrap().join("sampan")),
+            ("/opt/sampan", "/opt/sampan".into()),
+            ("other", "other".into()),
+        ] {
+            assert_eq!(find_program(name.as_ref(), &search_path), expected);
+        }
+    }
+
+    #[test]
+    fn lowering_a_threads_priority_leaves_the_nice_value_alone() {
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let before = nice();
+        let after = std::thread::spawn(move || lower_thread_priority().map(|()| nice()));
+        assert_eq!(after.join().unwrap().unwrap(), before);
+    }
+
+    #[test]
+    fn what_needs_linux_is_refused_by_name() {
+        let file = tempfile::tempfile().unwrap();
+        for (error, expected) in [
+            (own_network_namespace().unwrap_err(), "a network namespace needs Linux"),
+            (request_line(&file, 0, 0, false, 0).unwrap_err(), "GPIO needs Linux"),
+            (is_plain_i2c(&file).unwrap_err(), "I2C needs Linux"),
+        ] {
+            assert_eq!(error.to_string(), expected);
+        }
+    }
+}
