@@ -43,6 +43,7 @@ mod static_pods;
 mod stop;
 mod store;
 mod supervisor;
+mod system;
 mod ui;
 
 use std::process::ExitCode;

@@ -57,14 +57,15 @@ fn stored(tls: &Path) -> Option<String> {
     sampan_api::names::is_dns1123_subdomain(name).is_empty().then(|| name.to_owned())
 }
 
-/// Converts to lower case, and characters that a DNS subdomain cannot have to dashes.
+/// Converts to lower case, and characters that a DNS subdomain cannot have to dashes. The name is also the value of
+/// a label, and so has at most 63 characters.
 fn from_host(host: &str) -> String {
     let lower: String = host
         .trim()
         .to_lowercase()
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() || c == '-' || c == '.' { c } else { '-' })
-        .take(253)
+        .take(63)
         .collect();
     let name: Vec<&str> =
         lower.split('.').map(|label| label.trim_matches('-')).filter(|label| !label.is_empty()).collect();
@@ -80,12 +81,14 @@ mod tests {
         for (host, name) in [
             ("Edge-1", "edge-1"),
             ("my_host.local", "my-host.local"),
+            ("Annas-MacBook.local", "annas-macbook.local"),
             ("-odd-.", "odd"),
             ("", "localhost"),
             ("häus", "h-us"),
         ] {
             assert_eq!(from_host(host), name, "{host}");
         }
+        assert_eq!(from_host(&format!("{}.local", "a".repeat(62))), "a".repeat(62));
     }
 
     #[test]

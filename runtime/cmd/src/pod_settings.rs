@@ -50,6 +50,9 @@ impl PodSettings {
                 "--shutdown-grace-period-critical-pods {critical:?} must not be more than --shutdown-grace-period {grace:?}"
             )));
         }
+        if args.device_plugin_dir.is_some() {
+            crate::system::require_linux("--device-plugin-dir")?;
+        }
         let (log_storage, logs, log_flush_interval) = match args.container_log_storage {
             LogStorageArg::Disk => (LogStorage::Disk, Rotation::default(), args.container_log_flush_interval),
             LogStorageArg::Memory => (LogStorage::Memory, MEMORY_LOGS, Duration::ZERO),

@@ -97,6 +97,12 @@ impl NodeSettings {
     fn new(mode: Mode, args: NodeArgs) -> Result<Self, CommandError> {
         if args.container_runtime_endpoint.as_deref().is_some_and(|endpoint| endpoint != "none") {
             LINUX_CONTAINERS.require("--container-runtime-endpoint")?;
+            crate::system::require_linux("--container-runtime-endpoint")?;
+        }
+        match mode {
+            Mode::Dev => {}
+            Mode::Server => crate::system::require_linux("'sampan server'")?,
+            Mode::Agent => crate::system::require_linux("'sampan agent'")?,
         }
         let level = if mode == Mode::Dev { "warn" } else { "info" };
         let data_dir = data_dir::choose(mode, args.data.data_dir)?;

@@ -45,6 +45,8 @@ pub fn standalone_main() -> ExitCode {
 fn service_data_dir(arguments: &[OsString]) -> Option<PathBuf> {
     let (command, options) = arguments.split_first()?;
     let command = command.to_str().filter(|command| ["server", "agent"].contains(command))?;
+    // The refusal is printed later, and must find no upgrade begun.
+    crate::system::require_linux(command).ok()?;
     if options.iter().any(|word| word == "--help" || word == "-h") {
         return None;
     }

@@ -22,6 +22,7 @@ mod puller;
 mod reference;
 mod registry;
 pub mod single_flight;
+mod system;
 mod volume_store;
 mod volumes;
 

@@ -13,7 +13,6 @@
 
 mod exchange;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -141,7 +140,7 @@ impl VolumeLibrary {
 
     /// Moves a directory to its final path, after all its files have been written to the disk.
     fn put_in_place(&self, from: &Path, to: &Path) -> std::io::Result<()> {
-        rustix::fs::syncfs(File::open(from)?)?;
+        crate::system::sync_tree(from)?;
         std::fs::rename(from, to)?;
         durable::sync_directory(&self.directory)
     }

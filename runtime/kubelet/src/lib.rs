@@ -24,6 +24,7 @@ pub mod server;
 pub mod services;
 pub mod static_pods;
 pub mod status;
+mod system;
 mod timers;
 pub mod unsent_logs;
 pub mod volumes;

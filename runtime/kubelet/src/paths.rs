@@ -192,16 +192,7 @@ fn memory_name(data: &Path) -> String {
 }
 
 fn find_tmpfs() -> Option<PathBuf> {
-    let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    let root = rustix::process::geteuid().is_root().then(|| PathBuf::from("/run"));
-    let candidates = root.into_iter().chain(runtime).chain([PathBuf::from("/dev/shm")]);
-    candidates.into_iter().find(|path| is_tmpfs(path) && is_writable(path) && room(path) >= MIN_TMPFS_SPACE)
-}
-
-fn is_tmpfs(path: &Path) -> bool {
-    const TMPFS_MAGIC: u32 = 0x0102_1994;
-    rustix::fs::statfs(path)
-        .is_ok_and(|stat| u32::try_from(stat.f_type).is_ok_and(|kind| kind == TMPFS_MAGIC))
+    crate::system::tmpfs_roots().into_iter().find(|path| is_writable(path) && room(path) >= MIN_TMPFS_SPACE)
 }
 
 fn is_writable(path: &Path) -> bool {

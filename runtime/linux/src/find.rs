@@ -3,13 +3,9 @@
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-/// The usual sockets, each with the program that creates it.
-const RUNTIMES: [(&str, &str); 3] = [
-    ("/run/containerd/containerd.sock", "containerd"),
-    ("/run/k3s/containerd/containerd.sock", "k3s"),
-    ("/var/run/crio/crio.sock", "crio"),
-];
-/// Where those programs are installed.
+use crate::system::usual_runtimes;
+
+/// Where the programs of runtimes are installed.
 pub(crate) const PROGRAM_DIRECTORIES: [&str; 4] =
     ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"];
 
@@ -41,8 +37,8 @@ pub fn find(named: Option<&str>) -> Option<Found> {
             let path = named.strip_prefix("unix://").unwrap_or(named);
             Some(Found::Named(path.into()))
         }
-        None => RUNTIMES
-            .into_iter()
+        None => usual_runtimes()
+            .iter()
             .map(|(socket, _)| PathBuf::from(socket))
             .find(|path| is_socket(path))
             .map(Found::There),
@@ -55,7 +51,7 @@ pub fn is_installed(socket: &Path) -> bool {
     let exists = |program: &str| {
         PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists())
     };
-    RUNTIMES.into_iter().any(|(usual, program)| socket == Path::new(usual) && exists(program))
+    usual_runtimes().iter().any(|(usual, program)| socket == Path::new(usual) && exists(program))
 }
 
 fn is_socket(path: &Path) -> bool {

@@ -1,13 +1,10 @@
 //! Connections to a pod's programs that listen only on the pod's own loopback address.
 
-use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
@@ -34,7 +31,7 @@ pub(crate) async fn connect(namespace: PathBuf, port: u16) -> io::Result<tokio::
 }
 
 fn connect_inside(namespace: &Path, port: u16) -> io::Result<TcpStream> {
-    move_into_link_name_space(File::open(namespace)?.as_fd(), Some(LinkNameSpaceType::Network))?;
+    crate::system::enter_network(namespace)?;
     TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), CONNECT)
 }
 

@@ -28,6 +28,7 @@ mod runtime;
 mod sandboxes;
 mod security;
 mod signals;
+mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod users;

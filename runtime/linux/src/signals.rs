@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use rustix::process::Signal;
 use sampan_cri::RuntimeError;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -15,42 +14,42 @@ use crate::proto::tasks::TaskRequest;
 /// The annotation of a container with its signal's name.
 pub(crate) const ANNOTATION: &str = "sampan.dev/stop-signal";
 
-/// In the order of the CRI's enum, which begins at 1 and continues with the real-time signals.
-const NAMED: [(&str, Signal); 34] = [
-    ("SIGABRT", Signal::ABORT),
-    ("SIGALRM", Signal::ALARM),
-    ("SIGBUS", Signal::BUS),
-    ("SIGCHLD", Signal::CHILD),
-    ("SIGCLD", Signal::CHILD),
-    ("SIGCONT", Signal::CONT),
-    ("SIGFPE", Signal::FPE),
-    ("SIGHUP", Signal::HUP),
-    ("SIGILL", Signal::ILL),
-    ("SIGINT", Signal::INT),
-    ("SIGIO", Signal::IO),
-    ("SIGIOT", Signal::ABORT),
-    ("SIGKILL", Signal::KILL),
-    ("SIGPIPE", Signal::PIPE),
-    ("SIGPOLL", Signal::IO),
-    ("SIGPROF", Signal::PROF),
-    ("SIGPWR", Signal::POWER),
-    ("SIGQUIT", Signal::QUIT),
-    ("SIGSEGV", Signal::SEGV),
-    ("SIGSTKFLT", Signal::STKFLT),
-    ("SIGSTOP", Signal::STOP),
-    ("SIGSYS", Signal::SYS),
-    ("SIGTERM", Signal::TERM),
-    ("SIGTRAP", Signal::TRAP),
-    ("SIGTSTP", Signal::TSTP),
-    ("SIGTTIN", Signal::TTIN),
-    ("SIGTTOU", Signal::TTOU),
-    ("SIGURG", Signal::URG),
-    ("SIGUSR1", Signal::USR1),
-    ("SIGUSR2", Signal::USR2),
-    ("SIGVTALRM", Signal::VTALARM),
-    ("SIGWINCH", Signal::WINCH),
-    ("SIGXCPU", Signal::XCPU),
-    ("SIGXFSZ", Signal::XFSZ),
+/// Linux's numbers, in the order of the CRI's enum, which begins at 1 and continues with the real-time signals.
+const NAMED: [(&str, i32); 34] = [
+    ("SIGABRT", 6),
+    ("SIGALRM", 14),
+    ("SIGBUS", 7),
+    ("SIGCHLD", 17),
+    ("SIGCLD", 17),
+    ("SIGCONT", 18),
+    ("SIGFPE", 8),
+    ("SIGHUP", 1),
+    ("SIGILL", 4),
+    ("SIGINT", 2),
+    ("SIGIO", 29),
+    ("SIGIOT", 6),
+    ("SIGKILL", 9),
+    ("SIGPIPE", 13),
+    ("SIGPOLL", 29),
+    ("SIGPROF", 27),
+    ("SIGPWR", 30),
+    ("SIGQUIT", 3),
+    ("SIGSEGV", 11),
+    ("SIGSTKFLT", 16),
+    ("SIGSTOP", 19),
+    ("SIGSYS", 31),
+    ("SIGTERM", 15),
+    ("SIGTRAP", 5),
+    ("SIGTSTP", 20),
+    ("SIGTTIN", 21),
+    ("SIGTTOU", 22),
+    ("SIGURG", 23),
+    ("SIGUSR1", 10),
+    ("SIGUSR2", 12),
+    ("SIGVTALRM", 26),
+    ("SIGWINCH", 28),
+    ("SIGXCPU", 24),
+    ("SIGXFSZ", 25),
 ];
 /// The number of `SIGRTMIN` as container runtimes count it, whatever the image's C library is.
 const FIRST_REAL_TIME: i32 = 34;
@@ -69,7 +68,7 @@ pub(crate) struct Numbers {
 /// Looks up a name of the API, such as `SIGQUIT` or `SIGRTMIN+3`.
 pub(crate) fn numbers(name: &str) -> Option<Numbers> {
     if let Some(((_, signal), cri)) = NAMED.iter().zip(1..).find(|((known, _), _)| *known == name) {
-        return Some(Numbers { cri, kernel: signal.as_raw() });
+        return Some(Numbers { cri, kernel: *signal });
     }
     let (base, offset) = match name.split_at_checked("SIGRTMIN".len())? {
         ("SIGRTMIN", offset) => (0, offset),

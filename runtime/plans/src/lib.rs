@@ -14,6 +14,7 @@ mod machines;
 mod protocol;
 mod spec;
 mod status;
+mod system;
 
 pub use controller::run;
 pub use executor::{Executor, ExecutorConfig};

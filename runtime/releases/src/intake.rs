@@ -8,14 +8,12 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kube::api::DynamicObject;
-use rustix::fs::inotify;
 use sampan_client::list_watch::{Event, list_watch};
 use sampan_images::Digest;
 use sampan_manifests::Applier;
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use serde_json::json;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use crate::api::{self, Absent, COMPONENT, Release};
@@ -71,29 +69,12 @@ pub fn run(client: kube::Client, machine: Arc<Machine>) -> BoxFuture<'static, ()
 /// Signals when a file is moved into a directory, which is created if it is missing.
 async fn watch_directory(directory: PathBuf, changed: Arc<Notify>) {
     loop {
-        if let Err(error) = watch_once(&directory, &changed).await {
+        if let Err(error) = crate::system::watch(directory.clone(), Arc::clone(&changed)).await {
             tracing::debug!(%error, "failed to watch the inbox of bundles; polling it");
             tokio::time::sleep(POLL_INTERVAL).await;
             changed.notify_one();
         }
     }
-}
-
-/// Returns when the directory is gone.
-async fn watch_once(directory: &Path, changed: &Notify) -> std::io::Result<()> {
-    sampan_util::file::make_private_dir(directory)?;
-    let watcher = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
-    let flags =
-        inotify::WatchFlags::MOVED_TO | inotify::WatchFlags::DELETE_SELF | inotify::WatchFlags::MOVE_SELF;
-    inotify::add_watch(&watcher, directory, flags)?;
-    #[expect(deprecated, reason = "its descriptor must stay the same one, and an `OwnedFd` does")]
-    let watcher = AsyncFd::with_interest(watcher, tokio::io::Interest::READABLE)?;
-    while directory.is_dir() {
-        changed.notify_one();
-        let read = |watcher: &rustix::fd::OwnedFd| Ok(rustix::io::read(watcher, &mut [0_u8; 1024])?);
-        watcher.async_io(tokio::io::Interest::READABLE, read).await?;
-    }
-    Ok(())
 }
 
 impl Intake {

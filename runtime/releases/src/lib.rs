@@ -23,6 +23,7 @@ mod records;
 mod spec;
 mod state;
 mod steps;
+mod system;
 mod window;
 mod workloads;
 

@@ -14,6 +14,7 @@ mod process;
 mod settings;
 mod sources;
 mod state;
+mod system;
 
 pub use bundle::{Error, Request, write};
 pub use process::{EVENT_LOG, OWN_LOG, Process, ROTATED};

@@ -18,9 +18,6 @@ use crate::settings;
 
 /// The size limit of other files than logs.
 const MAX_FILE: u64 = 256 << 10;
-/// The files of `/proc` that describe the machine. The table of mounts is not among them: options can have passwords.
-const OF_MACHINE: &str = "version cpuinfo meminfo loadavg uptime swaps diskstats pressure/cpu pressure/io \
-    pressure/memory net/dev net/route net/if_inet6 net/sockstat";
 const CONFIG_FILE: &str = "/etc/sampan/config.yaml";
 const SERVICE_VARIABLES: &str = "/etc/sampan/sampan.env";
 /// The service's log under an init system without a journal.
@@ -75,12 +72,13 @@ pub(crate) fn settings(
             Err(reason) => archive.skip(&path.display().to_string(), &reason),
         }
     }
-    json!({"lastStart": process, "running": running.is_some(), "variables": names, "files": files})
+    // Where processes cannot be inspected, it is unknown whether this one runs.
+    let runs = crate::system::process_directory(process.pid).map(|_| running.is_some());
+    json!({"lastStart": process, "running": runs, "variables": names, "files": files})
 }
 
 pub(crate) fn write(archive: &mut Archive, request: &Request, process: &Process, masker: &Masker) {
-    let mut files = vec![PathBuf::from("/etc/os-release"), PathBuf::from("/etc/resolv.conf")];
-    files.extend(OF_MACHINE.split(' ').map(|name| Path::new("/proc").join(name)));
+    let files = crate::system::machine_files();
     archive.add_masked("machine/system.txt", Ok(sections(&files)), masker);
     if let Some((directory, _)) = process.running() {
         let mut files = Vec::from(["status", "limits", "cgroup", "io"].map(|name| directory.join(name)));

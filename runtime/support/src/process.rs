@@ -79,7 +79,7 @@ impl Process {
 
     /// The process's directory in `/proc` and its arguments, if it still runs.
     pub(crate) fn running(&self) -> Option<(PathBuf, Vec<String>)> {
-        let directory = PathBuf::from(format!("/proc/{}", self.pid));
+        let directory = crate::system::process_directory(self.pid)?;
         let line = std::fs::read(directory.join("cmdline")).ok()?;
         let arguments: Vec<String> =
             String::from_utf8_lossy(&line).split_terminator('\0').skip(1).map(str::to_owned).collect();

@@ -3,9 +3,7 @@
 //!
 //! Responses come from the memory of the process that runs now, never from what an earlier one has stored.
 
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::Directory;
+use crate::system::{self, Alias};
 
 const SOCKET: &str = "control.sock";
 /// The size limit of a message, in bytes.
@@ -80,23 +79,22 @@ pub enum PodState {
     Failed,
 }
 
-/// The socket's address. A path that is too long for one is reached through a descriptor, which must stay open.
-fn address(directory: &Path) -> io::Result<(PathBuf, Option<File>)> {
+/// The socket's address. A path that is too long for one is reached through an alias, which must be kept meanwhile.
+fn address(directory: &Path) -> io::Result<(PathBuf, Option<Alias>)> {
     let path = directory.join(SOCKET);
     if path.as_os_str().len() < 100 {
         return Ok((path, None));
     }
-    let open = File::open(directory)?;
-    Ok((format!("/proc/self/fd/{}/{SOCKET}", open.as_raw_fd()).into(), Some(open)))
+    let alias = system::alias(directory)?;
+    Ok((alias.path.join(SOCKET), Some(alias)))
 }
 
 /// Whether a process listens on the socket, even one that hangs.
 #[must_use]
 pub fn is_running(directory: &Directory) -> bool {
-    use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
-    let connected = address(directory.path()).and_then(|(path, _open)| {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    use rustix::net::{SocketAddrUnix, connect};
+    let connected = address(directory.path()).and_then(|(path, _alias)| {
+        let socket = system::nonblocking_socket()?;
         Ok(connect(&socket, &SocketAddrUnix::new(path)?)?)
     });
     // The queue of a process that hangs fills up.
@@ -113,7 +111,7 @@ pub fn listen(directory: &Directory) -> io::Result<UnixListener> {
     }
     sampan_util::file::make_private_dir(directory.path())?;
     remove(directory);
-    let (path, _open) = address(directory.path())?;
+    let (path, _alias) = address(directory.path())?;
     UnixListener::bind(path)
 }
 
@@ -128,7 +126,7 @@ pub fn remove(directory: &Directory) {
 /// When it does not run, does not respond in time, or refuses.
 pub async fn call(directory: &Directory, request: Request) -> io::Result<Status> {
     let exchange = async {
-        let (path, _open) = address(directory.path())?;
+        let (path, _alias) = address(directory.path())?;
         let mut stream = UnixStream::connect(path).await?;
         write(&mut stream, &request).await?;
         read::<Response>(&mut stream).await?.map_err(io::Error::other)

@@ -10,7 +10,7 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rustix::process::{Pid, Signal, getpid, getppid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep, timeout};
@@ -170,19 +170,13 @@ struct Supervised {
 }
 
 impl Supervised {
-    #[allow(unsafe_code, reason = "the new binary cannot be trusted to end with the guard by itself")]
     fn spawn(mut command: Command) -> io::Result<Self> {
         let (interrupt, terminate) =
             (unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?);
-        let (relay, guard) = (Relay::new(&mut command)?, getpid());
+        let relay = Relay::new(&mut command)?;
         // In the guard's group it would get a terminal's signals twice.
         command.env(GUARDED, "1").process_group(0);
-        let end_with_guard = move || -> io::Result<()> {
-            rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-            if getppid() == Some(guard) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
-        };
-        // SAFETY: the closure only makes system calls; it neither allocates nor takes locks.
-        unsafe { command.pre_exec(end_with_guard) };
+        crate::system::end_with_this_process(&mut command)?;
         let process = command.spawn()?;
         let pid =
             process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or(io::ErrorKind::NotFound)?;

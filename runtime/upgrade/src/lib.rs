@@ -28,6 +28,7 @@ mod preflight;
 mod service;
 mod signature;
 mod staging;
+mod system;
 mod trial;
 mod upgrader;
 

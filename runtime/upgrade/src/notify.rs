@@ -1,9 +1,10 @@
 //! Notifications of the init system by systemd's protocol: datagrams to the socket that `NOTIFY_SOCKET` names.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use crate::system::abstract_address;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
@@ -14,7 +15,7 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 pub fn notify(state: &str) -> io::Result<()> {
     let Some(socket) = std::env::var_os(SOCKET) else { return Ok(()) };
     let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name),
+        Some(name) => abstract_address(name),
         None => SocketAddr::from_pathname(&socket),
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address?).map(drop)
@@ -31,7 +32,7 @@ impl Relay {
             return Ok(Self(None));
         }
         let name = format!("sampan-guard-{}-{}", std::process::id(), jiff::Timestamp::now().as_nanosecond());
-        let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+        let socket = UnixDatagram::bind_addr(&abstract_address(name.as_bytes())?)?;
         socket.set_nonblocking(true)?;
         command.env(SOCKET, format!("@{name}")).env_remove("WATCHDOG_PID");
         Ok(Self(Some(tokio::net::UnixDatagram::from_std(socket)?)))

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Access, StatVfsMountFlags};
+use rustix::fs::Access;
 use sampan_util::{file, hex};
 
 use crate::directory::{Directory, remove};
@@ -118,7 +118,7 @@ fn prepare(path: &Path, size: u64) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     let nearest = directory.ancestors().find(|path| path.exists()).unwrap_or(directory);
     rustix::fs::access(nearest, Access::WRITE_OK)?;
-    if rustix::fs::statvfs(nearest)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+    if crate::system::is_noexec(nearest)? {
         return Err(io::Error::other("the file system is mounted noexec"));
     }
     let present = fs::metadata(partial(path)).map_or(0, |file| file.len());

@@ -16,6 +16,9 @@ use crate::process::Usage;
 /// The environment variable that selects the portable side on Linux, with the value `1`.
 pub const PORTABLE_VARIABLE: &str = "SAMPAN_PORTABLE";
 
+/// Go's name of the operating system that this program was built for, as Kubernetes reports it.
+pub const OPERATING_SYSTEM: &str = if cfg!(target_os = "macos") { "darwin" } else { std::env::consts::OS };
+
 /// Whether this process uses the portable side.
 #[must_use]
 pub fn is_portable() -> bool {

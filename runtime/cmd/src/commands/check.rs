@@ -10,6 +10,7 @@ use sampan_join::JoinError;
 use sampan_kubelet::Reserved;
 use sampan_kubelet::eviction::Eviction;
 use sampan_resources::Memory;
+use sampan_util::system::is_portable;
 use sampan_wasm::Budget;
 use sampan_wasm::artifact::Compiler;
 
@@ -17,7 +18,6 @@ use crate::args::CheckArgs;
 use crate::data_dir::SERVER_FILE;
 use crate::error::CommandError;
 use crate::features::LINUX_CONTAINERS;
-use crate::settings::Mode;
 use crate::{data_dir, pod_settings};
 
 /// How long a server on this machine may take to answer.
@@ -60,24 +60,19 @@ fn bad(what: &'static str, detail: impl Into<String>) -> Finding {
 }
 
 pub(super) fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
-    let mode = if rustix::process::geteuid().is_root() { Mode::Server } else { Mode::Dev };
-    let data_dir = data_dir::choose(mode, args.data.data_dir)?;
+    let data_dir = data_dir::choose(crate::system::default_mode(), args.data.data_dir)?;
     let machine = sampan_resources::memory();
     let reserved = Reserved::total(Reserved::default(), Reserved::default(), machine.total);
     let budget = pod_settings::budget(&reserved, &Eviction::default());
-    let findings = [
+    let mut findings = vec![
         kernel(),
         clock(SystemTime::now()),
         memory(machine, budget.memory),
         data_directory(&data_dir),
         port(args.https_listen_port, &data_dir),
-        pod_addresses(),
-        low_ports(&proc_sys("net/ipv4/ip_unprivileged_port_start")),
-        memory_maps(&proc_sys("vm/max_map_count")),
-        pod(&data_dir, budget),
-        linux_containers(),
-        kubectl(),
     ];
+    findings.extend(if is_portable() { portable_limits() } else { linux_limits() });
+    findings.extend([pod(&data_dir, budget), linux_containers(), kubectl()]);
     super::print(&report(&findings));
     let failed = findings.iter().any(|finding| finding.outcome == Outcome::Bad);
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -95,6 +90,28 @@ fn report(findings: &[Finding]) -> String {
         let _ = writeln!(text, "{mark}  {:<18} {}", finding.what, finding.detail);
     }
     text
+}
+
+fn linux_limits() -> [Finding; 3] {
+    [
+        pod_addresses(),
+        low_ports(&proc_sys("net/ipv4/ip_unprivileged_port_start")),
+        memory_maps(&proc_sys("vm/max_map_count")),
+    ]
+}
+
+fn portable_limits() -> [Finding; 3] {
+    [
+        less(
+            "portable mode",
+            "'sampan dev' runs WebAssembly pods; server, agent, install, upgrade, device plugins and huge pages need Linux",
+        ),
+        less(
+            "pod addresses",
+            "work only inside the cluster; 'sampan dev' prints a port of 127.0.0.1 for each Service",
+        ),
+        less("volumes", "Secrets and volumes in memory are stored in the data directory"),
+    ]
 }
 
 fn proc_sys(name: &str) -> String {
@@ -156,7 +173,8 @@ fn data_directory(path: &Path) -> Finding {
 }
 
 fn port(port: u16, data_dir: &Path) -> Finding {
-    match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
+    let address = if is_portable() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    match TcpListener::bind((address, port)) {
         Ok(_) => good("API port", format!("{port} is free")),
         Err(_) if is_own(port, data_dir) => good(
             "API port",
@@ -241,6 +259,9 @@ fn pod(data_dir: &Path, budget: Budget) -> Finding {
 
 fn linux_containers() -> Finding {
     let what = "Linux containers";
+    if is_portable() {
+        return less(what, "need Linux; containerd is not looked for in portable mode");
+    }
     if !LINUX_CONTAINERS.is_built {
         return good(what, LINUX_CONTAINERS.missing());
     }

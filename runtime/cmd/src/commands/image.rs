@@ -21,7 +21,6 @@ use crate::args::{ImageArgs, ImageCommand};
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
 use crate::registries::RegistriesFile;
-use crate::settings::Mode;
 
 /// How often the progress bar is redrawn.
 const REDRAW: Duration = Duration::from_millis(100);
@@ -63,10 +62,7 @@ pub(super) fn find(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
     let data_dir = match data_dir::existing(given.clone()) {
         Ok(found) => found,
         // Images may be imported before the cluster's first start.
-        Err(_) => {
-            let mode = if rustix::process::geteuid().is_root() { Mode::Server } else { Mode::Dev };
-            data_dir::choose(mode, given)?
-        }
+        Err(_) => data_dir::choose(crate::system::default_mode(), given)?,
     };
     data_dir::prepare(&data_dir)?;
     Ok(data_dir)

@@ -30,7 +30,10 @@ pub(super) fn run(args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
     // After an option, the parser takes the subcommand for a file's name.
     match (&args.command, args.binary.as_deref().filter(|binary| *binary != "status")) {
         (Some(UpgradeCommand::Sign { file, key }), _) => sign(file, key),
-        (None, Some(binary)) => upgrade(args, binary, &directory()?),
+        (None, Some(binary)) => {
+            crate::system::require_linux("'sampan upgrade'")?;
+            upgrade(args, binary, &directory()?)
+        }
         (Some(UpgradeCommand::Status), _) | (None, None) => Ok(report(directory()?.last_upgrade())),
     }
 }
@@ -154,10 +157,7 @@ fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
     if own == user {
         return Ok(());
     }
-    rustix::thread::set_thread_groups(&[group])
-        .and_then(|()| rustix::thread::set_thread_gid(group))
-        .and_then(|()| rustix::thread::set_thread_uid(user))
-        .doing(cannot)
+    crate::system::become_user(user, group).doing(cannot)
 }
 
 /// `sampan upgrade-trial`: whether this binary can run a service, checked while the old one still does.

@@ -38,6 +38,7 @@ mod manifests;
 mod metrics;
 mod mistakes;
 mod names;
+mod needs_linux;
 mod neighbours;
 mod node_directory;
 mod nodes;

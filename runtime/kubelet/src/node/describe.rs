@@ -13,6 +13,7 @@ use super::machine;
 use crate::config::Config;
 use crate::eviction::thresholds::Signal;
 use crate::pod::resources::{amount, page_size};
+use crate::system::{self, Identity};
 
 /// How many images the status lists at most, the largest first.
 const MAX_IMAGES: usize = 50;
@@ -99,6 +100,7 @@ pub fn labels(config: &Config) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     for prefix in ["kubernetes.io", "beta.kubernetes.io"] {
         labels.insert(format!("{prefix}/arch"), architecture().to_owned());
+        // Also on macOS: manifests select this value to stay off Windows, and WebAssembly runs the same on both.
         labels.insert(format!("{prefix}/os"), "linux".to_owned());
     }
     labels.insert("kubernetes.io/hostname".into(), config.node_name.clone());
@@ -132,35 +134,21 @@ pub fn annotations(config: &Config) -> BTreeMap<String, String> {
 
 /// The system information.
 pub fn system_info(config: &Config) -> NodeSystemInfo {
-    let line = |path: &str| machine::read(path).trim().to_owned();
     let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
-    let machine_id = [line("/etc/machine-id"), line("/var/lib/dbus/machine-id")]
-        .into_iter()
-        .find(|id| !id.is_empty())
-        .unwrap_or_default();
-    let uuid = line("/sys/class/dmi/id/product_uuid");
+    let Identity { boot_id, machine_id, system_uuid, os_image } = system::identity();
     NodeSystemInfo {
         architecture: architecture().into(),
-        boot_id: line("/proc/sys/kernel/random/boot_id"),
+        boot_id,
         container_runtime_version: config.runtime.version(),
         kernel_version: kernel,
         kube_proxy_version: String::new(),
         kubelet_version: config.version.clone(),
-        system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
+        system_uuid,
         machine_id,
-        operating_system: "linux".into(),
-        os_image: os_name(&machine::read("/etc/os-release")),
+        operating_system: sampan_util::system::OPERATING_SYSTEM.into(),
+        os_image,
         swap: None,
     }
-}
-
-/// The operating system's name from `/etc/os-release`.
-fn os_name(os_release: &str) -> String {
-    os_release
-        .lines()
-        .find_map(|line| line.strip_prefix("PRETTY_NAME="))
-        .map_or("Linux", |name| name.trim_matches('"'))
-        .to_owned()
 }
 
 /// Images for the node's status: the largest, with a few names each.
@@ -179,15 +167,6 @@ pub fn images(mut images: Vec<ImageInfo>) -> Vec<ContainerImage> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_systems_name_is_read() {
-        assert_eq!(
-            os_name("ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 13 (trixie)\"\n"),
-            "Debian GNU/Linux 13 (trixie)"
-        );
-        assert_eq!(os_name(""), "Linux");
-    }
 
     #[test]
     fn only_the_largest_images_are_listed() {

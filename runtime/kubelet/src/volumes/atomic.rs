@@ -28,7 +28,10 @@ pub fn write(volume: &Path, payload: &Payload) -> io::Result<bool> {
     let fresh = volume.join(&name);
     fs::DirBuilder::new().mode(0o755).create(&fresh)?;
     for (path, file) in payload {
-        write_file(&fresh.join(path), file)?;
+        if let Err(error) = write_file(&fresh.join(path), file) {
+            crate::paths::remove_tree(&fresh)?;
+            return Err(explain(error, path, payload));
+        }
     }
     let staged = volume.join(DATA_NEW);
     remove_if_there(&staged)?;
@@ -39,6 +42,17 @@ pub fn write(volume: &Path, payload: &Payload) -> io::Result<bool> {
         crate::paths::remove_tree(&volume.join(old))?;
     }
     Ok(true)
+}
+
+/// Names the cause if a file could not be created because the file system ignores case, as that of macOS does.
+fn explain(error: io::Error, path: &str, payload: &Payload) -> io::Error {
+    let twin = payload.keys().find(|other| *other != path && other.eq_ignore_ascii_case(path));
+    match twin.filter(|_| error.kind() == io::ErrorKind::AlreadyExists) {
+        Some(twin) => io::Error::other(format!(
+            "\"{twin}\" and \"{path}\" are the same file, because this file system ignores case"
+        )),
+        None => error,
+    }
 }
 
 /// A directory name that is not in use.
@@ -103,18 +117,19 @@ fn collect(directory: &Path, prefix: &str, into: &mut BTreeSet<String>) -> io::R
 /// Creates the links that users see, and removes links without a target.
 fn link_visible(volume: &Path, payload: &Payload) -> io::Result<()> {
     let wanted: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
-    for name in &wanted {
-        let link = volume.join(name);
-        if fs::symlink_metadata(&link).is_err() {
-            std::os::unix::fs::symlink(Path::new(DATA).join(name), &link)?;
-        }
-    }
+    // First, because a file system that ignores case would take an old link for a new one.
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
         if !name.starts_with("..") && !wanted.contains(&*name) {
             remove_if_there(&entry.path())?;
+        }
+    }
+    for name in &wanted {
+        let link = volume.join(name);
+        if fs::symlink_metadata(&link).is_err() {
+            std::os::unix::fs::symlink(Path::new(DATA).join(name), &link)?;
         }
     }
     Ok(())
@@ -204,5 +219,14 @@ mod tests {
         let mut buffer = [0; 4];
         let count = rustix::io::read(&file, &mut buffer).unwrap();
         assert_eq!(&buffer[..count], b"2");
+    }
+
+    #[test]
+    fn keys_that_differ_only_in_case_are_named_if_they_collide() {
+        let file = || File { data: Vec::new(), mode: 0o644, owner: None, group: None };
+        let payload = Payload::from(["Key", "key", "other"].map(|name| (name.to_owned(), file())));
+        let message = |path| explain(io::ErrorKind::AlreadyExists.into(), path, &payload).to_string();
+        assert!(message("key").starts_with(r#""Key" and "key" are the same file"#));
+        assert!(!message("other").contains("same file"));
     }
 }

@@ -1,17 +1,15 @@
 //! `emptyDir`: a directory that lives as long as the pod.
 
-use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
-use rustix::io::Errno;
-use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::pod::resources::amount;
 use crate::pod::spec;
+use crate::system;
 
 /// The name of the directory with these volumes in a pod's directory.
 pub(crate) const PLUGIN: &str = "empty-dir";
@@ -31,18 +29,12 @@ pub(crate) fn mount_sized(path: &Path, bytes: u64) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    let options = CString::new(format!("size={bytes}"))?;
     fs::create_dir_all(path)?;
-    match rustix::mount::mount(
-        "tmpfs",
-        path,
-        "tmpfs",
-        MountFlags::NODEV | MountFlags::NOSUID,
-        options.as_c_str(),
-    ) {
-        Ok(()) | Err(Errno::PERM | Errno::ACCESS) => Ok(()),
+    match system::mount_tmpfs(path, bytes) {
+        Ok(()) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         // The next attempt must not take the directory for a finished volume.
-        Err(error) => fs::remove_dir(path).and(Err(error.into())),
+        Err(error) => fs::remove_dir(path).and(Err(error)),
     }
 }
 
@@ -51,7 +43,7 @@ pub(crate) fn unmount_all(pod: &Path) -> io::Result<()> {
     for entry in fs::read_dir(pod.join(PLUGIN)).into_iter().flatten() {
         let path = entry?.path();
         if path.symlink_metadata()?.dev() != pod.metadata()?.dev() {
-            rustix::mount::unmount(&path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+            system::unmount(&path)?;
         }
     }
     Ok(())

@@ -26,9 +26,6 @@ use self::job::{Job, JobError};
 use self::store::Store;
 use crate::protocol::{Action, CALL, Outcome, Progress, Report, Request};
 
-/// The binary of this process, even after its file was replaced.
-const RUNNING: &str = "/proc/self/exe";
-
 /// The configuration of an [`Executor`].
 #[derive(Clone, Debug)]
 pub struct ExecutorConfig {
@@ -171,7 +168,10 @@ impl Shared {
 
     /// The digest of the running binary. Blocks.
     fn running(&self) -> Result<String, String> {
-        let hash = || sha256(RUNNING.as_ref()).map_err(|error| format!("failed to read {RUNNING}: {error}"));
+        let hash = || {
+            let binary = crate::system::running_binary();
+            sha256(&binary).map_err(|error| format!("failed to read {}: {error}", binary.display()))
+        };
         self.running.get_or_init(hash).clone()
     }
 

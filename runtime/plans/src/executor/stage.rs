@@ -11,8 +11,9 @@ use sampan_util::error::chain;
 use semver::Version;
 
 use super::job::{Job, JobError};
-use super::{RUNNING, Shared, blocking, store};
+use super::{Shared, blocking, store};
 use crate::protocol::{Progress, Stage};
+use crate::system::running_binary;
 
 pub(super) async fn run(shared: Arc<Shared>, job: Arc<Job>, order: Stage) {
     let Some(checked) = job.retry(&|| attempt(&shared, &job, &order).boxed()).await else { return };
@@ -62,7 +63,7 @@ async fn download(shared: &Shared, signed: &Signed, output: &Path) -> Result<(),
     let digest =
         Digest::from_hex(signed.sha256()).ok_or_else(|| JobError::Final("invalid digest".to_owned()))?;
     let stage = sampan_images::single_flight::Stage::default();
-    Ok(client.download(&digest, Some(Path::new(RUNNING)), output, &stage).boxed().await?)
+    Ok(client.download(&digest, Some(&running_binary()), output, &stage).boxed().await?)
 }
 
 /// Opens a server's new binary in its store. The running one is put there too, for agents that still run it.
@@ -73,7 +74,7 @@ async fn from_store(shared: &Arc<Shared>, signed: &Signed) -> Result<File, JobEr
         let running = own.running().ok();
         let path = own.store.allocate(own.config.arch, &sha256, running.as_deref())?;
         if let Some(base) = running.map(|running| path.with_file_name(running)).filter(|base| !base.exists())
-            && let Err(error) = store::copy(Path::new(RUNNING), &base).and_then(|()| store::complete(&base))
+            && let Err(error) = store::copy(&running_binary(), &base).and_then(|()| store::complete(&base))
         {
             tracing::warn!(%error, "failed to keep the running binary; agents will download the whole new one");
         }

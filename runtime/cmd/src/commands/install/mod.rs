@@ -21,6 +21,7 @@ use crate::error::{CommandError, Doing};
 use crate::settings::{AgentSettings, Settings};
 
 pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
+    crate::system::require_linux("'sampan install'")?;
     take_own_options(&mut args)?;
     let mut options = options::read(args.role, &args.options)?;
     if let Some(name) = args.user {
@@ -43,6 +44,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
 }
 
 pub(super) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CommandError> {
+    crate::system::require_linux("'sampan uninstall'")?;
     let machine = Machine::new(args.root)?;
     let variables = machine.read(units::VARIABLES);
     let created = PathBuf::from(units::data_dir(&variables).unwrap_or("/var/lib/sampan"));

@@ -5,13 +5,13 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use rustix::mount::{UnmountFlags, unmount};
 use sampan_kubelet::paths::{memory_directories, remove_tree};
 
 use super::Machine;
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
 use crate::linux::{self, installed::Installed};
+use crate::system::{mounts_below, unmount};
 
 /// Refuses to delete a data directory that has files or mounts of others. Changes nothing.
 pub(super) fn check(machine: &Machine, data_dir: &Path) -> Result<(), CommandError> {
@@ -83,20 +83,9 @@ fn remove_device_plugin_socket(directory: &Path) {
 fn unmount_below(directory: &Path) -> Result<(), CommandError> {
     // Later mounts may be inside earlier ones.
     for mount in mounts_below(directory).into_iter().rev() {
-        let unmounted = unmount(mount.as_path(), UnmountFlags::DETACH).map_err(io::Error::from);
-        unmounted.doing(|| format!("failed to unmount {}", mount.display()))?;
+        unmount(&mount).doing(|| format!("failed to unmount {}", mount.display()))?;
     }
     Ok(())
-}
-
-/// The mount points below a directory, in the order in which they were mounted.
-fn mounts_below(directory: &Path) -> Vec<PathBuf> {
-    let Ok(directory) = std::fs::canonicalize(directory) else { return Vec::new() };
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    // The kernel escapes spaces in paths as octal numbers.
-    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
-    points.filter(|point| point.starts_with(&directory) && *point != directory).collect()
 }
 
 #[cfg(test)]
