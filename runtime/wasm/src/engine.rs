@@ -14,9 +14,13 @@ use wasmtime::{
 
 use crate::layout::Layout;
 
+/// Whether guests run in wasmtime's interpreter Pulley: Cranelift emits no machine code for 32-bit processors.
+pub const IS_INTERPRETED: bool = usize::BITS == 32;
+
 /// Fuel between two yield points of a guest: so much that yielding costs nothing, so little
-/// (a fraction of a millisecond) that guests can share a thread and a CPU limit can be enforced.
-pub const FUEL_YIELD_INTERVAL: u64 = 1_000_000;
+/// (a fraction of a millisecond) that guests can share a thread and a CPU limit can be enforced. The interpreter takes
+/// many times as long for each unit.
+pub const FUEL_YIELD_INTERVAL: u64 = if IS_INTERPRETED { 32_000 } else { 1_000_000 };
 
 /// The most frames of a backtrace or a profile's sample; those nearest to the root are left out.
 const MAX_FRAMES: usize = 128;
@@ -101,7 +105,7 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
         .table_elements(200_000)
         .max_core_instance_size(8 << 20)
         .max_component_instance_size(8 << 20)
-        .max_memory_size(4 << 30)
+        .max_memory_size(usize::try_from(4_u64 << 30).unwrap_or(usize::MAX))
         .max_unused_warm_slots(64);
     let kept = usize::try_from(layout.kept_per_handler).unwrap_or(0);
     pool.linear_memory_keep_resident(kept).table_keep_resident(kept / 8).async_stack_keep_resident(kept / 8);
@@ -166,7 +170,7 @@ impl Engines {
     }
 
     /// The engine for baseline code of all classes, created at the first call; `None` if the baseline compiler does
-    /// not support this machine.
+    /// not support this machine, as on armv7 and riscv64.
     #[must_use]
     pub fn baseline(&self) -> Option<&Engine> {
         self.baseline.get_or_init(|| Engine::new(&Tier::Baseline.config(EngineClass::Command)).ok()).as_ref()

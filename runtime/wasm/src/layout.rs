@@ -2,6 +2,7 @@
 //!
 //! Code needs no bounds checks if each linear memory has 4 GiB of address space, which takes a kernel with 47 address
 //! bits or so. With less, as on many Arm boards, memories get a smaller reservation and the code checks each access.
+//! A 32-bit process has 3 GiB or so for everything, and divides that by rules of its own.
 
 use std::sync::LazyLock;
 
@@ -16,6 +17,8 @@ const MAX_HANDLERS: u64 = 1_000;
 const MAX_COMMANDS: u64 = 25_000;
 /// What the node's own heap, threads and code take of a small address space, at most.
 const OWN_ADDRESS_SPACE: u64 = 2 * GIB + 256 * MIB;
+/// The reservation of a memory in a 32-bit process. It is fixed, so that all such nodes run the same code.
+pub(crate) const RESERVATION_32_BITS: u64 = 4 * MIB;
 /// The most bytes that a slot of the pool keeps.
 const MAX_KEPT: u64 = 256 << 10;
 /// The address space of an instance besides its memory: its stack, and guard pages.
@@ -54,13 +57,14 @@ impl Layout {
     /// The layout for this process. The compiler's process inherits the limits, and so finds the same `bounded`.
     pub(crate) fn of_this_process() -> Self {
         static LAYOUT: LazyLock<Layout> = LazyLock::new(|| {
-            Layout::plan(limits::address_space(), sampan_resources::memory().total, limits::memory_maps())
+            let plan = if usize::BITS == 32 { Layout::plan_32_bits } else { Layout::plan };
+            plan(limits::address_space(), sampan_resources::memory().total, limits::memory_maps())
         });
         *LAYOUT
     }
 
     pub(crate) fn plan(address_space: u64, memory: u64, maps: u64) -> Self {
-        let handlers = (memory / MIB).min(maps / 64).clamp(32, MAX_HANDLERS);
+        let handlers = affordable_handlers(memory, maps);
         if address_space >= LARGE_ADDRESS_SPACE {
             // Each of the two pools has two memories for each handler.
             let memories = (address_space - address_space / 16) / (4 * GIB + 64 * MIB + STACK);
@@ -78,15 +82,23 @@ impl Layout {
         // An eighth is kept for memories that have outgrown their reservation.
         let total = address_space / 8;
         let usable = address_space - total - OWN_ADDRESS_SPACE.min(address_space * 3 / 4);
-        let instances = usable / (reservation + STACK);
+        Self::within(usable, Bounded { reservation, growth, total }, handlers)
+    }
+
+    /// The layout for a 32-bit process, whose address space is hardly larger than its memory. A quarter is for the node's
+    /// own heap, threads and code. The contents of memories get one half of the rest, and stacks and room to grow the other.
+    pub(crate) fn plan_32_bits(address_space: u64, memory: u64, maps: u64) -> Self {
+        let half = (address_space - address_space / 4) / 2;
+        let bounded = Bounded { reservation: RESERVATION_32_BITS, growth: RESERVATION_32_BITS, total: half };
+        Self::within(half, bounded, affordable_handlers(memory, maps))
+    }
+
+    /// Divides `usable` bytes among commands and at most so many handlers.
+    fn within(usable: u64, bounded: Bounded, handlers: u64) -> Self {
+        let instances = usable / (bounded.reservation + STACK);
         let handlers = handlers.min(instances / 4).max(1);
         let commands = instances.saturating_sub(handlers).min(MAX_COMMANDS);
-        Self {
-            bounded: Some(Bounded { reservation, growth, total }),
-            handlers,
-            commands,
-            kept_per_handler: 0,
-        }
+        Self { bounded: Some(bounded), handlers, commands, kept_per_handler: 0 }
     }
 
     /// The size up to which a memory can grow in place.
@@ -110,9 +122,24 @@ impl Layout {
     }
 }
 
+/// How many instances of handlers the machine's memory and its limit of memory maps allow.
+fn affordable_handlers(memory: u64, maps: u64) -> u64 {
+    (memory / MIB).min(maps / 64).clamp(32, MAX_HANDLERS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_32_bit_process_has_room_for_all_instances_at_their_largest() {
+        for (address_space, handlers, commands) in [(2 * GIB, 27, 82), (3 * GIB, 41, 123), (4 * GIB, 54, 165)] {
+            let layout = Layout::plan_32_bits(address_space, GIB, 65_530);
+            assert_eq!((layout.handlers, layout.commands), (handlers, commands));
+            let overhead = layout.reservation().max(layout.reservation_for_growth()) + STACK;
+            assert!(layout.memory() + (handlers + commands) * overhead <= address_space / 4 * 3);
+        }
+    }
 
     #[test]
     fn instances_fit_into_the_address_space() {

@@ -6,6 +6,12 @@ use crate::layout::Layout;
 
 /// The memory of an idle pod in the node, the control plane and the kernel together, with some reserve.
 const MEMORY_PER_POD: u64 = 256 << 10;
+/// How a user gets a larger address space.
+const MORE_ADDRESS_SPACE: &str = if usize::BITS == 32 {
+    "use a 64-bit system and a 64-bit build of sampan"
+} else {
+    "raise 'ulimit -v', or use a kernel with 48 address bits"
+};
 
 /// The machine's capacity for pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,11 +28,7 @@ pub(crate) fn facts(layout: &Layout, maps: u64, descriptors: u64, memory: u64) -
     let pods = |commands: u64| commands - commands / 6;
     let limits = [
         (memory / MEMORY_PER_POD, "the allocatable memory", "give sampan more, or lower --kube-reserved"),
-        (
-            pods(layout.commands),
-            "the address space",
-            "raise 'ulimit -v', or use a kernel with 48 address bits",
-        ),
+        (pods(layout.commands), "the address space", MORE_ADDRESS_SPACE),
         (
             pods(layout.commands_within(maps)),
             "vm.max_map_count",

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use sampan_util::architecture;
 use serde::Deserialize;
 
 use crate::ImageConfig;
@@ -100,14 +101,9 @@ impl Platform {
         matches!(self.architecture.as_str(), "wasm" | "wasm32") || self.os.to_lowercase().starts_with("wasi")
     }
 
-    /// Whether this machine can run programs for the platform.
-    pub(super) fn is_this_machine(&self) -> bool {
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        self.os == std::env::consts::OS && self.architecture == architecture
+    /// How far the platform is from that of this machine's Linux images; `None` if they are for another processor.
+    pub(super) fn distance_from_this_machine(&self) -> Option<u32> {
+        architecture::platform_distance(&self.to_string(), &architecture::image_platform())
     }
 
     /// Whether the platform is unspecified.

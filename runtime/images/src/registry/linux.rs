@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use sampan_util::architecture::{image_platform, platform_distance};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -76,33 +77,19 @@ fn disk(error: io::Error) -> TransferError {
     download::disk(error).with_message(why)
 }
 
-/// The architecture and the variant of `linux/arm/v7`, `arm64` or `aarch64`, by the names that images use.
-fn architecture(platform: &str) -> (&str, &str) {
-    let platform = platform.strip_prefix("linux/").unwrap_or(platform);
-    match platform.split_once('/').unwrap_or((platform, "")) {
-        ("aarch64" | "arm64", "v8" | "") => ("arm64", ""),
-        ("x86_64" | "amd64", "v1" | "") => ("amd64", ""),
-        other => other,
-    }
-}
-
-/// Whether an image's platform is a wanted one, which may leave the variant open.
-fn fits(platform: &str, wanted: &str) -> bool {
-    let (found, wanted) = (architecture(platform), architecture(wanted));
-    platform.starts_with("linux/") && found.0 == wanted.0 && (wanted.1.is_empty() || found.1 == wanted.1)
-}
-
 fn platform_of(entry: &Descriptor) -> String {
     entry.platform.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 
-/// The entry of an index for a platform: the one for all processors of the architecture, else the newest variant.
+/// The best of an index's entries for a platform.
 fn choose<'a>(entries: &'a [Descriptor], wanted: &str) -> Option<&'a Descriptor> {
-    let fitting = entries.iter().filter(|entry| fits(&platform_of(entry), wanted));
-    fitting.max_by_key(|entry| {
-        let platform = platform_of(entry);
-        (architecture(&platform).1.is_empty(), platform)
-    })
+    nearest(entries, wanted, platform_of)
+}
+
+/// The item whose platform has the least distance from the wanted one.
+fn nearest<'a, T>(items: &'a [T], wanted: &str, platform: fn(&T) -> String) -> Option<&'a T> {
+    let fitting = items.iter().filter_map(|item| Some((platform_distance(&platform(item), wanted)?, item)));
+    fitting.min_by_key(|(distance, _)| *distance).map(|(_, item)| item)
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, TransferError> {
@@ -173,11 +160,11 @@ impl Copier<'_> {
             };
             // Attestations have this platform.
             entries.retain(|entry| platform_of(entry) != "unknown/unknown");
-            let platform = wanted.unwrap_or(std::env::consts::ARCH);
+            let platform = wanted.map_or_else(image_platform, str::to_owned);
             let only = entries
                 .first()
                 .filter(|only| entries.len() == 1 && (wanted.is_none() || only.platform.is_none()));
-            let Some(chosen) = choose(&entries, platform).or(only) else {
+            let Some(chosen) = choose(&entries, &platform).or(only) else {
                 let all: Vec<_> = entries.iter().map(platform_of).collect();
                 return Err(refused(format!("the image is not for {platform}, but for {}", all.join(", "))));
             };
@@ -203,10 +190,13 @@ impl Copier<'_> {
         let config = config.ok_or_else(|| refused("it is not a container image"))?;
         let id = self.blob(&config).await?;
         let described: Value = read_json(&self.blobs.join(id.hex()))?;
-        let parts = ["os", "architecture", "variant"].map(|key| described.get(key).and_then(Value::as_str));
-        let platform = parts.map(Option::unwrap_or_default).join("/").trim_end_matches('/').to_owned();
+        let [os, architecture, variant] = ["os", "architecture", "variant"]
+            .map(|key| described.get(key).and_then(Value::as_str).unwrap_or_default());
         // A configuration often lacks the variant that the index has.
-        let is_wanted = wanted.is_none_or(|wanted| fits(&platform, architecture(wanted).0));
+        let indexed = entry.platform.as_ref().map(|platform| platform.variant.as_str());
+        let variant = indexed.filter(|_| variant.is_empty()).unwrap_or(variant);
+        let platform = [os, architecture, variant].join("/").trim_end_matches('/').to_owned();
+        let is_wanted = wanted.is_none_or(|wanted| platform_distance(&platform, wanted).is_some());
         if !platform.starts_with("linux/") || !is_wanted {
             return Err(refused(format!(
                 "the image is not for {}, but for {platform}",
@@ -270,13 +260,13 @@ impl LinuxImage {
     /// The image for this machine's processor, if it has one.
     #[must_use]
     pub fn for_this_machine(&self) -> Option<&LinuxPlatform> {
-        self.platforms.iter().find(|one| fits(&one.platform, std::env::consts::ARCH))
+        nearest(&self.platforms, &image_platform(), |one| one.platform.clone())
     }
 
     /// Writes the image for this machine as an OCI archive, with the name by which pods find it in containerd.
     pub fn write_archive(&self, blobs: &Path, to: &mut dyn Write) -> io::Result<()> {
         let lacking =
-            || io::Error::other(format!("the image {} is not for {}", self.name, std::env::consts::ARCH));
+            || io::Error::other(format!("the image {} is not for {}", self.name, image_platform()));
         let platform = self.for_this_machine().ok_or_else(lacking)?;
         let reference: Reference = self.name.parse().map_err(io::Error::other)?;
         // The runtime drops the tag of a name with a digest.
@@ -393,6 +383,8 @@ mod tests {
             ("aarch64", Some("linux/arm64/v8")),
             ("linux/arm", Some("linux/arm/v7")),
             ("linux/arm/v6", Some("linux/arm/v6")),
+            ("linux/arm/v8", Some("linux/arm/v7")),
+            ("linux/arm/v5", None),
             ("linux/riscv64", None),
             ("windows/amd64", None),
         ] {
@@ -400,11 +392,37 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn an_image_keeps_the_variant_that_only_its_index_names() {
+        let (layout, blobs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let stored = layout.path().join("blobs/sha256");
+        fs::create_dir_all(&stored).unwrap();
+        let store = |media_type: &str, document: Value| {
+            let text = document.to_string();
+            let digest = Digest::of(text.as_bytes());
+            fs::write(stored.join(digest.hex()), &text).unwrap();
+            json!({ "mediaType": media_type, "digest": digest, "size": text.len() })
+        };
+        let manifests = ["v5", "v6"].map(|variant| {
+            let config = json!({ "os": "linux", "architecture": "arm", "author": variant });
+            let config = store(media_type::IMAGE_CONFIG, config);
+            let mut entry = store(media_type::MANIFEST, json!({ "config": config, "layers": [] }));
+            entry["platform"] = json!({ "os": "linux", "architecture": "arm", "variant": variant });
+            entry
+        });
+        let index = store(media_type::INDEX, json!({ "manifests": manifests }));
+        fs::write(layout.path().join("index.json"), json!({ "manifests": [index] }).to_string()).unwrap();
+        let wanted = ["linux/arm/v7", "linux/arm/v5"].map(str::to_owned);
+        let image = LinuxImage::import("db:1", layout.path(), &wanted, blobs.path()).await.unwrap();
+        let platforms: Vec<_> = image.platforms.iter().map(|one| one.platform.as_str()).collect();
+        assert_eq!(platforms, ["linux/arm/v6", "linux/arm/v5"]);
+    }
+
     #[test]
     fn a_saved_image_becomes_an_archive_that_can_be_imported_again() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
-        let config = json!({ "os": "linux", "architecture": architecture(std::env::consts::ARCH).0 });
+        let config = json!({ "os": "linux", "architecture": sampan_util::architecture::go_name() });
         let saved = json!([{ "Config": "c.json", "RepoTags": ["db:1"], "Layers": ["l.tar"] }]);
         ["saved", "one", "two"].iter().for_each(|name| fs::create_dir(path(name)).unwrap());
         for (name, text) in

@@ -4,11 +4,12 @@
 use std::fmt;
 use std::str::FromStr;
 
+use sampan_util::architecture::Architecture;
 use serde::{Deserialize, Serialize};
 use wasmtime::Config;
 
 use crate::engine::{EngineClass, config_with};
-use crate::layout::Layout;
+use crate::layout::{Layout, RESERVATION_32_BITS};
 
 /// Cranelift's flags for the features of x86-64 processors. The first [`X86_64_V2`] are the level x86-64-v2.
 const X86_64: [&str; 19] = [
@@ -38,7 +39,7 @@ const AARCH64: [&str; 5] = ["has_lse", "has_pauth", "has_fp16", "has_dotprod", "
 /// The address space of many Arm boards, in bytes. Larger ones below 64 TiB get the same code.
 const SMALL_ADDRESS_SPACE: u64 = 1 << 39;
 
-/// A processor architecture for which every build of sampan can compile.
+/// A processor architecture for which every build of sampan can compile. Variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Processor {
@@ -46,11 +47,13 @@ pub enum Processor {
     X86_64,
     /// arm64.
     Aarch64,
+    /// 32-bit Arm. Its code is bytecode for the interpreter Pulley.
+    Armv7,
 }
 
 /// A name is not that of a [`Processor`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid processor {0:?}: expected x86_64 or aarch64")]
+#[error("invalid processor {0:?}: expected x86_64, aarch64 or armv7; other machines compile their own code")]
 pub struct UnknownProcessor(String);
 
 /// The machine for which code is compiled. It is sent to servers, so its fields never change.
@@ -67,16 +70,36 @@ pub struct Target {
 }
 
 impl Processor {
-    /// This machine's processor, unless it is of another architecture.
+    /// This machine's processor, unless it is of another architecture or the system is not Linux: code fits only one system.
     #[must_use]
     pub fn of_this_machine() -> Option<Self> {
-        std::env::consts::ARCH.parse().ok()
+        Architecture::of_this_program().filter(|_| std::env::consts::OS == "linux").and_then(Self::of)
+    }
+
+    fn of(architecture: Architecture) -> Option<Self> {
+        match architecture {
+            Architecture::X86_64 => Some(Self::X86_64),
+            Architecture::Aarch64 => Some(Self::Aarch64),
+            Architecture::Armv7 => Some(Self::Armv7),
+            // Only the build for RISC-V has that backend of Cranelift.
+            Architecture::Riscv64 => None,
+        }
+    }
+
+    /// Cranelift's name of the target.
+    fn triple(self) -> &'static str {
+        match self {
+            Self::X86_64 => "x86_64-unknown-linux-gnu",
+            Self::Aarch64 => "aarch64-unknown-linux-gnu",
+            Self::Armv7 => "pulley32",
+        }
     }
 
     fn flags(self) -> &'static [&'static str] {
         match self {
             Self::X86_64 => &X86_64,
             Self::Aarch64 => &AARCH64,
+            Self::Armv7 => &[],
         }
     }
 }
@@ -85,20 +108,18 @@ impl FromStr for Processor {
     type Err = UnknownProcessor;
 
     fn from_str(name: &str) -> Result<Self, UnknownProcessor> {
-        match name {
-            "x86_64" | "x86-64" | "amd64" => Ok(Self::X86_64),
-            "aarch64" | "arm64" => Ok(Self::Aarch64),
-            _ => Err(UnknownProcessor(name.to_owned())),
-        }
+        Architecture::from_name(name).and_then(Self::of).ok_or_else(|| UnknownProcessor(name.to_owned()))
     }
 }
 
 impl fmt::Display for Processor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::X86_64 => "x86_64",
-            Self::Aarch64 => "aarch64",
-        })
+        let architecture = match self {
+            Self::X86_64 => Architecture::X86_64,
+            Self::Aarch64 => Architecture::Aarch64,
+            Self::Armv7 => Architecture::Armv7,
+        };
+        f.write_str(architecture.name())
     }
 }
 
@@ -120,17 +141,24 @@ impl Target {
         })
     }
 
-    /// The targets that together cover the machines with a processor (x86-64-v2, or any arm64): one for a large address
-    /// space, and one for kernels with 39 to 45 address bits.
+    /// The targets that together cover the machines with a processor (x86-64-v2, any arm64, any armv7). With 64 bits there
+    /// is one for a large address space, and one for kernels with 39 to 45 address bits.
     #[must_use]
-    pub fn variants(processor: Processor) -> [Self; 2] {
+    pub fn variants(processor: Processor) -> Vec<Self> {
         let count = if processor == Processor::X86_64 { X86_64_V2 } else { 0 };
-        [None, Some(Layout::plan(SMALL_ADDRESS_SPACE, 0, 0).reservation())].map(|reservation| Self {
+        let reservations = match processor {
+            Processor::X86_64 | Processor::Aarch64 => {
+                vec![None, Some(Layout::plan(SMALL_ADDRESS_SPACE, 0, 0).reservation())]
+            }
+            Processor::Armv7 => vec![Some(RESERVATION_32_BITS)],
+        };
+        let target = |reservation| Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             processor,
             features: processor.flags().iter().take(count).map(|flag| (*flag).to_owned()).collect(),
             reservation,
-        })
+        };
+        reservations.into_iter().map(target).collect()
     }
 
     /// A name for the processor and the address space, such as `x86_64` or `aarch64-256m`. Code fits a node only if the
@@ -169,8 +197,7 @@ impl Target {
     pub(super) fn config(&self, class: EngineClass) -> Result<Config, String> {
         self.check()?;
         let mut config = config_with(class, self.reservation);
-        let triple = format!("{}-unknown-linux-gnu", self.processor);
-        config.target(&triple).map_err(|error| format!("{error:#}"))?;
+        config.target(self.processor.triple()).map_err(|error| format!("{error:#}"))?;
         for flag in &self.features {
             // SAFETY: `check` admits only flags for processor features, and an engine compares those with its
             // processor before it loads code.
@@ -227,9 +254,26 @@ mod tests {
 
     #[test]
     fn variants_are_named_after_processor_and_address_space() {
-        let names = Target::variants("arm64".parse().unwrap()).map(|target| target.variant());
-        assert_eq!(names, ["aarch64", "aarch64-256m"]);
+        let names = |name: &str| -> Vec<_> { Target::variants(name.parse().unwrap()).iter().map(Target::variant).collect() };
+        assert_eq!(names("arm64"), ["aarch64", "aarch64-256m"]);
+        assert_eq!(names("armv7"), ["armv7-4m"]);
         assert!("riscv64".parse::<Processor>().is_err());
+    }
+
+    #[test]
+    fn processors_keep_their_numbers_on_the_wire() {
+        let encoded = postcard::to_stdvec(&[Processor::X86_64, Processor::Aarch64, Processor::Armv7]).unwrap();
+        assert_eq!(encoded, [0, 1, 2]);
+    }
+
+    #[test]
+    fn code_for_armv7_is_bytecode_for_the_32_bit_interpreter() {
+        let target = Target::variants(Processor::Armv7).remove(0);
+        assert_eq!(target.reservation, Some(Layout::plan_32_bits(3 << 30, 1 << 30, 65_530).reservation()));
+        let engine = wasmtime::Engine::new(&target.config(EngineClass::Command).unwrap()).unwrap();
+        let module = wat::parse_str(r#"(module (memory 1) (func (export "f") (drop (i32.load (i32.const 0)))))"#);
+        let code = engine.precompile_module(&module.unwrap()).unwrap();
+        assert!(memchr::memmem::find(&code, b"pulley32").is_some());
     }
 
     #[test]
@@ -248,7 +292,7 @@ mod tests {
     #[test]
     fn cranelift_knows_every_feature_of_both_processors() {
         for processor in [Processor::X86_64, Processor::Aarch64] {
-            let [base, _] = Target::variants(processor);
+            let base = Target::variants(processor).remove(0);
             let target =
                 Target { features: processor.flags().iter().map(ToString::to_string).collect(), ..base };
             wasmtime::Engine::new(&target.config(EngineClass::Command).unwrap()).unwrap();
