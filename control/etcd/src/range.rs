@@ -18,7 +18,7 @@ pub(crate) fn asked(request: &RangeRequest) -> StoreRange {
     let all = hidden || sorts(request) || filters(request);
     let limit = usize::try_from(request.limit).unwrap_or(0);
     // As etcd: one more than wanted. It shows where keys are put in order without being asked to.
-    let limit = if all || limit == 0 { 0 } else { limit + 1 };
+    let limit = if all || limit == 0 { 0 } else { limit.saturating_add(1) };
     StoreRange {
         revision: u64::try_from(request.revision).ok().filter(|at| *at > 0).map(Revision),
         limit,

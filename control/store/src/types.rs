@@ -72,11 +72,17 @@ pub struct RangeRequest {
     /// The revision to read at; `None` is the newest.
     pub revision: Option<Revision>,
     /// At most so many keys; 0 is no limit.
+    #[serde(deserialize_with = "decode_limit")]
     pub limit: usize,
     /// Leave the values empty.
     pub keys_only: bool,
     /// Only count the keys.
     pub count_only: bool,
+}
+
+/// Decodes a limit so that it fits 32 bits: a transaction is in the log, and every member must read the same from it.
+fn decode_limit<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
+    Ok(u32::try_from(u64::deserialize(deserializer)?).unwrap_or(u32::MAX) as usize)
 }
 
 impl RangeRequest {
@@ -400,4 +406,18 @@ pub struct WatchBatch {
     pub revision: Revision,
     /// The events.
     pub events: Vec<WatchEvent>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_is_decoded_alike_with_32_and_64_bits() {
+        for (sent, read) in [(0_u64, 0_u32), (500, 500), (1 << 32, u32::MAX), (u64::MAX, u32::MAX)] {
+            let fields = (Bytes::from("k"), None::<Bytes>, None::<Revision>, sent, false, false);
+            let request: RangeRequest = postcard::from_bytes(&postcard::to_stdvec(&fields).unwrap()).unwrap();
+            assert_eq!(request, RangeRequest::key("k").limit(read as usize));
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Small helpers that several crates share. Nothing here knows the cluster.
 
+pub mod architecture;
 pub mod backoff;
 pub mod error;
 pub mod file;

@@ -163,11 +163,7 @@ fn write_image(file: &Path, name: &str, config: &Value, files: &[&str]) {
         layer.append_data(&mut header, folder, &[][..]).unwrap();
     }
     let layer = layer.into_inner().unwrap();
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let architecture = sampan_util::architecture::go_name();
     let platform = json!({ "architecture": architecture, "os": "linux" });
     let image = json!({
         "architecture": architecture,

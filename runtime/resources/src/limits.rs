@@ -43,6 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_address_space_follows_from_the_address_of_a_stack() {
+        for (stack, gibibytes) in
+            [(0xbe9f_1000, 3), (0xffd0_0000, 4), (0x7e9f_1000, 2), (0x7f_c000_0000, 512)]
+        {
+            assert_eq!(address_space_around(stack), gibibytes << 30, "{stack:x}");
+        }
+    }
+
+    #[test]
     fn the_pool_of_descriptors_leaves_a_reserve_and_fits_into_memory() {
         for (open_files, memory, expected) in [
             (1024, 1 << 30, 820),

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use sampan_util::architecture::Architecture;
+
 use crate::error::{UpgradeError, failed_to};
 
 /// Refuses a binary for another processor than that of the running program.
@@ -31,12 +33,10 @@ fn processor(header: &[u8]) -> Option<String> {
     let [0x7f, b'E', b'L', b'F', class, order, .., low, high] = *header.first_chunk::<20>()? else {
         return None;
     };
-    Some(match (class, order, u16::from_le_bytes([low, high])) {
-        (2, 1, 62) => "x86_64".to_owned(),
-        (2, 1, 183) => "aarch64".to_owned(),
-        (2, 1, 243) => "riscv64".to_owned(),
-        (1, 1, 40) => "32-bit Arm".to_owned(),
-        (class, order, machine) => format!("ELF machine {machine} (class {class}, byte order {order})"),
+    let machine = u16::from_le_bytes([low, high]);
+    Some(match Architecture::from_elf(class, machine).filter(|_| order == 1) {
+        Some(architecture) => architecture.to_string(),
+        None => format!("ELF machine {machine} (class {class}, byte order {order})"),
     })
 }
 
@@ -54,6 +54,10 @@ mod tests {
             "is for x86_64, and this machine's is for aarch64"
         );
         assert!(compare(&elf(1, 183), &own).is_err());
+        assert_eq!(
+            compare(&elf(1, 40), &own).unwrap_err(),
+            "is for armv7, and this machine's is for aarch64"
+        );
         for other in [&b"#!/bin/sh\necho sampan 9.0.0\n"[..], b"\x7fELF", b""] {
             assert!(compare(other, &own).unwrap_err().contains("not a program"));
         }

@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_32_bit_process_has_room_for_all_instances_at_their_largest() {
-        for (address_space, handlers, commands) in [(2 * GIB, 27, 82), (3 * GIB, 41, 123), (4 * GIB, 54, 165)] {
+        for (address_space, handlers, commands) in [(2 * GIB, 27, 82), (3 * GIB, 41, 123), (4 * GIB, 54, 165)]
+        {
             let layout = Layout::plan_32_bits(address_space, GIB, 65_530);
             assert_eq!((layout.handlers, layout.commands), (handlers, commands));
             let overhead = layout.reservation().max(layout.reservation_for_growth()) + STACK;

@@ -72,7 +72,9 @@ pub fn v3_hash(
     features: Features,
 ) -> String {
     let mut hasher = DefaultHasher::new();
-    (group, version, git_version, features, schema::source(), descriptions::COMPRESSED).hash(&mut hasher);
+    (group, version, git_version, features, schema::source()).hash(&mut hasher);
+    // `Hash` would add the slice's length as a `usize`, and servers with 32 and 64 bits would disagree.
+    hasher.write(descriptions::COMPRESSED);
     for resource in resources {
         // A row is plain data, and all of it counts.
         format!("{resource:?}").hash(&mut hasher);

@@ -55,7 +55,9 @@ fn rules(schema: &Value) -> Rules {
     let flag = |name: &str| schema.get(name).and_then(Value::as_bool).unwrap_or_default();
     let text =
         |name: &str| schema.get(name).and_then(Value::as_str).filter(|text| !text.is_empty()).map(Into::into);
-    let count = |name: &str| schema.get(name).and_then(Value::as_u64).and_then(|n| usize::try_from(n).ok());
+    let count = |name: &str| {
+        schema.get(name).and_then(Value::as_u64).map(|n| usize::try_from(n).unwrap_or(usize::MAX))
+    };
     let limits = |least: &str, most: &str| Limits { least: count(least), most: count(most) };
     let schemas = |name: &str| -> Vec<Schema> {
         schema.get(name).and_then(Value::as_array).into_iter().flatten().map(Schema::read).collect()

@@ -107,11 +107,7 @@ fn resources(call: &Call, group: &str, version: &str) -> Option<Value> {
 }
 
 fn version() -> Value {
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let architecture = sampan_util::architecture::go_name();
     json!({
         "major": "1",
         "minor": "35",

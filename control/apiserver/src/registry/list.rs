@@ -76,7 +76,7 @@ impl Registry {
         let mut listing = Listing { revision, ..Listing::default() };
         loop {
             // One more than wanted shows where the next page begins.
-            let batch = if request.limit == 0 || filtered { BATCH } else { request.limit + 1 };
+            let batch = if request.limit == 0 || filtered { BATCH } else { request.limit.saturating_add(1) };
             let range = RangeRequest::prefix(within.clone()).at(Revision(revision)).limit(batch);
             let range = RangeRequest { start: start.clone().into(), ..range };
             let found = self.storage.range(range).await.map_err(|e| storage_status(&e))?;

@@ -177,13 +177,14 @@ impl Page {
             else {
                 return Err(ReadError::Damaged("a page is truncated"));
             };
-            let from = element + pos;
-            let bytes = self.bytes.get(from..from.saturating_add(key));
-            let value = self.bytes.get(from + key..(from + key).saturating_add(len));
+            let from = element.saturating_add(pos);
+            let middle = from.saturating_add(key);
+            let (bytes, value) =
+                (self.bytes.get(from..middle), self.bytes.get(middle..middle.saturating_add(len)));
             let (Some(bytes), Some(_)) = (bytes, value) else {
                 return Err(ReadError::Damaged("a key lies outside of its page"));
             };
-            let entry = Entry { key: bytes.to_vec(), offset: self.offset + (from + key) as u64, len };
+            let entry = Entry { key: bytes.to_vec(), offset: self.offset + middle as u64, len };
             visit(entry, flags & IS_BUCKET as usize != 0);
         }
         Ok(())

@@ -78,7 +78,7 @@ pub(crate) struct MakeArgs {
     /// The platforms of Linux images, such as linux/arm64 [default: an image's only platform, else this machine's]
     #[arg(long, value_name = "PLATFORM", value_delimiter = ',')]
     pub(crate) platform: Vec<String>,
-    /// Add compiled code for these processors (aarch64, x86_64), so that their machines compile nothing
+    /// Add compiled code for these processors (aarch64, armv7, x86_64), so that their machines compile nothing
     #[arg(long, value_name = "PROCESSOR", value_delimiter = ',')]
     pub(crate) compile_for: Vec<Processor>,
     /// Take an image from a file instead of from this machine's images or the image's registry

@@ -10,6 +10,7 @@ use sampan_join::JoinError;
 use sampan_kubelet::Reserved;
 use sampan_kubelet::eviction::Eviction;
 use sampan_resources::Memory;
+use sampan_util::architecture::Architecture;
 use sampan_util::system::is_portable;
 use sampan_wasm::Budget;
 use sampan_wasm::artifact::Compiler;
@@ -122,10 +123,19 @@ fn kernel() -> Finding {
     let uname = rustix::system::uname();
     let release = uname.release().to_string_lossy();
     let machine = uname.machine().to_string_lossy();
-    if matches!(&*machine, "x86_64" | "aarch64") {
-        good("kernel", format!("Linux {release}, {machine}"))
-    } else {
-        bad("kernel", format!("no WebAssembly compiler for {machine}; x86_64 and aarch64 work"))
+    match Architecture::of_this_program() {
+        Some(built_for) if sampan_wasm::engine::IS_INTERPRETED => good(
+            "kernel",
+            format!("Linux {release}, {machine}; the build for {built_for} interprets WebAssembly"),
+        ),
+        Some(_) => good("kernel", format!("Linux {release}, {machine}")),
+        None => bad(
+            "kernel",
+            format!(
+                "{machine} is not supported; {} are",
+                Architecture::ALL.map(Architecture::name).join(", ")
+            ),
+        ),
     }
 }
 

@@ -109,7 +109,7 @@ pub(super) fn chosen(
 }
 
 /// Chooses the image whose files are to be unpacked. If there are images with the wanted name, only these count. The
-/// order of preference is: images for this machine's platform, without a platform, for WebAssembly, for any other
+/// order of preference is: images for this machine (best variant first), without a platform, for WebAssembly, for any other
 /// platform.
 pub(super) fn chosen_files(
     layout: &Layout,
@@ -122,12 +122,15 @@ pub(super) fn chosen_files(
         candidates.retain(|candidate| candidate.is_named(wanted));
     }
     let rank = |candidate: &Candidate| match candidate.platform() {
-        platform if platform.is_this_machine() => 0,
+        platform if platform.distance_from_this_machine().is_some() => 0,
         platform if platform.is_unknown() => 1,
         platform if platform.is_wasm() => 2,
         _ => 3,
     };
-    candidates.sort_by_key(|candidate| (rank(candidate), candidate.descriptor.digest.clone()));
+    candidates.sort_by_key(|candidate| {
+        let distance = candidate.platform().distance_from_this_machine();
+        (rank(candidate), distance, candidate.descriptor.digest.clone())
+    });
     candidates.dedup_by(|a, b| a.descriptor.digest == b.descriptor.digest);
     match candidates.as_slice() {
         [] => Err(ImportError::broken("the index names no image")),

@@ -265,8 +265,7 @@ impl LinuxImage {
 
     /// Writes the image for this machine as an OCI archive, with the name by which pods find it in containerd.
     pub fn write_archive(&self, blobs: &Path, to: &mut dyn Write) -> io::Result<()> {
-        let lacking =
-            || io::Error::other(format!("the image {} is not for {}", self.name, image_platform()));
+        let lacking = || io::Error::other(format!("the image {} is not for {}", self.name, image_platform()));
         let platform = self.for_this_machine().ok_or_else(lacking)?;
         let reference: Reference = self.name.parse().map_err(io::Error::other)?;
         // The runtime drops the tag of a name with a digest.

@@ -86,13 +86,7 @@ pub fn endpoints(port: Option<u16>) -> NodeDaemonEndpoints {
 
 /// Go's name of this machine's architecture, as node labels have it.
 pub fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        "powerpc64" => "ppc64le",
-        other => other,
-    }
+    sampan_util::architecture::go_name()
 }
 
 /// The labels that every node has, and the configured ones.

@@ -145,8 +145,10 @@ impl ArtifactCache {
             Err(error @ (ArtifactError::OutOfMemory { .. } | ArtifactError::NotServed { .. })) => error,
             outcome => return outcome,
         };
-        // The baseline compiler may not support the module or the processor.
-        if let Ok(kind) = self.join(module, Job::Baseline).await {
+        // The baseline compiler may not support the module.
+        if self.inner.engines.baseline().is_some()
+            && let Ok(kind) = self.join(module, Job::Baseline).await
+        {
             self.inner.failed.lock().insert(module.digest, error);
             return Ok(kind);
         }
@@ -167,7 +169,10 @@ impl ArtifactCache {
                 return Ok(kind);
             }
         }
-        if module.bytes.size() >= LARGE && self.underway.progress(&module.digest).is_none() {
+        if module.bytes.size() >= LARGE
+            && self.underway.progress(&module.digest).is_none()
+            && self.inner.engines.baseline().is_some()
+        {
             match self.join(module, Job::Baseline).await {
                 Ok(kind) => return Ok(kind),
                 Err(error) => tracing::info!(module = %module.digest, %error, "baseline compilation failed"),

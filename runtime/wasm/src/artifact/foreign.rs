@@ -147,7 +147,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (store, image) = small_node(directory.path());
         let mut adopted = Vec::new();
-        for processor in [Processor::X86_64, Processor::Aarch64] {
+        for processor in [Processor::X86_64, Processor::Aarch64, Processor::Armv7] {
             for file in Compiler::InProcess.compile_image(&image, processor, directory.path()).await.unwrap()
             {
                 match store.adopt_code(&file.module, &file.path).await {

@@ -254,7 +254,9 @@ mod tests {
 
     #[test]
     fn variants_are_named_after_processor_and_address_space() {
-        let names = |name: &str| -> Vec<_> { Target::variants(name.parse().unwrap()).iter().map(Target::variant).collect() };
+        let names = |name: &str| -> Vec<_> {
+            Target::variants(name.parse().unwrap()).iter().map(Target::variant).collect()
+        };
         assert_eq!(names("arm64"), ["aarch64", "aarch64-256m"]);
         assert_eq!(names("armv7"), ["armv7-4m"]);
         assert!("riscv64".parse::<Processor>().is_err());
@@ -262,7 +264,8 @@ mod tests {
 
     #[test]
     fn processors_keep_their_numbers_on_the_wire() {
-        let encoded = postcard::to_stdvec(&[Processor::X86_64, Processor::Aarch64, Processor::Armv7]).unwrap();
+        let encoded =
+            postcard::to_stdvec(&[Processor::X86_64, Processor::Aarch64, Processor::Armv7]).unwrap();
         assert_eq!(encoded, [0, 1, 2]);
     }
 
@@ -271,7 +274,8 @@ mod tests {
         let target = Target::variants(Processor::Armv7).remove(0);
         assert_eq!(target.reservation, Some(Layout::plan_32_bits(3 << 30, 1 << 30, 65_530).reservation()));
         let engine = wasmtime::Engine::new(&target.config(EngineClass::Command).unwrap()).unwrap();
-        let module = wat::parse_str(r#"(module (memory 1) (func (export "f") (drop (i32.load (i32.const 0)))))"#);
+        let module =
+            wat::parse_str(r#"(module (memory 1) (func (export "f") (drop (i32.load (i32.const 0)))))"#);
         let code = engine.precompile_module(&module.unwrap()).unwrap();
         assert!(memchr::memmem::find(&code, b"pulley32").is_some());
     }
