@@ -7,6 +7,7 @@
 //! runtime/     containers: records          server     the API's URL
 //! agent/       the node's mirror            snapshots/ scheduled snapshots
 //! manifests/   objects that the server applies
+//! runtime/registry/  the images that were pushed to `sampan dev`, and its registry's port
 //! runtime/upgrade/  the control socket, the journal of upgrades
 //! runtime/bundles/, runtime/releases/  verified bundles, and the files of their releases
 //! replaced-…/  keys and databases that were replaced by those of a snapshot

@@ -127,7 +127,10 @@ impl Builder {
         }
         words.extend(options);
         let mut role = match args::parse(words)?.command {
-            Command::Dev(args) => Role::Server(Box::new(Settings::dev(args.cluster)?)),
+            Command::Dev(args) => {
+                let registry = crate::local_registry::LocalRegistry::embedded(&args.registry);
+                Role::Server(Box::new(Settings { registry, ..Settings::dev(args.cluster)? }))
+            }
             Command::Server(args) => Role::Server(Box::new(Settings::server(args)?)),
             Command::Agent(args) => Role::Agent(Box::new(AgentSettings::new(args)?)),
             _ => return Err(CommandError::new(format!("'sampan {command}' runs no cluster"))),

@@ -23,6 +23,7 @@ mod kubeconfig_file;
 mod leading;
 mod linux;
 mod listen;
+mod local_registry;
 mod logging;
 mod machine;
 mod node;

@@ -20,6 +20,7 @@ use crate::args::{AgentArgs, ClusterArgs, JoinArgs, NodeArgs, ServerArgs, Snapsh
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
 use crate::features::{DASHBOARD, ETCD, LINUX_CONTAINERS};
+use crate::local_registry::LocalRegistry;
 use crate::node_name;
 use crate::pod_settings::PodSettings;
 use crate::registries::RegistriesFile;
@@ -214,6 +215,7 @@ pub(crate) struct Settings {
     pub(crate) audit_policy: Option<PathBuf>,
     pub(crate) encryption: Option<sampan_apiserver::EncryptionSettings>,
     pub(crate) oidc: Option<OidcSettings>,
+    pub(crate) registry: LocalRegistry,
     pub(crate) etcd_listen: Option<SocketAddr>,
     pub(crate) etcd_progress_interval: Duration,
     pub(crate) snapshots: SnapshotTargetArgs,
@@ -301,6 +303,7 @@ impl Settings {
                 reload: args.encryption_provider_config_automatic_reload.then_some(Duration::from_secs(5)),
             }),
             oidc: args.oidc.settings(),
+            registry: LocalRegistry::default(),
             etcd_listen: args.etcd_listen,
             etcd_progress_interval: args.etcd_watch_progress_notify_interval,
             snapshots: args.snapshots,

@@ -187,6 +187,8 @@ pub(crate) struct DevArgs {
     #[arg(short, long, requires = "paths")]
     pub(crate) watch: bool,
     #[command(flatten)]
+    pub(crate) registry: super::RegistryArgs,
+    #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
 }
 

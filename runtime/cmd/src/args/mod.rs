@@ -12,6 +12,7 @@ mod install;
 mod new;
 mod oidc;
 mod pods;
+mod registry;
 mod snapshot;
 mod upgrade;
 mod values;
@@ -29,6 +30,7 @@ pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};
 pub(crate) use new::{Language, NewArgs};
 pub(crate) use oidc::OidcArgs;
 pub(crate) use pods::{LogStorageArg, PodArgs};
+pub(crate) use registry::RegistryArgs;
 pub(crate) use snapshot::{
     BucketLookupType, OnOtherKeys, S3Args, SnapshotArgs, SnapshotCommand, SnapshotTargetArgs,
 };

@@ -91,7 +91,7 @@ fn autonomy(text: &str) -> Result<String, InvalidAutonomy> {
 }
 
 /// An amount of bytes: `10Mi`.
-fn size(text: &str) -> Result<u64, String> {
+pub(super) fn size(text: &str) -> Result<u64, String> {
     let size =
         sampan_api::quantity::Quantity::parse(text).ok().and_then(|size| u64::try_from(size.value()).ok());
     size.filter(|size| *size > 0).ok_or_else(|| format!("{text:?} is not a size such as 10Mi"))

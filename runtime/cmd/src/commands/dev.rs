@@ -12,6 +12,7 @@ use crate::sources::Sources;
 
 pub(super) fn run(args: DevArgs) -> Result<ExitCode, CommandError> {
     let mut settings = Settings::dev(args.cluster)?;
+    settings.registry = crate::local_registry::LocalRegistry::new(&args.registry);
     // Manifests are read before the cluster starts, so that mistakes in them are reported immediately.
     settings.sources = Sources::with_variables(args.paths, args.watch, spin_variables())?;
     server::run(settings)

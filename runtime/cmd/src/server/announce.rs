@@ -25,8 +25,9 @@ pub(super) async fn ready(
             false => "",
         };
         let page = if settings.ui { format!("  {url}{}\n", ui::PATH) } else { String::new() };
+        let registry = settings.registry.announcement();
         output::print(&format!(
-            "The cluster is ready at {url}\n\n{page}  export KUBECONFIG={file}\n  kubectl get nodes\n{first_steps}\n\
+            "The cluster is ready at {url}\n{registry}\n{page}  export KUBECONFIG={file}\n  kubectl get nodes\n{first_steps}\n\
              Ctrl-C stops it; the state stays in {}\n\n",
             settings.node.data_dir.display()
         ));

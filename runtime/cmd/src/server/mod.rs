@@ -130,7 +130,7 @@ async fn serve_on(
     };
     let started = match planned {
         Ok(Some(control_plane)) => tokio::select! {
-            started = attach(settings, setup, &control_plane, &mut node, port) => started.map(|()| Some(control_plane.api)),
+            started = attach(&mut components, settings, setup, &control_plane, &mut node, port) => started.map(|()| Some(control_plane.api)),
             () = stop.asked() => Ok(None),
             error = setup.removed() => Err(error),
         },
@@ -180,6 +180,7 @@ async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
 
 /// Connects the node to its control plane, and prints the API's address.
 async fn attach(
+    components: &mut Components,
     settings: &Settings,
     setup: &ServerSetup,
     control_plane: &ControlPlane,
@@ -187,7 +188,9 @@ async fn attach(
     port: u16,
 ) -> Result<(), CommandError> {
     let service = control_plane.api.service(UserInfo::node(&settings.node.name));
-    node.attach(setup.place(settings, port), service).await?;
+    // The registry listens before the node starts pods that pull from it.
+    let registry = crate::local_registry::start(components, settings, &control_plane.api);
+    futures::future::try_join(registry, node.attach(setup.place(settings, port), service)).await?;
     crate::auto_restore::announce(settings, &control_plane.api);
     let url = names::url(settings, port);
     kubeconfig_file::write(settings, &url, &setup.pki.admin_kubeconfig(&url))?;

@@ -32,6 +32,7 @@ mod inside;
 mod install;
 mod kube_apiserver;
 mod lab;
+mod local_registry;
 mod log_storage;
 mod machine;
 mod manifests;
