@@ -1,6 +1,8 @@
 //! Applies an object as `kubectl apply` does, with the same annotation, so that both
 //! can be used for the same objects.
 
+mod once;
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -16,8 +18,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+pub use once::DryRun;
+
 /// kubectl's annotation with the object that was applied last.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// How long temporary errors (a conflict, a new namespace without its service account) are retried.
 const RETRY_FOR: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
@@ -106,11 +110,17 @@ pub struct ApplyError {
     code: u16,
     reason: String,
     message: String,
+    status: Option<Box<Value>>,
 }
 
 impl ApplyError {
     fn new(message: impl Into<String>) -> Self {
-        Self { code: 0, reason: String::new(), message: message.into() }
+        Self { code: 0, reason: String::new(), message: message.into(), status: None }
+    }
+
+    /// The `Status` of the API's response, if it had one.
+    pub fn status(&self) -> Option<&Value> {
+        self.status.as_deref()
     }
 
     /// The HTTP status of the API's response; 0 if there was none.
@@ -131,8 +141,12 @@ impl ApplyError {
 
     /// Whether the error may be temporary.
     fn is_transient(&self) -> bool {
-        matches!(self.code, 429 | 500..)
-            || matches!(self.reason.as_str(), "Conflict" | "AlreadyExists")
+        matches!(self.code, 429 | 500..) || self.is_race()
+    }
+
+    /// Whether the request has lost a race with another client or a controller, so that it can be repeated.
+    pub fn is_race(&self) -> bool {
+        matches!(self.reason.as_str(), "Conflict" | "AlreadyExists")
             // A new namespace has no default service account yet.
             || (self.code == 403 && self.message.contains("error looking up service account"))
     }
@@ -207,33 +221,21 @@ impl Applier {
     }
 
     async fn attempt(&self, target: &Target, object: &Value) -> Result<(Outcome, Vec<String>), ApplyError> {
-        let annotated = annotated(object);
-        let Some(live) = self.get(target).await? else {
-            let made = self.create(target, &annotated).await?;
-            return Ok((Outcome::Created, made.warnings));
-        };
-        if live.pointer("/metadata/deletionTimestamp").is_some() {
+        let mut live = self.get(target).await?;
+        if live.as_ref().is_some_and(|live| live.pointer("/metadata/deletionTimestamp").is_some()) {
             self.wait_deleted(target).await?;
-            let made = self.create(target, &annotated).await?;
-            return Ok((Outcome::Created, made.warnings));
+            live = None;
         }
-        let wanted = merged(&annotated, &live);
-        if wanted == live {
-            return Ok((Outcome::Unchanged, Vec::new()));
-        }
-        match self.write(Method::PUT, &target.path(), &wanted, "").await {
-            Ok(answer) => {
-                let version = |object: &Value| object.pointer("/metadata/resourceVersion").cloned();
-                let same = version(&answer.object) == version(&live);
-                Ok((if same { Outcome::Unchanged } else { Outcome::Configured }, answer.warnings))
-            }
-            Err(refusal) if refusal.code == 422 && REPLACED.contains(&target.kind.as_str()) => {
+        match self.apply_once(target, object, live.as_ref(), DryRun::None).await {
+            Err(refusal)
+                if live.is_some() && refusal.code == 422 && REPLACED.contains(&target.kind.as_str()) =>
+            {
                 self.delete(target).await?;
                 self.wait_deleted(target).await?;
-                let made = self.create(target, &annotated).await?;
+                let made = self.create(target, &annotated(object)).await?;
                 Ok((Outcome::Replaced, made.warnings))
             }
-            Err(refusal) => Err(refusal),
+            result => result,
         }
     }
 
@@ -383,11 +385,12 @@ fn refusal(code: StatusCode, status: &Value) -> ApplyError {
         none if none.is_empty() => format!("the API returned {code}"),
         message => message,
     };
-    ApplyError { code: code.as_u16(), reason: text("reason"), message }
+    let status = status.get("message").map(|_| Box::new(status.clone()));
+    ApplyError { code: code.as_u16(), reason: text("reason"), message, status }
 }
 
 /// The text of a warning header, `299 - "text"`.
-fn warning(header: &str) -> Option<String> {
+pub fn warning(header: &str) -> Option<String> {
     let text = header.split_once('"')?.1.rsplit_once('"')?.0;
     Some(text.replace("\\\"", "\"").replace("\\\\", "\\"))
 }

@@ -9,15 +9,18 @@ mod files;
 mod inventory;
 mod order;
 mod outline;
+mod sources;
 
 use serde_json::Value;
 
-pub use apply::{Applier, ApplyError, Outcome, Target};
+pub use apply::{Applier, ApplyError, DryRun, LAST_APPLIED, Outcome, Target, warning};
 pub use directory::{DIRECTORY, DirectorySync};
 pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_documents};
 pub use files::{Loaded, load};
 pub use inventory::{Applied, Inventory, superfluous, union};
 pub use order::{rank, sort};
+pub use outline::escape_like_go;
+pub use sources::{Depth, files_in, parse};
 
 impl Manifest {
     /// The object's kind.

@@ -18,9 +18,15 @@ pub(super) fn annotation(object: &Value) -> String {
     let mut outline = object.clone();
     let mut inventory = cuts.into_iter().map(|shorter| {
         cut(&mut outline, shorter);
-        format!("{outline}\n")
+        escape_like_go(&format!("{outline}\n"))
     });
     inventory.find(|annotation| annotation.len() <= LONGEST).unwrap_or_else(|| "{}\n".to_owned())
+}
+
+/// Escapes the characters in JSON that Go's encoder escapes, so that the text is the same as kubectl's.
+pub fn escape_like_go(json: &str) -> String {
+    let escape = |text: String, c: char| text.replace(c, &format!("\\u{:04x}", u32::from(c)));
+    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(json.to_owned(), escape)
 }
 
 fn cut(value: &mut Value, shorter: fn(&Value) -> Option<Value>) {

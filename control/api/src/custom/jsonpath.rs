@@ -74,6 +74,26 @@ impl JsonPath {
         self.all(value).into_iter().next()
     }
 
+    /// All values that the path leads to; as in kubectl, an index beyond the end of an array is an error.
+    pub fn select<'a>(&self, value: &'a Value) -> Result<Vec<&'a Value>, String> {
+        let mut found = vec![value];
+        for step in &self.0 {
+            let mut next = Vec::new();
+            for at in found {
+                let values = step.from(at);
+                if let (Step::Element(index), Value::Array(elements), true) = (step, at, values.is_empty()) {
+                    return Err(format!(
+                        "array index out of bounds: index {index}, length {}",
+                        elements.len()
+                    ));
+                }
+                next.extend(values);
+            }
+            found = next;
+        }
+        Ok(found)
+    }
+
     /// All values that the path leads to.
     fn all<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         self.0

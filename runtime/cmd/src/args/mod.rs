@@ -9,6 +9,7 @@ mod diagnosis;
 #[cfg(test)]
 mod flags;
 mod install;
+mod kubectl;
 mod new;
 mod oidc;
 mod pods;
@@ -27,6 +28,7 @@ pub(crate) use cluster::{AgentArgs, ClusterArgs, DevArgs, JoinArgs, NodeArgs, Se
 pub(crate) use dashboard::DashboardArgs;
 pub(crate) use diagnosis::{OtlpArgs, SupportBundleArgs};
 pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};
+pub(crate) use kubectl::{ConnectionArgs, KubectlArgs};
 pub(crate) use new::{Language, NewArgs};
 pub(crate) use oidc::OidcArgs;
 pub(crate) use pods::{LogStorageArg, PodArgs};
@@ -62,6 +64,14 @@ pub(crate) enum Command {
     Server(ServerArgs),
     /// Run this machine as a node of a cluster whose servers are elsewhere.
     Agent(AgentArgs),
+    /// Print objects of a cluster, as kubectl does.
+    Get(KubectlArgs<sampan_kubectl::GetArgs>),
+    /// Print the logs of containers, as kubectl does.
+    Logs(KubectlArgs<sampan_kubectl::LogsArgs>),
+    /// Create or update the objects of manifests, as kubectl does.
+    Apply(KubectlArgs<sampan_kubectl::ApplyArgs>),
+    /// Delete objects of a cluster, as kubectl does.
+    Delete(KubectlArgs<sampan_kubectl::DeleteArgs>),
     /// Install a service that runs a server or an agent, now and whenever this machine boots.
     Install(InstallArgs),
     /// Remove the service that `sampan install` created, and keep its data.

@@ -6,7 +6,7 @@
 //! any other bearer token.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use sampan_apiserver::{Body, take_websocket_token};
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_util::hex;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
+use super::connection::{self, Source};
 use crate::args::DashboardArgs;
 use crate::error::{CommandError, Doing};
 use crate::features::DASHBOARD;
 use crate::server;
 use crate::stop::Stop;
-use crate::{data_dir, logging, ui};
+use crate::{logging, ui};
 
 /// How long a browser may take to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
@@ -76,7 +76,7 @@ async fn serve(args: DashboardArgs) -> Result<ExitCode, CommandError> {
 async fn accept(listener: TcpListener, dashboard: Arc<Dashboard>) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(sampan_util::spawn(connection(stream, Arc::clone(&dashboard)))),
+            Ok((stream, _)) => drop(sampan_util::spawn(serve_connection(stream, Arc::clone(&dashboard)))),
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a dashboard connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -85,7 +85,7 @@ async fn accept(listener: TcpListener, dashboard: Arc<Dashboard>) {
     }
 }
 
-async fn connection(stream: TcpStream, dashboard: Arc<Dashboard>) {
+async fn serve_connection(stream: TcpStream, dashboard: Arc<Dashboard>) {
     let service: Service = Box::new(move |request| {
         let dashboard = Arc::clone(&dashboard);
         Box::pin(async move { dashboard.answer(request).await.map(sampan_http::body) })
@@ -98,33 +98,12 @@ async fn connection(stream: TcpStream, dashboard: Arc<Dashboard>) {
 
 /// The API server and the credentials of the kubeconfig.
 async fn client(file: Option<PathBuf>, context: Option<String>) -> Result<kube::Client, CommandError> {
-    // Fails if a default provider is installed already, which is no error.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
-    let unusable = |file: &Path| format!("the kubeconfig {} cannot be used", file.display());
-    let mut config = match file.or_else(of_this_machine) {
-        Some(file) => {
-            let kubeconfig = Kubeconfig::read_from(&file).doing(|| unusable(&file))?;
-            kube::Config::from_custom_kubeconfig(kubeconfig, &options).await.doing(|| unusable(&file))?
-        }
-        None => kube::Config::from_kubeconfig(&options)
-            .await
-            .doing(|| "no kubeconfig can be used; name one with --kubeconfig".to_owned())?,
+    let source = match file {
+        Some(file) => Source::File(file),
+        None if connection::has_variable() || connection::has_user_file() => Source::Kubectl,
+        None => Source::of_this_machine().unwrap_or(Source::Kubectl),
     };
-    // Watches and followed logs may send nothing for a long time.
-    (config.read_timeout, config.write_timeout) = (None, None);
-    kube::Client::try_from(config).doing(|| "failed to create the API client".to_owned())
-}
-
-/// The kubeconfig of the cluster on this machine, if kubectl has no kubeconfig of its own.
-fn of_this_machine() -> Option<PathBuf> {
-    let home = std::env::var_os("HOME").map(PathBuf::from);
-    if std::env::var_os("KUBECONFIG").is_some() || home.is_some_and(|home| home.join(".kube/config").exists())
-    {
-        return None;
-    }
-    let own = data_dir::existing(None).ok().map(|directory| directory.join("kubeconfig.yaml"));
-    own.into_iter().chain([PathBuf::from("/etc/sampan/sampan.yaml")]).find(|file| file.exists())
+    connection::client(source.config(context).await?)
 }
 
 /// Opens the page in the user's browser, if there is one, and returns the temporary file that redirects the browser

@@ -6,6 +6,7 @@ mod bundle;
 mod bundle_apply;
 mod check;
 mod completions;
+mod connection;
 mod dashboard;
 mod dev;
 mod enrollment;
@@ -14,6 +15,7 @@ mod health;
 mod image;
 mod install;
 mod kubeconfig;
+mod kubectl;
 mod new;
 mod proxy_variables;
 mod snapshot;
@@ -35,6 +37,12 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::New(args) => new::run(&args),
         Command::Server(args) => server::run(Settings::server(args)?),
         Command::Agent(args) => agent::run(AgentSettings::new(args)?),
+        Command::Get(args) => kubectl::run(&sampan_kubectl::Command::Get(args.command), args.connection),
+        Command::Logs(args) => kubectl::run(&sampan_kubectl::Command::Logs(args.command), args.connection),
+        Command::Apply(args) => kubectl::run(&sampan_kubectl::Command::Apply(args.command), args.connection),
+        Command::Delete(args) => {
+            kubectl::run(&sampan_kubectl::Command::Delete(args.command), args.connection)
+        }
         Command::Install(args) => install::install(args),
         Command::Uninstall(args) => install::uninstall(args),
         Command::Upgrade(args) => upgrade::run(&args),

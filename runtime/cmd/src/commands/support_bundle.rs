@@ -38,7 +38,8 @@ pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
     let host = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
     let request = Request {
         store: store::config(&data_dir),
-        kubeconfig: kubeconfig(&data_dir).map_err(|error| sampan_util::error::chain(&error)),
+        kubeconfig: super::connection::kubeconfig(&data_dir)
+            .map_err(|error| sampan_util::error::chain(&error)),
         node: joined.map_or_else(host, |joined| joined.name),
         data_dir,
         scratch,
@@ -60,13 +61,4 @@ pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
         ));
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// A kubeconfig for a server's API, or for an agent's local one.
-fn kubeconfig(data_dir: &Path) -> Result<String, CommandError> {
-    let failed = || "failed to read its credentials".to_owned();
-    match std::fs::read_to_string(data_dir.join(data_dir::SERVER_FILE)) {
-        Ok(url) => sampan_pki::stored_admin_kubeconfig(&data_dir.join("tls"), url.trim()).doing(failed),
-        Err(_) => std::fs::read_to_string(data_dir.join("agent/kubeconfig.yaml")).doing(failed),
-    }
 }

@@ -31,6 +31,7 @@ mod identities;
 mod inside;
 mod install;
 mod kube_apiserver;
+mod kubectl;
 mod lab;
 mod local_registry;
 mod log_storage;

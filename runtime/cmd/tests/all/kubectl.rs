@@ -1,0 +1,128 @@
+//! `sampan get`, `logs`, `apply` and `delete`. The expected output is that of kubectl.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Command, Stdio};
+
+use crate::cluster::{Cluster, sampan};
+
+const MAP: &str =
+    "{apiVersion: v1, kind: ConfigMap, metadata: {name: a, labels: {app: x}}, data: {k: '<1>'}}";
+const BOATS: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: boats.sea.example}
+spec:
+  group: sea.example
+  scope: Namespaced
+  names: {plural: boats, kind: Boat, shortNames: [bt]}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+---
+{apiVersion: sea.example/v1, kind: Boat, metadata: {name: b}}
+";
+const POD: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: p, labels: {app: p}}
+spec:
+  restartPolicy: Never
+  containers: [{name: a, image: sampan/hello, args: [first]}, {name: b, image: sampan/hello, args: [second]}]
+";
+
+fn command(cluster: &Cluster, line: &str) -> Command {
+    let mut command = sampan();
+    command.args(line.split(' ')).arg("--data-dir").arg(cluster.data_dir());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+/// The exit code, standard output and standard error of a command.
+fn run(cluster: &Cluster, line: &str, input: &str) -> (i32, String, String) {
+    let mut child = command(cluster, line).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
+    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+}
+
+fn ok(cluster: &Cluster, line: &str, input: &str) -> String {
+    let (code, output, errors) = run(cluster, line, input);
+    assert_eq!(code, 0, "{line}: {errors}");
+    output
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_are_applied_printed_and_deleted_as_by_kubectl() {
+    let cluster = Cluster::start().await;
+    let changed = MAP.replace("<1>", "2");
+    let annotation =
+        r"get cm/a -o jsonpath={.metadata.annotations.kubectl\.kubernetes\.io/last-applied-configuration}";
+    let applied = r#"{"apiVersion":"v1","data":{"k":"\u003c1\u003e"},"kind":"ConfigMap","metadata":{"annotations":{},"labels":{"app":"x"},"name":"a","namespace":"default"}}"#;
+    for (line, input, expected) in [
+        ("apply -f - --dry-run=client", MAP, "configmap/a created (dry run)"),
+        ("apply -f - --dry-run=server", MAP, "configmap/a created (server dry run)"),
+        ("apply -f -", MAP, "configmap/a created"),
+        ("apply -f -", MAP, "configmap/a unchanged"),
+        ("apply -f - --dry-run=server", changed.as_str(), "configmap/a configured (server dry run)"),
+        (annotation, "", applied),
+        ("apply -f -", changed.as_str(), "configmap/a configured"),
+        (
+            "apply -f -",
+            BOATS,
+            "customresourcedefinition.apiextensions.k8s.io/boats.sea.example created\nboat.sea.example/b created",
+        ),
+        ("get bt -o name", "", "boat.sea.example/b"),
+        ("get -f - -o jsonpath={.data.k}", MAP, "2"),
+        ("delete Boat --all", "", "boat.sea.example \"b\" deleted from default namespace"),
+        ("delete cm -l app=none", "", "No resources found"),
+        ("delete cm none --ignore-not-found", "", ""),
+    ] {
+        assert_eq!(ok(&cluster, line, input).trim_end(), expected, "{line}");
+    }
+    let table = ok(&cluster, "get cm -A -l app=x --show-labels", "");
+    assert!(table.starts_with("NAMESPACE   NAME   DATA   AGE") && table.ends_with(" app=x\n"), "{table}");
+    for (line, expected) in [
+        ("get cm none", "Error from server (NotFound): configmaps \"none\" not found\n"),
+        ("get cars", "error: the server doesn't have a resource type \"cars\"\n"),
+        ("delete cm", "error: resource(s) were provided, but no name was specified\n"),
+        ("delete cm --selector=", "error: resource(s) were provided, but no name was specified\n"),
+    ] {
+        assert_eq!(run(&cluster, line, ""), (1, String::new(), expected.to_owned()), "{line}");
+    }
+
+    // A watch prints changes, and ends quietly once nobody reads them.
+    let mut watch = command(&cluster, "get cm a -w --no-headers").spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().starts_with("a     1 "));
+    ok(&cluster, "apply -f -", &MAP.replace("k: ", "j: b, k: "));
+    assert!(lines.next().unwrap().unwrap().starts_with("a     2 "));
+    drop(lines);
+    assert_eq!(ok(&cluster, "delete -f -", MAP), "configmap \"a\" deleted from default namespace\n");
+    // Another test's child may hold the pipe for a moment, between its fork and its exec.
+    while watch.try_wait().unwrap().is_none() {
+        ok(&cluster, "apply -f -", MAP);
+        ok(&cluster, "delete cm/a", "");
+    }
+    let ended = watch.wait_with_output().unwrap();
+    assert!(ended.status.success() && ended.stderr.is_empty(), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_are_those_of_the_chosen_containers_and_apply_never_replaces_a_pod() {
+    let cluster = Cluster::start().await;
+    cluster.create_pod(serde_saphyr::from_str(POD).unwrap()).await;
+    cluster.wait_for_phase("p", "Succeeded").await;
+    for (line, expected) in [
+        ("logs p", [true, false]),
+        ("logs pod/p -c b --since 1h", [false, true]),
+        ("logs -l app=p --all-containers=true --tail -1", [true, true]),
+        ("logs p --tail=0", [false, false]),
+    ] {
+        let log = ok(&cluster, line, "");
+        assert_eq!(["first", "second"].map(|word| log.contains(word)), expected, "{line}: {log}");
+    }
+    let (code, _, errors) = run(&cluster, "apply -f -", &POD.replace("first", "third"));
+    assert!(code == 1 && errors.contains("The Pod \"p\" is invalid: spec: Forbidden"), "{errors}");
+    assert_eq!(ok(&cluster, "delete po p", ""), "pod \"p\" deleted from default namespace\n");
+    let expected = (0, String::new(), "No resources found in default namespace.\n".to_owned());
+    assert_eq!(run(&cluster, "get pods", ""), expected);
+}
