@@ -85,6 +85,11 @@ network_scenario() {
     not_checked "the network (this machine allows no network namespaces, or has no IPv6)"
   fi
 }
+# cross_toolchain [TARGET...]: what `tools/dist/build TARGET` needs, in the cache. The PATH stays as it is.
+cross_toolchain() {
+  install python3 python3 python3-pip python3-venv
+  tools/dist/toolchain "$@"
+}
 need cargo "install Rust with rustup"
 need cc "install a C compiler"
 install curl curl
