@@ -38,7 +38,7 @@ pub fn run_child_process() -> Option<ExitCode> {
     if sampan_network::cni::is_plugin(&program) {
         return Some(linux::plugin(&program));
     }
-    let is_compiler = program == "/proc/self/exe" && arguments.next()? == "compile";
+    let is_compiler = sampan_wasm::artifact::Compiler::is_this_process() && arguments.next()? == "compile";
     is_compiler.then(|| sampan_wasm::compile_child_main(arguments.collect::<Vec<_>>()))
 }
 

@@ -118,6 +118,6 @@ fn version() -> Value {
         "buildDate": "",
         "goVersion": "",
         "compiler": "rustc",
-        "platform": format!("{}/{architecture}", std::env::consts::OS),
+        "platform": format!("{}/{architecture}", sampan_util::system::OPERATING_SYSTEM),
     })
 }

@@ -121,14 +121,13 @@ fn proc_sys(name: &str) -> String {
 
 fn kernel() -> Finding {
     let uname = rustix::system::uname();
-    let release = uname.release().to_string_lossy();
+    let system = format!("{} {}", uname.sysname().to_string_lossy(), uname.release().to_string_lossy());
     let machine = uname.machine().to_string_lossy();
     match Architecture::of_this_program() {
-        Some(built_for) if sampan_wasm::engine::IS_INTERPRETED => good(
-            "kernel",
-            format!("Linux {release}, {machine}; the build for {built_for} interprets WebAssembly"),
-        ),
-        Some(_) => good("kernel", format!("Linux {release}, {machine}")),
+        Some(built_for) if sampan_wasm::engine::IS_INTERPRETED => {
+            good("kernel", format!("{system}, {machine}; the build for {built_for} interprets WebAssembly"))
+        }
+        Some(_) => good("kernel", format!("{system}, {machine}")),
         None => bad(
             "kernel",
             format!(

@@ -57,6 +57,9 @@ impl Drop for Running {
     }
 }
 
+/// The environment variable that tells this program that it was started to compile a module.
+const STARTED_AS_COMPILER: &str = "_SAMPAN_COMPILER";
+
 /// How modules are compiled.
 #[derive(Clone, Debug)]
 pub enum Compiler {
@@ -88,9 +91,15 @@ impl Compiler {
         Self::Process(CompilerProcess {
             program: crate::system::own_program(),
             arguments: vec!["compile".into()],
-            environment: Vec::new(),
+            environment: vec![(STARTED_AS_COMPILER.into(), "1".into())],
             memory: (sampan_resources::memory().total / 2).clamp(MEMORY.0, MEMORY.1),
         })
+    }
+
+    /// Whether this process was started as [`Self::this_program`].
+    #[must_use]
+    pub fn is_this_process() -> bool {
+        std::env::var_os(STARTED_AS_COMPILER).is_some()
     }
 
     /// Compiles a module into a file; without a target, for this node.
