@@ -22,6 +22,11 @@ pub fn address_space() -> u64 {
     getrlimit(Resource::As).current.map_or(kernel, |limit| limit.min(kernel))
 }
 
+/// The size of the address space near whose end an address lies: a power of two, or for a 32-bit process whole GiB.
+pub(crate) fn address_space_around(address: u64) -> u64 {
+    if address < 1 << 32 { address.next_multiple_of(1 << 30) } else { address.next_power_of_two() }
+}
+
 /// The descriptors for pods and their clients. The others are the reserve for the API, the store, links between
 /// machines and probes. The limit is the process's, so there is one pool, also for several nodes in one process.
 #[must_use]

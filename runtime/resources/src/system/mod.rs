@@ -53,7 +53,7 @@ pub(crate) fn address_space() -> u64 {
     if cfg!(target_os = "macos") {
         return 1 << 47;
     }
-    // Linux puts them at the top of the address space, which has a size of a power of two.
+    // Linux puts them at the top of the address space.
     let on_stack = 0_u8;
-    (std::ptr::from_ref(&on_stack).addr() as u64).next_power_of_two()
+    crate::limits::address_space_around(std::ptr::from_ref(&on_stack).addr() as u64)
 }
