@@ -6,6 +6,7 @@ use http::header::{CONNECTION, UPGRADE};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::rt::TokioIo;
+use sampan_kinds::validation::view::{int, list, text, texts, walk};
 use sampan_streaming::upgrade::Upgraded;
 use serde_json::Value;
 
@@ -114,6 +115,23 @@ pub(crate) fn pods_behind(endpoints: &Value, port: &str) -> Vec<(String, u16)> {
         }
     }
     pods
+}
+
+/// The ready addresses behind a port of a service that has no selector, with their own port. `slices` are the
+/// EndpointSlices of its namespace.
+pub(crate) fn addresses_behind(slices: &[Value], service: &str, port: &str) -> Vec<(String, u16)> {
+    let mut addresses = Vec::new();
+    for slice in slices {
+        let is_own = text(walk(slice, &["metadata", "labels"]), "kubernetes.io/service-name") == service;
+        let named = list(slice, "ports").iter().find(|named| is_own && text(named, "name") == port);
+        let Some(number) = named.and_then(|named| u16::try_from(int(named, "port")?).ok()) else { continue };
+        for endpoint in list(slice, "endpoints") {
+            if walk(endpoint, &["conditions", "ready"]).as_bool() != Some(false) {
+                addresses.extend(texts(endpoint, "addresses").next().map(|address| (address.to_owned(), number)));
+            }
+        }
+    }
+    addresses
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! answer.
 //!
 //! A service is reached through the node of a pod that is ready behind it, so that servers need no way into the
-//! pods' network.
+//! pods' network. A service without pods may name a host (`ExternalName`) or addresses, which are connected directly.
 
 mod convert;
 pub(crate) mod trust;
@@ -19,12 +19,12 @@ use sampan_util::error;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::backends::{PodPorts, pods_behind, port_name};
+use crate::backends::{PodPorts, addresses_behind, pods_behind, port_name};
 use crate::body::Body;
 use crate::http1;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
-use sampan_kinds::validation::view::{int, opt_text, part, text};
+use sampan_kinds::validation::view::{int, map, member, opt_text, part, text};
 
 pub(crate) use trust::Proof;
 
@@ -33,6 +33,9 @@ const LONGEST: usize = 8 << 20;
 
 /// The default port of a webhook.
 const HTTPS: u16 = 443;
+
+/// The place of EndpointSlices in the store.
+const SLICES: &str = "discovery.k8s.io/endpointslices";
 
 /// Calls webhooks.
 #[derive(Clone)]
@@ -139,19 +142,28 @@ impl WebhookClient {
     }
 
     async fn connect(&self, place: &Place) -> Result<sampan_http::BoxedStream, String> {
-        let Some((namespace, name)) = &place.service else {
-            let connection = TcpStream::connect((place.host.as_str(), place.port)).await;
-            return Ok(Box::new(connection.map_err(|error| error.to_string())?));
-        };
+        let Some((namespace, name)) = &place.service else { return connect_directly(&place.host, place.port).await };
         let get = async |plural, name: &str| {
             let found = self.objects.core(plural, namespace, name).await;
             found.map_err(|status| status.message)
         };
         let service = get("services", name).await?.ok_or_else(|| format!("service {name:?} not found"))?;
+        let spec = member(&service, "spec");
+        if text(spec, "type") == "ExternalName" {
+            return connect_directly(text(spec, "externalName"), place.port).await;
+        }
         let port = port_name(&service, &place.port.to_string())
             .ok_or_else(|| format!("service {name:?} has no port {}", place.port))?;
         let pods = get("endpoints", name).await?.map(|endpoints| pods_behind(&endpoints, &port));
         let pods = pods.unwrap_or_default();
+        if pods.is_empty() && map(spec, "selector").is_empty() {
+            self.objects.wait_current().await.map_err(|status| status.message)?;
+            let addresses = addresses_behind(&self.objects.in_namespace(SLICES, namespace), name, &port);
+            let chosen = addresses.choose(&mut rand::rng());
+            if let Some((address, port)) = chosen {
+                return connect_directly(address, *port).await;
+            }
+        }
         let Some((pod, port)) = pods.choose(&mut rand::rng()) else {
             return Err(format!("no endpoints available for service {name:?}"));
         };
@@ -160,6 +172,10 @@ impl WebhookClient {
         let ports = ports.ok_or_else(|| format!("pod {pod:?} not found"))?;
         Ok(Box::new(ports.connect(*port).await?))
     }
+}
+
+async fn connect_directly(host: &str, port: u16) -> Result<sampan_http::BoxedStream, String> {
+    Ok(Box::new(TcpStream::connect((host, port)).await.map_err(|error| error.to_string())?))
 }
 
 #[cfg(test)]

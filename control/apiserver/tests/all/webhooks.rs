@@ -287,6 +287,32 @@ async fn a_webhook_can_be_a_service_of_the_cluster() {
 }
 
 #[tokio::test]
+async fn a_service_without_pods_leads_to_a_webhook_on_this_machine() {
+    let hook = Hook::new("judge.default.svc", |_| json!({"allowed": false, "status": {"message": "no"}}));
+    let port = hook.listen().await.parse::<http::Uri>().unwrap().port_u16().unwrap();
+    let slice = json!({"metadata": {"name": "any", "labels": {"kubernetes.io/service-name": "judge"}},
+        "addressType": "IPv4", "ports": [{"port": port}], "endpoints": [{"addresses": ["127.0.0.1"]}]});
+    for (spec, service_port, slice) in [
+        (json!({"ports": [{"port": 443}]}), 443, Some(slice)),
+        (json!({"type": "ExternalName", "externalName": "localhost"}), port, None),
+    ] {
+        let cluster = cluster().await;
+        let service = json!({"metadata": {"name": "judge"}, "spec": spec});
+        cluster.post("/api/v1/namespaces/default/services", &service).await.expect(201);
+        if let Some(slice) = slice {
+            cluster.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await.expect(201);
+        }
+        let service = json!({"name": "judge", "namespace": "default", "port": service_port});
+        let client = json!({"service": service, "caBundle": hook.bundle});
+        configure(&cluster, VALIDATING, &configuration("service", &client, &json!({}))).await;
+        assert_eq!(
+            cluster.post(MAPS, &map("a", &json!({}))).await.refusal(400, ""),
+            "admission webhook \"service.example.com\" denied the request: no"
+        );
+    }
+}
+
+#[tokio::test]
 async fn webhooks_are_asked_about_scales_and_connections() {
     let cluster = cluster().await;
     let hook = Hook::new("127.0.0.1", |request| {
