@@ -127,7 +127,8 @@ pub(crate) fn addresses_behind(slices: &[Value], service: &str, port: &str) -> V
         let Some(number) = named.and_then(|named| u16::try_from(int(named, "port")?).ok()) else { continue };
         for endpoint in list(slice, "endpoints") {
             if walk(endpoint, &["conditions", "ready"]).as_bool() != Some(false) {
-                addresses.extend(texts(endpoint, "addresses").next().map(|address| (address.to_owned(), number)));
+                addresses
+                    .extend(texts(endpoint, "addresses").next().map(|address| (address.to_owned(), number)));
             }
         }
     }

@@ -20,13 +20,15 @@ pub(crate) fn expand(
     if subcommand.get_arguments().all(|arg| arg.get_long() != Some("config")) {
         return Ok(arguments);
     }
-    let Some(file) = named_file(arguments.get(at + 1..).unwrap_or_default(), subcommand.get_name()) else {
+    // What follows `--` is another program's command line.
+    let own = arguments.iter().skip(at + 1).take_while(|word| *word != "--").cloned().collect::<Vec<_>>();
+    let Some(file) = named_file(&own, subcommand.get_name()) else {
         return Ok(arguments);
     };
     let text = sampan_util::text::read(&file)
         .doing(|| format!("the configuration file {} cannot be read", file.display()))?;
     let given: Vec<OsString> = arguments.split_off(at + 1);
-    let (options, others) = options(&text, &file, (command, subcommand), &given)?;
+    let (options, others) = options(&text, &file, (command, subcommand), &own)?;
     for (option, of) in others {
         let text =
             format!("{option} in {} is an option of 'sampan {of}'; it is ignored here", file.display());

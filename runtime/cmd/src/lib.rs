@@ -8,6 +8,7 @@ mod bring_up;
 mod bundle;
 mod cluster_facts;
 mod cluster_keys;
+mod clusters;
 mod commands;
 mod components;
 mod config_file;

@@ -29,6 +29,9 @@ use crate::supervisor::Supervisor;
 
 /// The kubelet port of a server whose API listens on all addresses.
 const KUBELET_PORT: u16 = 10250;
+/// The defaults of `--https-listen-port` and `--cluster-cidr`.
+const API_PORT: u16 = 6443;
+const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16);
 
 /// The kind of machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +125,10 @@ impl NodeSettings {
             resolv_conf: args.resolv_conf,
             labels: labels(&args.node_label)?,
             taints: taints(&args.node_taint)?,
-            ingress: Ports { http: args.ingress_http_port, https: args.ingress_https_port },
+            ingress: Ports {
+                http: args.ingress_http_port.unwrap_or(80),
+                https: args.ingress_https_port.unwrap_or(443),
+            },
             kubelet_port: args.kubelet_port,
             proxy_protocol: args.ingress_proxy_protocol,
             proxy_mode: args.proxy_mode,
@@ -222,6 +228,8 @@ pub(crate) struct Settings {
     pub(crate) join: Option<Join>,
     /// The manifests to apply when the cluster is ready.
     pub(crate) sources: Sources,
+    /// `None` unless this is a named, detached or throwaway cluster of `sampan dev`.
+    pub(crate) session: Option<std::sync::Arc<crate::clusters::Session>>,
     /// `None` for `sampan dev`, which has no other servers.
     pub(crate) replication: Option<Replication>,
 }
@@ -265,12 +273,13 @@ impl Settings {
         if args.bind_address.map_or(mode == Mode::Server, |address| address.is_unspecified()) {
             node.kubelet_port.get_or_insert(KUBELET_PORT);
         }
-        let family = if args.cluster_cidr.has_ipv6() { Family::V6 } else { Family::of(node.address()) };
+        let cluster_cidr = args.cluster_cidr.unwrap_or(CLUSTER_CIDR.into());
+        let family = if cluster_cidr.has_ipv6() { Family::V6 } else { Family::of(node.address()) };
         let (loopback, kubeconfig) = match mode {
             Mode::Dev => (Ipv4Addr::LOCALHOST.into(), node.data_dir.join("kubeconfig.yaml")),
             Mode::Server | Mode::Agent => (family.unspecified(), PathBuf::from("/etc/sampan/sampan.yaml")),
         };
-        let service_cidr = service_ranges(mode, args.cluster_cidr, args.service_cidr)?;
+        let service_cidr = service_ranges(mode, cluster_cidr, args.service_cidr)?;
         if args.node_monitor_grace_period < node.heartbeat * 2 {
             return Err(CommandError::new(format!(
                 "--node-monitor-grace-period must be at least {:?}: nodes renew their leases every {:?}",
@@ -282,12 +291,12 @@ impl Settings {
             mode,
             node,
             bind_address: args.bind_address.unwrap_or(loopback),
-            port: args.https_listen_port,
+            port: args.https_listen_port.unwrap_or(API_PORT),
             advertise_address: args.advertise_address,
             tls_san: args.tls_san,
             kubeconfig: args.write_kubeconfig.unwrap_or(kubeconfig),
             kubeconfig_mode: args.write_kubeconfig_mode,
-            cluster_cidr: args.cluster_cidr,
+            cluster_cidr,
             service_cidr,
             service_cidr_is_given: args.service_cidr.is_some(),
             node_prefix: None,
@@ -309,6 +318,7 @@ impl Settings {
             snapshots: args.snapshots,
             join: None,
             sources: Sources::default(),
+            session: None,
             replication: None,
         })
     }

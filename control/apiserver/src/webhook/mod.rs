@@ -142,7 +142,9 @@ impl WebhookClient {
     }
 
     async fn connect(&self, place: &Place) -> Result<sampan_http::BoxedStream, String> {
-        let Some((namespace, name)) = &place.service else { return connect_directly(&place.host, place.port).await };
+        let Some((namespace, name)) = &place.service else {
+            return connect_directly(&place.host, place.port).await;
+        };
         let get = async |plural, name: &str| {
             let found = self.objects.core(plural, namespace, name).await;
             found.map_err(|status| status.message)

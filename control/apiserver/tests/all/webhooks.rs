@@ -300,7 +300,10 @@ async fn a_service_without_pods_leads_to_a_webhook_on_this_machine() {
         let service = json!({"metadata": {"name": "judge"}, "spec": spec});
         cluster.post("/api/v1/namespaces/default/services", &service).await.expect(201);
         if let Some(slice) = slice {
-            cluster.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await.expect(201);
+            cluster
+                .post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice)
+                .await
+                .expect(201);
         }
         let service = json!({"name": "judge", "namespace": "default", "port": service_port});
         let client = json!({"service": service, "caBundle": hook.bundle});

@@ -51,12 +51,12 @@ pub(crate) struct NodeArgs {
     /// [default: storage in the data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) default_local_storage_path: Option<PathBuf>,
-    /// Port of this node for ingresses (HTTP); 0: none
-    #[arg(long, value_name = "PORT", default_value_t = 80)]
-    pub(crate) ingress_http_port: u16,
-    /// Port of this node for ingresses (HTTPS); 0: none
-    #[arg(long, value_name = "PORT", default_value_t = 443)]
-    pub(crate) ingress_https_port: u16,
+    /// Port of this node for ingresses (HTTP); 0: none [default: 80]
+    #[arg(long, value_name = "PORT")]
+    pub(crate) ingress_http_port: Option<u16>,
+    /// Port of this node for ingresses (HTTPS); 0: none [default: 443]
+    #[arg(long, value_name = "PORT")]
+    pub(crate) ingress_https_port: Option<u16>,
     /// Port of this node for scrapers of its metrics (HTTPS); 0: none. If it is in use, a free one is taken
     /// [default: 10250 if this machine serves the API on all addresses, else none]
     #[arg(long, value_name = "PORT")]
@@ -108,9 +108,9 @@ pub(crate) struct ClusterArgs {
     /// Address on which the API listens [default: 127.0.0.1 for dev, else 0.0.0.0, or :: with IPv6]
     #[arg(long, value_name = "IP")]
     pub(crate) bind_address: Option<IpAddr>,
-    /// Port on which the API listens; 0 picks a free port
-    #[arg(long, value_name = "PORT", default_value_t = 6443)]
-    pub(crate) https_listen_port: u16,
+    /// Port on which the API listens; 0 picks a free port [default: 6443, or a free one for dev with --name or a command]
+    #[arg(long, value_name = "PORT")]
+    pub(crate) https_listen_port: Option<u16>,
     /// Address at which other machines reach the API [default: this node's address]
     #[arg(long, value_name = "IP")]
     pub(crate) advertise_address: Option<IpAddr>,
@@ -124,9 +124,9 @@ pub(crate) struct ClusterArgs {
     /// File mode of the administrator's kubeconfig, in octal
     #[arg(long, value_name = "MODE", default_value = "600", value_parser = octal)]
     pub(crate) write_kubeconfig_mode: u32,
-    /// CIDR of pod addresses: IPv4, IPv6, or both, as in 10.42.0.0/16,fd00:42::/56
-    #[arg(long, value_name = "CIDR", default_value = "10.42.0.0/16")]
-    pub(crate) cluster_cidr: Cidrs,
+    /// CIDR of pod addresses: IPv4, IPv6, or both, as in 10.42.0.0/16,fd00:42::/56 [default: 10.42.0.0/16]
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) cluster_cidr: Option<Cidrs>,
     /// CIDR of service addresses, in the IP families of --cluster-cidr
     /// [default: 10.43.0.0/16, or the first free of 127.43.0.0/16, 127.45.0.0/16... for dev without root;
     /// fd00:43::/112]
@@ -186,6 +186,8 @@ pub(crate) struct DevArgs {
     /// Watch the files; when one changes, build and apply again
     #[arg(short, long, requires = "paths")]
     pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) session: super::SessionArgs,
     #[command(flatten)]
     pub(crate) registry: super::RegistryArgs,
     #[command(flatten)]

@@ -4,6 +4,7 @@ mod admin;
 mod bundle;
 mod bundle_apply;
 mod cluster;
+mod clusters;
 mod dashboard;
 mod diagnosis;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub(crate) use admin::{
 pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs, PushArgs};
 pub(crate) use bundle_apply::ApplyOptions;
 pub(crate) use cluster::{AgentArgs, ClusterArgs, DevArgs, JoinArgs, NodeArgs, ServerArgs};
+pub(crate) use clusters::{ClusterNames, ClustersArgs, ClustersCommand, SessionArgs};
 pub(crate) use dashboard::DashboardArgs;
 pub(crate) use diagnosis::{OtlpArgs, SupportBundleArgs};
 pub(crate) use install::{InstallArgs, ServiceRole, UninstallArgs};
@@ -58,6 +60,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a cluster on this machine, without root, for development, and apply manifests to it.
     Dev(DevArgs),
+    /// List, stop and delete the clusters that `sampan dev --name` or `--detach` has started.
+    Cluster(ClustersArgs),
     /// Create a small project that `sampan dev` builds and runs.
     New(NewArgs),
     /// Run a server: the control plane and, unless disabled, this machine's node.

@@ -1,6 +1,7 @@
 //! The work of `sampan dev PATH` after the cluster's start: it applies the manifests, waits until
 //! all objects are ready, prints which are not and why, and prints how each service is reached.
 
+mod linux_images;
 mod reach;
 mod state;
 
@@ -12,12 +13,14 @@ use std::time::Duration;
 
 use sampan_images::Library;
 use serde_json::Value;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::state::{State, text};
 use crate::error::{CommandError, Doing};
 use crate::output::print;
 use crate::sources::{Content, Module, Sources, report};
+pub(crate) use linux_images::LinuxImages;
 pub(crate) use reach::NodeAddresses;
 use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, superfluous, union};
 
@@ -25,12 +28,28 @@ use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target
 const MANAGER: &str = "sampan-dev";
 /// The name of the record of which objects were applied from which path.
 const NOTES: &str = "sampan-dev-files";
-/// How often it is looked whether everything runs.
+/// The shortest and the longest pause between two checks of the objects; it grows with the time since they were applied.
+const FIRST_LOOK: Duration = Duration::from_millis(10);
 const LOOK: Duration = Duration::from_millis(100);
 /// An object that is not ready after this time is printed with the reason.
 const SLOW: Duration = Duration::from_secs(2);
 /// After this time without a change the remaining services are announced too.
 const STUCK: Duration = Duration::from_secs(10);
+/// Parts of the reasons for which a pod waits in vain: its image cannot be pulled, or cannot run here.
+const IMAGE_ERRORS: [&str; 4] = ["ErrImage", "InvalidImageName", sampan_api::images::NOT_SUPPORTED, "Linux"];
+
+/// How far the manifests have come, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    Applying,
+    /// All objects are applied, and some are not ready yet.
+    Applied,
+    /// Nothing has changed for a while.
+    Stuck,
+    /// An object has failed, or is stuck because of its image.
+    Failed,
+    Ready,
+}
 
 /// Applies the manifests of the sources and waits until all objects are ready; with `--watch`, again after each
 /// change of the files.
@@ -43,10 +62,13 @@ pub(crate) async fn run(
     sources: &Sources,
     images: &Path,
     node: NodeAddresses,
+    mut linux: Option<LinuxImages>,
+    progress: &watch::Sender<Progress>,
 ) -> Result<(), CommandError> {
     let applier = Arc::new(Applier::new(client, MANAGER));
     let mut content = sources.first.clone();
-    let mut applied = apply(&applier, sources, &content, images).await?;
+    let mut applied = apply(&applier, sources, &content, images, linux.as_mut()).await?;
+    progress.send_replace(Progress::Applied);
     loop {
         let following = Following {
             applier: Arc::clone(&applier),
@@ -56,11 +78,11 @@ pub(crate) async fn run(
             node,
         };
         if !sources.watch {
-            following.until_ready().await;
+            following.until_ready(progress).await;
             return Ok(());
         }
         let followed = async {
-            following.until_ready().await;
+            following.until_ready(progress).await;
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -69,7 +91,7 @@ pub(crate) async fn run(
         }
         loop {
             print("\nSomething changed.\n");
-            match again(&applier, sources, images).await {
+            match again(&applier, sources, images, linux.as_mut()).await {
                 Ok((new, targets)) => {
                     (content, applied) = (new, targets);
                     break;
@@ -90,6 +112,7 @@ async fn again(
     applier: &Applier,
     sources: &Sources,
     images: &Path,
+    linux: Option<&mut LinuxImages>,
 ) -> Result<(Content, Vec<Target>), (Content, CommandError)> {
     let seen = sources.seen();
     let reader = sources.clone();
@@ -99,7 +122,7 @@ async fn again(
         Ok(content) => content,
         Err(error) => return Err((seen, error)),
     };
-    match apply(applier, sources, &content, images).await {
+    match apply(applier, sources, &content, images, linux).await {
         Ok(targets) => Ok((content, targets)),
         Err(error) => Err((content, error)),
     }
@@ -112,9 +135,16 @@ async fn apply(
     sources: &Sources,
     content: &Content,
     images: &Path,
+    linux: Option<&mut LinuxImages>,
 ) -> Result<Vec<Target>, CommandError> {
     import(content.modules.clone(), images.to_owned()).await?;
     let manifests = &content.manifests;
+    for duplicate in sampan_manifests::duplicates(manifests) {
+        print(&format!("warning: {duplicate}\n"));
+    }
+    if let Some(linux) = linux {
+        print(&linux.warnings(manifests).await);
+    }
     let mut mistakes = Vec::new();
     // Objects are checked first, so that an invalid one prevents all changes if possible.
     let checkable = |manifest: &&Manifest| !manifests.iter().any(|other| other.defines(manifest));
@@ -201,7 +231,7 @@ struct Following {
 type Open = (Target, String);
 
 impl Following {
-    async fn until_ready(mut self) {
+    async fn until_ready(mut self, progress: &watch::Sender<Progress>) {
         let begun = Instant::now();
         let (mut before, mut changed, mut announced) = (Vec::new(), begun, false);
         loop {
@@ -215,9 +245,21 @@ impl Following {
                 announced = true;
                 self.announce(&before).await;
             }
-            tokio::time::sleep(if announced { SLOW } else { LOOK }).await;
+            if announced {
+                let is_hopeless =
+                    self.failed || before.iter().any(|(target, _)| self.has_image_error(target));
+                progress.send_replace(if is_hopeless { Progress::Failed } else { Progress::Stuck });
+            }
+            let pause = if announced { SLOW } else { (begun.elapsed() / 10).clamp(FIRST_LOOK, LOOK) };
+            tokio::time::sleep(pause).await;
         }
         self.announce(&[]).await;
+        progress.send_replace(if self.failed { Progress::Failed } else { Progress::Ready });
+    }
+
+    fn has_image_error(&self, target: &Target) -> bool {
+        let mut reasons = self.printed.iter().filter(|(about, _)| about == target);
+        reasons.any(|(_, reason)| IMAGE_ERRORS.iter().any(|part| reason.contains(part)))
     }
 
     /// Returns the objects that are not ready yet; with `explain` prints them with their reasons.

@@ -60,18 +60,24 @@ fn ports(service: &Value, node: NodeAddresses) -> Vec<Port> {
     ports.into_iter().flatten().filter_map(one).collect()
 }
 
-/// The URL scheme of a port: a service that does not specify it usually serves HTTP.
+/// The URL scheme of a port that serves HTTP. Its `appProtocol` decides; else its name or that of its target port; and
+/// if it has no name, the usual numbers of HTTP.
 fn scheme(port: &Value, number: u16) -> Option<&'static str> {
-    let said = match text(port, "/appProtocol") {
-        "" => text(port, "/name"),
-        protocol => protocol,
-    };
-    match said.to_ascii_lowercase().as_str() {
-        said if said.starts_with("https") => Some("https"),
-        said if said.starts_with("http") || said.starts_with("web") => Some("http"),
-        "" if number == 443 || number == 8443 => Some("https"),
-        "" => Some("http"),
+    let of_name = |name: &str| match name.to_ascii_lowercase().split('-').next()? {
+        "https" | "websecure" | "kubernetes.io/wss" => Some("https"),
+        "http" | "http2" | "web" | "www" | "kubernetes.io/h2c" | "kubernetes.io/ws" => Some("http"),
         _ => None,
+    };
+    let of_number = |number: u64| match number {
+        443 | 8443 => Some("https"),
+        80 | 3000 | 8000 | 8080 => Some("http"),
+        _ => None,
+    };
+    let target = port.get("targetPort").and_then(Value::as_u64);
+    match (text(port, "/appProtocol"), text(port, "/name"), text(port, "/targetPort")) {
+        ("", "", "") => target.and_then(of_number).or_else(|| of_number(number.into())),
+        ("", name, target) => of_name(name).or_else(|| of_name(target)),
+        (protocol, ..) => of_name(protocol),
     }
 }
 
@@ -187,12 +193,27 @@ mod tests {
         }
     }
 
+    #[test]
+    fn only_http_gets_a_url() {
+        for (port, number, expected) in [
+            (json!({}), 1883, None),
+            (json!({"targetPort": "redis"}), 8080, None),
+            (json!({"name": "webhook"}), 9443, None),
+            (json!({"name": "http", "appProtocol": "mqtt"}), 80, None),
+            (json!({"name": "api", "targetPort": "http"}), 9000, Some("http")),
+            (json!({"name": "http-metrics"}), 9000, Some("http")),
+            (json!({"targetPort": 8080}), 9000, Some("http")),
+        ] {
+            assert_eq!(scheme(&port, number), expected, "{port}");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_service_that_cannot_be_connected_is_reached_through_the_api() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let node = NodeAddresses { own: [127, 0, 0, 1].into(), services: None };
-        let service = |port: u16| json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": {"clusterIP": "127.0.0.1", "ports": [{"port": port}]}});
+        let service = |port: u16| json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": {"clusterIP": "127.0.0.1", "ports": [{"name": "http", "port": port}]}});
         assert_eq!(ways(&service(port), node).await, [format!("http://127.0.0.1:{port}/")]);
         drop(listener);
         assert_eq!(

@@ -9,7 +9,6 @@ use sampan_bundle::{COMPILED, CompiledCode, Contents, IMAGES, LINUX, LinuxImage}
 use sampan_cri::ImageError;
 use sampan_images::{Digest, Library, LibraryError, Puller, Registry, StoredImage};
 use sampan_wasm::artifact::{Compiler, Processor};
-use serde_json::Value;
 
 use super::note;
 use crate::args::MakeArgs;
@@ -95,7 +94,10 @@ pub(super) async fn gather(
 /// `--image` then, since a site may choose it.
 fn wanted(content: &Content, given: &BTreeMap<String, PathBuf>) -> BTreeSet<String> {
     let (mut named, mut wanted) = (BTreeSet::new(), BTreeSet::new());
-    content.manifests.iter().for_each(|manifest| images(&manifest.object, &mut named));
+    content
+        .manifests
+        .iter()
+        .for_each(|manifest| sampan_manifests::container_images(&manifest.object, &mut named));
     for name in named {
         if !name.contains("${") {
             wanted.insert(name);
@@ -110,23 +112,6 @@ fn wanted(content: &Content, given: &BTreeMap<String, PathBuf>) -> BTreeSet<Stri
         }
     }
     wanted
-}
-
-/// The images that an object's containers name.
-fn images(value: &Value, found: &mut BTreeSet<String>) {
-    match value {
-        Value::Object(members) => {
-            for (key, member) in members {
-                let containers = ["containers", "initContainers"].contains(&key.as_str());
-                for container in member.as_array().filter(|_| containers).into_iter().flatten() {
-                    found.extend(container.get("image").and_then(Value::as_str).map(str::to_owned));
-                }
-                images(member, found);
-            }
-        }
-        Value::Array(items) => items.iter().for_each(|item| images(item, found)),
-        _ => {}
-    }
 }
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;

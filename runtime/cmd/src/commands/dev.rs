@@ -1,20 +1,61 @@
 //! `sampan dev`: starts a cluster on this machine and applies manifests, if any are given.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use sampan_images::SPIN_VARIABLE;
 
 use crate::args::DevArgs;
+use crate::clusters::{Session, detached, throwaway};
 use crate::error::CommandError;
 use crate::server;
 use crate::settings::Settings;
 use crate::sources::Sources;
 
-pub(super) fn run(args: DevArgs) -> Result<ExitCode, CommandError> {
+pub(super) fn run(mut args: DevArgs) -> Result<ExitCode, CommandError> {
+    check(&args)?;
+    if args.session.child_dir.is_none() {
+        if let Some((program, arguments)) = args.session.command.split_first() {
+            return throwaway::run(&args, program, arguments);
+        }
+        if args.session.detach {
+            return detached::run(&args);
+        }
+    }
+    let session = Session::open(&args.session, &mut args.cluster)?.map(Arc::new);
+    let outcome = serve(args, session.as_ref());
+    if let Some(session) = session {
+        session.close();
+    }
+    outcome
+}
+
+/// Refuses the combinations of arguments that clap cannot.
+fn check(args: &DevArgs) -> Result<(), CommandError> {
+    let has_command = !args.session.command.is_empty();
+    let starts_child = has_command || args.session.detach;
+    let mistake = if !has_command && std::env::args_os().next_back().is_some_and(|last| last == "--") {
+        "a command is missing after '--'"
+    } else if args.session.wait.is_some() && !starts_child {
+        "--wait needs --detach or a command"
+    } else if starts_child && args.paths.iter().any(|path| path.as_os_str() == "/dev/stdin") {
+        "manifests cannot come from standard input with --detach or a command; name a file"
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::new(mistake))
+}
+
+/// Runs the cluster in this process.
+fn serve(args: DevArgs, session: Option<&Arc<Session>>) -> Result<ExitCode, CommandError> {
     let mut settings = Settings::dev(args.cluster)?;
     settings.registry = crate::local_registry::LocalRegistry::new(&args.registry);
     // Manifests are read before the cluster starts, so that mistakes in them are reported immediately.
     settings.sources = Sources::with_variables(args.paths, args.watch, spin_variables())?;
+    if let Some(session) = session {
+        session.record(&settings)?;
+        settings.session = Some(Arc::clone(session));
+    }
     server::run(settings)
 }
 

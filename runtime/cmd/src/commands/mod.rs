@@ -5,6 +5,7 @@ pub(crate) mod agent;
 mod bundle;
 mod bundle_apply;
 mod check;
+mod cluster;
 mod completions;
 mod connection;
 mod dashboard;
@@ -34,6 +35,7 @@ use crate::settings::{AgentSettings, Settings};
 pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
     match cli.command {
         Command::Dev(args) => dev::run(args),
+        Command::Cluster(args) => cluster::run(&args),
         Command::New(args) => new::run(&args),
         Command::Server(args) => server::run(Settings::server(args)?),
         Command::Agent(args) => agent::run(AgentSettings::new(args)?),

@@ -17,7 +17,12 @@ pub(super) async fn ready(
     if !settings.node.supervisor.owns_process() {
         return Ok(());
     }
-    if settings.mode == Mode::Dev {
+    let lifetime = match &settings.session {
+        Some(session) => session.publish(settings)?,
+        None => (settings.mode == Mode::Dev)
+            .then(|| format!("Ctrl-C stops it; the state stays in {}\n", settings.node.data_dir.display())),
+    };
+    if let Some(lifetime) = lifetime {
         let file = settings.kubeconfig.display();
         // Users who give manifests do not need the example.
         let first_steps = match settings.sources.is_empty() {
@@ -28,8 +33,7 @@ pub(super) async fn ready(
         let registry = settings.registry.announcement();
         output::print(&format!(
             "The cluster is ready at {url}\n{registry}\n{page}  export KUBECONFIG={file}\n  kubectl get nodes\n{first_steps}\n\
-             Ctrl-C stops it; the state stays in {}\n\n",
-            settings.node.data_dir.display()
+             {lifetime}\n"
         ));
     }
     match join.filter(|_| settings.replication.is_some_and(|replication| replication.cluster_init)) {

@@ -162,20 +162,41 @@ async fn serve_on(
     }
 }
 
-/// Applies the user's manifests; returns only if that fails.
+/// Applies the user's manifests, and tells the process that waits for them; returns only if that fails.
 async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
-    if !settings.sources.is_empty() {
-        let client = kube::Client::new(api.service(UserInfo::admin("sampan:dev")), "default");
+    let client = || kube::Client::new(api.service(UserInfo::admin("sampan:dev")), "default");
+    let (progress, observed) = tokio::sync::watch::channel(bring_up::Progress::Applying);
+    let applied = async {
+        if settings.sources.is_empty() {
+            progress.send_replace(bring_up::Progress::Ready);
+            return Ok(());
+        }
         let images = settings.node.data_dir.join("images");
         let node = bring_up::NodeAddresses {
             own: settings.node.address(),
             services: settings.node.loopback.services(),
         };
-        if let Err(error) = bring_up::run(client, &settings.sources, &images, node).await {
-            return error;
-        }
+        let linux = linux_images(settings);
+        Box::pin(bring_up::run(client(), &settings.sources, &images, node, linux, &progress)).await
+    };
+    let reported = async {
+        let Some(session) = &settings.session else { return Ok(()) };
+        Box::pin(session.report_ready(settings, client(), observed)).await
+    };
+    match tokio::try_join!(applied, reported) {
+        Err(error) => error,
+        Ok(_) => std::future::pending().await,
     }
-    std::future::pending().await
+}
+
+/// The check for images of Linux programs, if the node cannot run them.
+fn linux_images(settings: &Settings) -> Option<bring_up::LinuxImages> {
+    let node = &settings.node;
+    let runs_them = crate::linux::images(node).is_some() && sampan_network::can_route().is_ok();
+    (settings.agent && !runs_them).then(|| {
+        let images = look_up::Images::new(node.data_dir.join("images"), &node.registries);
+        bring_up::LinuxImages::new(images.for_admission(), node.stand_ins)
+    })
 }
 
 /// Connects the node to its control plane, and prints the API's address.

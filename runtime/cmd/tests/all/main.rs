@@ -19,6 +19,7 @@ mod command_line;
 mod containerd;
 mod damage;
 mod dashboard;
+mod dev_clusters;
 mod diagnosis;
 mod distribution;
 mod dual_stack;

@@ -1,0 +1,71 @@
+//! `sampan dev --detach`: starts the cluster's process with its output in files, and prints that output until the cluster
+//! is ready.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+
+use tempfile::NamedTempFile;
+
+use super::process::{self, ClusterProcess, Signals, Started};
+use super::session;
+use crate::args::DevArgs;
+use crate::error::{CommandError, Doing};
+
+/// How often new output is printed.
+const POLL: Duration = Duration::from_millis(50);
+
+/// An output stream of the cluster. The file gets its name only when the cluster is ready, so that a start that is
+/// refused does not replace the output of the cluster that runs.
+struct Output {
+    file: NamedTempFile,
+    reader: File,
+}
+
+impl Output {
+    /// Also returns the stream for the cluster's process.
+    fn new(directory: &Path) -> io::Result<(Self, Stdio)> {
+        sampan_util::file::make_private_dir(directory)?;
+        let file = NamedTempFile::new_in(directory)?;
+        let (reader, writer) = (file.reopen()?, File::options().append(true).open(file.path())?);
+        Ok((Self { file, reader }, writer.into()))
+    }
+
+    /// Copies what is new; a closed pipe is no error.
+    fn relay(&self, to: &mut dyn Write) {
+        drop(io::copy(&mut &self.reader, to).and_then(|_| to.flush()));
+    }
+}
+
+pub(crate) fn run(args: &DevArgs) -> Result<ExitCode, CommandError> {
+    let directory = session::entry(&args.session, &args.cluster)?.directory;
+    // A cluster that fails before its first start removes its own directory.
+    let catalog = directory.parent().unwrap_or(&directory);
+    let failed = || format!("failed to create the cluster's output files in {}", catalog.display());
+    let (stdout, child_stdout) = Output::new(catalog).doing(failed)?;
+    let (stderr, child_stderr) = Output::new(catalog).doing(failed)?;
+    process::runtime()?.block_on(async {
+        let mut signals = Signals::listen()?;
+        let mut start =
+            Box::pin(ClusterProcess::start(&directory, [child_stdout, child_stderr], &mut signals));
+        let started = loop {
+            let started = tokio::time::timeout(POLL, &mut start).await;
+            stdout.relay(&mut io::stdout());
+            stderr.relay(&mut io::stderr());
+            if let Ok(started) = started {
+                break started?;
+            }
+        };
+        match started {
+            Started::Ended(code) => Ok(code),
+            Started::Ready(cluster, _) => {
+                for (output, name) in [(stdout, "stdout.log"), (stderr, "stderr.log")] {
+                    output.file.persist(directory.join(name)).doing(failed)?;
+                }
+                cluster.release().await.map(|()| ExitCode::SUCCESS)
+            }
+        }
+    })
+}

@@ -1,0 +1,36 @@
+//! Development clusters that have a name, run in the background, or live for one command.
+//!
+//! [`session`] is the part in the cluster's process. For `--detach` and `-- COMMAND`, `sampan dev` starts itself again as
+//! that process ([`process`]), and [`detached`] or [`throwaway`] waits for it. A plain `sampan dev` uses none of this.
+
+pub(crate) mod catalog;
+pub(crate) mod detached;
+mod process;
+mod session;
+mod slot;
+pub(crate) mod throwaway;
+mod user_kubeconfig;
+
+use std::path::{Path, PathBuf};
+
+use sampan_kubelet::paths::{Paths, remove_tree};
+
+use crate::args::ClusterArgs;
+use crate::error::{CommandError, Doing};
+pub(crate) use session::Session;
+
+/// The environment variable with the default of `--data-dir`.
+const DATA_DIR_VARIABLE: &str = "SAMPAN_DATA_DIR";
+
+/// The value of `--data-dir`, unless it comes from the environment, where it names the user's usual cluster.
+fn explicit_data_dir(args: &ClusterArgs) -> Option<PathBuf> {
+    let inherited = std::env::var_os(DATA_DIR_VARIABLE).map(PathBuf::from);
+    args.node.data.data_dir.clone().filter(|given| Some(given) != inherited.as_ref())
+}
+
+/// Removes the data directory of a cluster that does not run, with its Linux pods and its volumes in memory.
+fn remove_data(data_dir: &Path) -> Result<(), CommandError> {
+    crate::linux::installed::remove_pods(data_dir)?;
+    let removed = Paths::new(&data_dir.join("kubelet")).remove_memory().and_then(|()| remove_tree(data_dir));
+    removed.doing(|| format!("failed to remove the cluster's data in {}", data_dir.display()))
+}

@@ -1,0 +1,157 @@
+//! The cluster's process as a child of `sampan dev`, and the socket between the two, which is the child's standard input.
+//!
+//! The child sends the path of its kubeconfig and a NUL when it is ready. It stops when the socket closes, also because
+//! the parent was killed, unless the parent has released it with one byte. It has a session of its own, so the
+//! terminal's signals do not reach it.
+
+use std::ffi::OsString;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, ExitStatus, Stdio};
+use std::task::Poll;
+
+use rustix::process::Signal;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{self, SignalKind};
+
+use crate::error::{CommandError, Doing};
+
+/// The signals that end the wait for a cluster, and that are passed on to a command.
+const HANDLED: [Signal; 6] =
+    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+
+/// The parent's handlers of [`HANDLED`].
+pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    pub(super) fn listen() -> Result<Self, CommandError> {
+        let listen = |signal: Signal| {
+            unix::signal(SignalKind::from_raw(signal.as_raw())).map(|stream| (signal, stream))
+        };
+        let all: io::Result<Vec<_>> = HANDLED.into_iter().map(listen).collect();
+        all.map(Self).doing(|| "failed to install signal handlers".to_owned())
+    }
+
+    pub(super) async fn next(&mut self) -> Signal {
+        std::future::poll_fn(|cx| {
+            for (signal, stream) in &mut self.0 {
+                if stream.poll_recv(cx).is_ready() {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+/// The runtime of the parent, which only waits.
+pub(super) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.doing(|| "failed to start the async runtime".to_owned())
+}
+
+/// The exit code that a shell reports for a process: its own, or 128 plus the signal that ended it.
+pub(super) fn exit_code(status: ExitStatus) -> ExitCode {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from)
+}
+
+/// The parent's side.
+pub(super) struct ClusterProcess {
+    child: Child,
+    socket: BufReader<tokio::net::UnixStream>,
+}
+
+/// How the start of a cluster has ended.
+pub(super) enum Started {
+    /// The cluster runs, and has this kubeconfig.
+    Ready(Box<ClusterProcess>, PathBuf),
+    /// Its process has ended. It has printed the cause, unless a signal to this process was the cause.
+    Ended(ExitCode),
+}
+
+impl ClusterProcess {
+    /// Runs this `sampan dev` again with `--child-dir`, and waits until it is ready or a signal arrives.
+    pub(super) async fn start(
+        directory: &Path,
+        output: [Stdio; 2],
+        signals: &mut Signals,
+    ) -> Result<Started, CommandError> {
+        let mut process =
+            Self::spawn(directory, output).doing(|| "failed to start the cluster's process".to_owned())?;
+        let mut message = Vec::new();
+        let signal = tokio::select! {
+            _ = process.socket.read_until(0, &mut message) => None,
+            _ = process.child.wait() => None,
+            signal = signals.next() => Some(signal),
+        };
+        if let Some(signal) = signal {
+            process.stop().await;
+            return Ok(Started::Ended(exit_code(ExitStatus::from_raw(signal.as_raw()))));
+        }
+        if message.pop() == Some(0) {
+            return Ok(Started::Ready(Box::new(process), OsString::from_vec(message).into()));
+        }
+        match process.child.wait().await.doing(|| "failed to wait for the cluster's process".to_owned())? {
+            status if status.code() == Some(1) => Ok(Started::Ended(ExitCode::FAILURE)),
+            status => Err(CommandError::new(format!("the cluster ended before it was ready ({status})"))),
+        }
+    }
+
+    fn spawn(directory: &Path, [stdout, stderr]: [Stdio; 2]) -> io::Result<Self> {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        let socket = BufReader::new(tokio::net::UnixStream::from_std(ours)?);
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["dev", "--child-dir"]).arg(directory).args(std::env::args_os().skip(2));
+        let child = command.stdin(OwnedFd::from(theirs)).stdout(stdout).stderr(stderr).spawn()?;
+        Ok(Self { child, socket })
+    }
+
+    /// Lets the cluster outlive this process.
+    pub(super) async fn release(mut self) -> Result<(), CommandError> {
+        self.socket.get_mut().write_all(&[0]).await.doing(|| "the cluster has ended".to_owned())
+    }
+
+    /// Stops the cluster, and waits for that.
+    pub(super) async fn stop(self) {
+        let Self { mut child, socket } = self;
+        drop(socket);
+        // The cluster prints its own errors.
+        drop(child.wait().await);
+    }
+}
+
+/// The child's side.
+#[derive(Debug)]
+pub(super) struct Parent(UnixStream);
+
+impl Parent {
+    /// Leaves the terminal's session, and begins to watch the socket.
+    pub(super) fn connect() -> io::Result<Self> {
+        rustix::process::setsid()?;
+        let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        let mut watched = socket.try_clone()?;
+        std::thread::Builder::new().name("sampan-parent".to_owned()).spawn(move || {
+            if watched.read_exact(&mut [0]).is_err() {
+                // The group has this process and its builds, so it exists.
+                let _ = rustix::process::kill_current_process_group(Signal::TERM);
+            }
+        })?;
+        Ok(Self(socket))
+    }
+
+    /// Reports that the cluster is ready.
+    pub(super) fn ready(&self, kubeconfig: &Path) {
+        let mut message = kubeconfig.as_os_str().as_bytes().to_vec();
+        message.push(0);
+        // If the parent is gone, the cluster stops anyway.
+        drop((&self.0).write_all(&message));
+    }
+}

@@ -1,0 +1,237 @@
+//! What the process of a named, detached or throwaway cluster does in addition to a plain `sampan dev`: it holds the
+//! cluster's lock and ports, keeps its record and context, and tells its parent when it is ready.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, ServiceAccount};
+use kube::Api;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+
+use super::catalog::{self, Claim, DEFAULT, Entry, Record};
+use super::process::Parent;
+use super::slot::Slot;
+use super::{throwaway, user_kubeconfig};
+use crate::args::{ClusterArgs, SessionArgs};
+use crate::bring_up::Progress;
+use crate::data_dir;
+use crate::error::{CommandError, Doing};
+use crate::settings::{Mode, Settings};
+
+/// The default of `--wait`.
+const WAIT: Duration = Duration::from_secs(120);
+/// How long a started cluster may take until it accepts and runs pods, and how often that is checked.
+const USABLE_TIMEOUT: Duration = Duration::from_secs(120);
+const USABLE_POLL: Duration = Duration::from_millis(5);
+
+/// See the module's description.
+#[derive(Debug)]
+pub(crate) struct Session {
+    /// Released before the lock, for which `sampan cluster stop` waits.
+    slot: Option<Slot>,
+    kind: Kind,
+    parent: Option<Parent>,
+    wait: Duration,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Named(Named),
+    Throwaway(throwaway::Directory),
+}
+
+#[derive(Debug)]
+struct Named {
+    claim: Claim,
+    /// See [`Record::owns_data`].
+    owns_data: bool,
+    merges_kubeconfig: bool,
+}
+
+/// The cluster's place in the catalog. Without `--name`, its name follows from its data directory.
+pub(super) fn entry(args: &SessionArgs, cluster: &ClusterArgs) -> Result<Entry, CommandError> {
+    if let Some(name) = &args.name {
+        return Entry::new(name);
+    }
+    let path = data_dir::choose(Mode::Dev, cluster.node.data.data_dir.clone())?;
+    if path == data_dir::choose(Mode::Dev, None)? {
+        return Entry::new(DEFAULT);
+    }
+    let hash = Sha256::digest(path.components().collect::<PathBuf>().as_os_str().as_encoded_bytes());
+    Entry::new(&format!("dir-{}", sampan_util::hex::encode(hash.split_at(4).0)))
+}
+
+/// The slots that the user's clusters have recorded.
+fn recorded_slots() -> Vec<u8> {
+    catalog::list().unwrap_or_default().into_iter().filter_map(|(_, record)| record.slot).collect()
+}
+
+impl Named {
+    /// Locks the cluster, and sets its data directory in `cluster`.
+    fn open(args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Self, CommandError> {
+        let claim = entry(args, cluster)?.claim()?;
+        // The last run may have been killed.
+        claim.remove_context();
+        let Entry { name, directory } = &claim.entry;
+        let given = if args.name.is_some() {
+            super::explicit_data_dir(cluster)
+        } else {
+            cluster.node.data.data_dir.clone()
+        };
+        let given = given.map(|given| data_dir::choose(Mode::Dev, Some(given))).transpose()?;
+        let (path, owns_data) = match (claim.entry.record(), given) {
+            (Some(record), Some(given)) if given != record.data_dir => {
+                return Err(CommandError::new(format!(
+                    "cluster {name} has its data in {}; leave out --data-dir, or choose another --name",
+                    record.data_dir.display()
+                )));
+            }
+            (Some(record), _) => (record.data_dir, record.owns_data),
+            (None, Some(given)) => (given.clone(), !given.exists()),
+            (None, None) if name == DEFAULT => (data_dir::choose(Mode::Dev, None)?, true),
+            (None, None) => (directory.join("data"), true),
+        };
+        cluster.node.data.data_dir = Some(path);
+        Ok(Self { claim, owns_data, merges_kubeconfig: args.merge_kubeconfig })
+    }
+}
+
+impl Session {
+    /// Reserves what the cluster needs, and completes `cluster` with it. `None` for a plain `sampan dev`.
+    pub(crate) fn open(args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Option<Self>, CommandError> {
+        let parent = args.child_dir.as_ref().map(|_| Parent::connect()).transpose();
+        let parent = parent.doing(|| "failed to connect to the parent process".to_owned())?;
+        let (kind, slot) = if let Some(path) = args.child_dir.as_ref().filter(|_| !args.command.is_empty()) {
+            let directory = throwaway::Directory::open(path.clone());
+            let directory = directory.doing(|| format!("failed to lock {}", path.display()))?;
+            cluster.node.data.data_dir = Some(path.clone());
+            // Nothing that the pods could save outlives the cluster.
+            cluster.node.pods.shutdown_grace_period = Duration::ZERO;
+            cluster.node.pods.shutdown_grace_period_critical_pods = Duration::ZERO;
+            (Kind::Throwaway(directory), Some(Slot::reserve(None, None, &recorded_slots())?))
+        } else if args.name.is_some() || args.detach || args.merge_kubeconfig {
+            let named = Named::open(args, cluster)?;
+            let own = named.claim.entry.record().and_then(|record| record.slot);
+            let name = args.name.as_deref().filter(|name| *name != DEFAULT);
+            (
+                Kind::Named(named),
+                name.map(|name| Slot::reserve(Some(name), own, &recorded_slots())).transpose()?,
+            )
+        } else {
+            return Ok(None);
+        };
+        if let Some(slot) = &slot {
+            slot.fill(cluster);
+        }
+        Ok(Some(Self { slot, kind, parent, wait: args.wait.unwrap_or(WAIT) }))
+    }
+
+    /// Adds the cluster to the catalog, before it starts.
+    pub(crate) fn record(&self, settings: &Settings) -> Result<(), CommandError> {
+        let Kind::Named(named) = &self.kind else { return Ok(()) };
+        let kubeconfig =
+            std::path::absolute(&settings.kubeconfig).unwrap_or_else(|_| settings.kubeconfig.clone());
+        named.claim.write(&Record {
+            data_dir: settings.node.data_dir.clone(),
+            owns_data: named.owns_data,
+            slot: self.slot.as_ref().map(|slot| slot.number),
+            merged_into: named.merges_kubeconfig.then(|| user_kubeconfig::find(&kubeconfig)).transpose()?,
+            kubeconfig,
+        })
+    }
+
+    /// Adds the context to the user's kubeconfig if that was requested, once the API is ready. Returns what the user is
+    /// told about the cluster; `None` for a throwaway cluster, which only its command uses.
+    pub(crate) fn publish(&self, settings: &Settings) -> Result<Option<String>, CommandError> {
+        let Kind::Named(Named { claim, .. }) = &self.kind else { return Ok(None) };
+        let (entry, mut text) = (&claim.entry, String::new());
+        // Writing to a String cannot fail.
+        if let Some(file) = entry.record().and_then(|record| record.merged_into) {
+            user_kubeconfig::add(&file, &entry.context(), &settings.kubeconfig)?;
+            let _ = writeln!(text, "The context {} is selected in {}", entry.context(), file.display());
+        }
+        if self.slot.is_some() {
+            let ports = settings.node.ingress;
+            let _ =
+                writeln!(text, "Ingresses have the ports {} (HTTP) and {} (HTTPS)", ports.http, ports.https);
+        }
+        let name = &entry.name;
+        let _ = match self.parent {
+            Some(_) => {
+                writeln!(text, "It runs in the background, with its output in {}", entry.directory.display())
+            }
+            None => {
+                writeln!(text, "Ctrl-C stops it; the state stays in {}", settings.node.data_dir.display())
+            }
+        };
+        let _ = write!(
+            text,
+            "\n  sampan cluster list\n  sampan cluster stop {name}\n  sampan cluster delete {name}\n"
+        );
+        Ok(Some(text))
+    }
+
+    /// Tells the parent, if there is one, when the cluster and the applied workloads are ready.
+    ///
+    /// # Errors
+    /// When the workloads of a throwaway cluster fail or take too long: its command would test nothing.
+    pub(crate) async fn report_ready(
+        &self,
+        settings: &Settings,
+        client: kube::Client,
+        mut progress: watch::Receiver<Progress>,
+    ) -> Result<(), CommandError> {
+        let Some(parent) = &self.parent else { return Ok(()) };
+        let usable = tokio::time::timeout(USABLE_TIMEOUT, until_usable(settings, client)).await;
+        usable.doing(|| "the node is not ready".to_owned())?;
+        let is_strict = matches!(self.kind, Kind::Throwaway(_)) && !self.wait.is_zero();
+        let settled = if is_strict { Progress::Failed } else { Progress::Stuck };
+        // The sender outlives this function.
+        drop(progress.wait_for(|now| *now >= Progress::Applied).await);
+        drop(tokio::time::timeout(self.wait, progress.wait_for(|now| *now >= settled)).await);
+        let now = *progress.borrow();
+        if is_strict && now != Progress::Ready {
+            let why = match now {
+                Progress::Failed => "an applied workload has failed".to_owned(),
+                _ => format!("the applied workloads are not ready after {:?}", self.wait),
+            };
+            return Err(CommandError::new(format!("the command was not run: {why}; see --wait")));
+        }
+        parent.ready(
+            &std::path::absolute(&settings.kubeconfig).unwrap_or_else(|_| settings.kubeconfig.clone()),
+        );
+        Ok(())
+    }
+
+    /// Cleans up after the cluster has stopped, or failed to start.
+    pub(crate) fn close(&self) {
+        match &self.kind {
+            Kind::Throwaway(directory) => directory.remove(),
+            Kind::Named(Named { claim, .. }) => {
+                claim.remove_context();
+                // A cluster that has never started leaves nothing.
+                if claim.entry.record().is_none() && !claim.entry.directory.join("data").exists() {
+                    drop(claim.remove());
+                }
+            }
+        }
+    }
+}
+
+/// Waits until the default namespace accepts pods, and the node is ready.
+async fn until_usable(settings: &Settings, client: kube::Client) {
+    let accounts = Api::<ServiceAccount>::default_namespaced(client.clone());
+    while accounts.get("default").await.is_err() {
+        tokio::time::sleep(USABLE_POLL).await;
+    }
+    let nodes = Api::<Node>::all(client);
+    let is_ready = |node: Node| {
+        let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
+        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    };
+    while settings.agent && !nodes.get(&settings.node.name).await.is_ok_and(is_ready) {
+        tokio::time::sleep(USABLE_POLL).await;
+    }
+}

@@ -1,0 +1,155 @@
+//! Named, detached and throwaway clusters of `sampan dev`.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::cluster::{binary, keep_offline, program_as};
+use crate::privileges::Privileges;
+
+const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: one}\n";
+
+/// A user with empty home and temporary directories.
+struct User(TempDir);
+
+impl User {
+    fn new() -> Self {
+        let user = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(user.path("tmp")).unwrap();
+        user
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn sampan(&self, command: &str) -> Command {
+        let mut sampan = program_as(Privileges::Ordinary, binary());
+        sampan.current_dir(self.0.path()).env("HOME", self.0.path()).env("TMPDIR", self.path("tmp"));
+        sampan
+            .env("SAMPAN_DATA_DIR", self.path("usual"))
+            .env_remove("XDG_DATA_HOME")
+            .env_remove("KUBECONFIG");
+        sampan.arg(command).stdin(Stdio::null());
+        if command == "dev" {
+            keep_offline(&mut sampan);
+        }
+        sampan
+    }
+
+    fn run(&self, command: &str, arguments: &[&str]) -> Output {
+        self.sampan(command).args(arguments).output().unwrap()
+    }
+
+    fn ok(&self, command: &str, arguments: &[&str]) -> String {
+        let output = self.run(command, arguments);
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// The name and the status of each cluster.
+    fn clusters(&self) -> Vec<String> {
+        let row = |line: &str| line.split_whitespace().take(2).collect::<Vec<_>>().join(" ");
+        self.ok("cluster", &["list"]).lines().skip(1).map(row).collect()
+    }
+
+    fn assert_nothing_is_left(&self) {
+        assert_eq!(fs::read_dir(self.path("tmp")).unwrap().count(), 0);
+        assert!(!self.path("usual").exists() && !self.path(".local/share/sampan").exists());
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        self.run("cluster", &["delete", "--all"]);
+    }
+}
+
+#[test]
+fn named_clusters_run_side_by_side_until_they_are_stopped_or_deleted() {
+    let user = User::new();
+    fs::write(user.path("list"), MAP).unwrap();
+    let said = user.ok("dev", &["--name", "a", "--detach", "--merge-kubeconfig", "list"]);
+    assert!(said.contains("configmap/one created") && said.contains("sampan cluster stop a"), "{said}");
+    let kubeconfig = || fs::read_to_string(user.path(".kube/config")).unwrap();
+    assert!(kubeconfig().contains("current-context: sampan-a"), "{}", kubeconfig());
+    user.ok("dev", &["--name", "b", "--detach"]);
+    for (name, path, cause) in [("a", "list", "already running"), ("c", "missing", "cannot be read")] {
+        let refused = user.run("dev", &["--name", name, "--detach", path]);
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(cause), "{refused:?}");
+    }
+    assert_eq!(user.clusters(), ["a running", "b running"]);
+
+    user.ok("cluster", &["stop", "a"]);
+    assert_eq!(user.clusters(), ["a stopped", "b running"]);
+    assert!(!kubeconfig().contains("sampan-a"), "{}", kubeconfig());
+    let said = user.ok("dev", &["--name", "a", "--detach", "list"]);
+    assert!(said.contains("configmap/one unchanged"), "{said}");
+
+    user.ok("cluster", &["delete", "a", "b"]);
+    assert_eq!(fs::read_dir(user.path(".local/share/sampan-clusters")).unwrap().count(), 0);
+    assert_eq!(user.run("cluster", &["stop", "a"]).status.code(), Some(1));
+    user.assert_nothing_is_left();
+}
+
+#[test]
+fn a_command_gets_a_fresh_cluster_and_the_standard_streams_and_returns_its_exit_code() {
+    let user = User::new();
+    fs::write(user.path("a.yaml"), MAP).unwrap();
+    fs::write(user.path("b.yaml"), MAP).unwrap();
+    let script = r#"read -r given; read -r first < "$KUBECONFIG"; echo "$given, $first"; exit 7"#;
+    let mut command = user.sampan("dev");
+    command.args(["a.yaml", "b.yaml", "--", "sh", "-c", script]);
+    let output = command.stdin(fs::File::open(user.path("a.yaml")).unwrap()).output().unwrap();
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "apiVersion: v1, apiVersion: v1\n");
+    let told = String::from_utf8_lossy(&output.stderr);
+    let before = told.split_once("configmap/one created").unwrap().0;
+    assert!(before.contains("b.yaml (ConfigMap one): the same object is also defined in a.yaml"), "{told}");
+    assert_eq!(user.run("dev", &["--", "./missing"]).status.code(), Some(127));
+    user.assert_nothing_is_left();
+}
+
+#[test]
+fn a_command_gets_signals() {
+    let user = User::new();
+    let mut command = user.sampan("dev");
+    command.args(["--", "sh", "-c", "echo started; read -r never"]);
+    let mut sampan = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    // `wait` would close it.
+    let _stdin = sampan.stdin.take();
+    let mut line = String::new();
+    BufReader::new(sampan.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    kill_process(Pid::from_child(&sampan), Signal::TERM).unwrap();
+    assert_eq!((sampan.wait().unwrap().code(), line.as_str()), (Some(143), "started\n"));
+    user.assert_nothing_is_left();
+}
+
+#[test]
+fn the_cluster_of_a_killed_run_removes_itself() {
+    let user = User::new();
+    // This returns when the cluster's process has closed standard error.
+    let output = user.run("dev", &["--", "sh", "-c", "kill -9 $PPID"]);
+    assert_eq!(output.status.code(), None, "{output:?}");
+    user.assert_nothing_is_left();
+}
+
+#[test]
+fn a_command_does_not_run_before_the_workloads_are_ready() {
+    let user = User::new();
+    let spec = "{nodeSelector: {none: such}, containers: [{name: c, image: sampan/hello}]}";
+    fs::write(
+        user.path("pod.yaml"),
+        format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec: {spec}\n"),
+    )
+    .unwrap();
+    let output = user.run("dev", &["pod.yaml", "--wait", "1s", "--", "sh", "-c", "echo ran"]);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("not ready after 1s"), "{output:?}");
+    user.assert_nothing_is_left();
+}
