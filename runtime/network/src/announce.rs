@@ -19,9 +19,9 @@ use sampan_client::{Change, Reader, SharedInformers};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::neighbours;
 use crate::rtnetlink::Rtnetlink;
 use crate::service::CachedService;
+use crate::system;
 
 /// The lifetime of an address on the interface, unless it is renewed: shorter than the time after which a node counts
 /// as lost.
@@ -151,7 +151,7 @@ fn put(address: IpAddr) -> io::Result<String> {
 async fn send_announcements(interface: String, address: IpAddr) {
     for pause in ANNOUNCEMENT_PAUSES {
         tokio::time::sleep(pause).await;
-        if let Err(error) = neighbours::announce(&interface, address) {
+        if let Err(error) = system::announce(&interface, address) {
             return tracing::warn!(%address, %error, "failed to announce load balancer address; neighbours' caches may be stale for a while");
         }
     }

@@ -15,7 +15,6 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
 use crate::rtnetlink::{LO, Rtnetlink, Target};
@@ -100,7 +99,7 @@ impl Request {
     fn enter(&self) -> Result<(File, Rtnetlink), String> {
         let path = &self.namespace;
         let opened = File::open(path).and_then(|file| {
-            let socket = connect(&file)?;
+            let socket = Rtnetlink::open_in(&file)?;
             Ok((file, socket))
         });
         opened.map_err(|error| {
@@ -192,16 +191,6 @@ fn addresses(config: &Value) -> Result<Vec<(IpAddr, IpAddr)>, &'static str> {
         Ok((address, *gateway.ok_or("the CNI configuration has no gateway")?))
     };
     addresses.into_iter().map(with_gateway).collect()
-}
-
-/// Opens a netlink socket in another network namespace: a socket stays in the one where it was opened.
-fn connect(namespace: &File) -> io::Result<Rtnetlink> {
-    let kind = Some(LinkNameSpaceType::Network);
-    let home = File::open("/proc/thread-self/ns/net")?;
-    move_into_link_name_space(namespace.as_fd(), kind)?;
-    let opened = Rtnetlink::open();
-    move_into_link_name_space(home.as_fd(), kind)?;
-    opened
 }
 
 /// Allows forwarding of a pod's packets, whatever the machine's settings for other packets are. The node does the same

@@ -1,22 +1,18 @@
 //! Reserves ranges of loopback addresses for a node that cannot have the cluster's addresses, so that several nodes on
 //! one machine do not allocate the same ones.
 //!
-//! A range is a /16. Its reservation is a Unix socket with an abstract name: like loopback addresses, such names belong
-//! to the network namespace and are shared by all users. Binding one is atomic, and the kernel releases it when the
-//! process ends. A file records the ranges, so that a restarted node asks for the same ones first.
+//! A range is a /16. A file records the ranges, so that a restarted node asks for the same ones first.
 
-use std::io::ErrorKind;
 use std::net::Ipv4Addr;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
+use sampan_resources::ports::has_only_localhost;
 use serde::{Deserialize, Serialize};
 
-use crate::NetworkError;
+use crate::{LocalPorts, NetworkError, system};
 
 /// The range of pods on the first node of a machine. Further nodes get 127.44.0.0/16, 127.46.0.0/16 and so on.
 pub(crate) const PODS: Ipv4Net = range(42);
@@ -40,6 +36,7 @@ pub struct LoopbackRanges(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     file: PathBuf,
+    local_ports: Option<LocalPorts>,
     pods: Mutex<Option<Reservation>>,
     services: Mutex<Option<Reservation>>,
 }
@@ -47,8 +44,7 @@ struct Inner {
 #[derive(Debug)]
 struct Reservation {
     range: Ipv4Net,
-    /// `None` if this process may not bind Unix sockets.
-    _socket: Option<UnixDatagram>,
+    _held: system::Reservation,
 }
 
 /// The content of the file.
@@ -61,7 +57,8 @@ struct Recorded {
 impl LoopbackRanges {
     /// The ranges of the node that records them in `file`.
     pub fn new(file: PathBuf) -> Self {
-        Self(Arc::new(Inner { file, pods: Mutex::default(), services: Mutex::default() }))
+        let local_ports = has_only_localhost().then(|| LocalPorts::new(file.with_file_name("service-ports.json")));
+        Self(Arc::new(Inner { file, local_ports, pods: Mutex::default(), services: Mutex::default() }))
     }
 
     /// Reserves the range of pods: the recorded one if it is free, or else the first free one.
@@ -78,6 +75,11 @@ impl LoopbackRanges {
     /// The range of services, if it is reserved.
     pub fn services(&self) -> Option<Ipv4Net> {
         self.0.services.lock().as_ref().map(|reservation| reservation.range)
+    }
+
+    /// The ports at which the machine's programs reach services, if they cannot use the services' addresses.
+    pub fn local_ports(&self) -> Option<LocalPorts> {
+        self.0.local_ports.clone()
     }
 
     /// Records the reserved ranges for the next start. Writes only if they have changed.
@@ -117,15 +119,7 @@ fn reserve(
 
 /// Returns `None` if another node has reserved the range.
 fn try_reserve(range: Ipv4Net) -> Option<Reservation> {
-    let name = SocketAddr::from_abstract_name(format!("sampan/loopback/{range}"));
-    match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
-        Ok(socket) => Some(Reservation { range, _socket: Some(socket) }),
-        Err(error) if error.kind() == ErrorKind::AddrInUse => None,
-        Err(error) => {
-            tracing::warn!(%range, %error, "failed to reserve the loopback range: another node on this machine may use it too");
-            Some(Reservation { range, _socket: None })
-        }
-    }
+    system::reserve(range).map(|_held| Reservation { range, _held })
 }
 
 #[cfg(test)]

@@ -4,11 +4,11 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use ipnet::IpNet;
-use rustix::net::netlink::{self, SocketAddrNetlink};
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use rustix::net::{RecvFlags, SendFlags};
 
 use crate::Family;
 use crate::packet::octets;
+use crate::system::{self, Netlink};
 
 // Numbers of <linux/netlink.h> and <linux/netfilter/nf_tables.h>.
 pub(crate) const REQUEST: u16 = 1;
@@ -204,18 +204,13 @@ pub(crate) fn commit(messages: &[Message]) -> io::Result<()> {
 
 /// Opens a netlink socket to netfilter.
 pub(crate) fn open() -> io::Result<OwnedFd> {
-    Ok(rustix::net::socket_with(
-        AddressFamily::NETLINK,
-        SocketType::RAW,
-        SocketFlags::CLOEXEC,
-        Some(netlink::NETFILTER),
-    )?)
+    system::netlink(Netlink::Netfilter)
 }
 
 /// Sends a request over a netlink socket. Returns the responses, or the first error among them.
 pub(crate) fn exchange(socket: &OwnedFd, request: &[u8]) -> io::Result<Vec<u8>> {
-    rustix::net::sendto(socket, request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    // The kernel has processed all messages when `sendto` returns, so all its responses can be read at once.
+    rustix::net::send(socket, request, SendFlags::empty())?;
+    // The kernel has processed all messages when `send` returns, so all its responses can be read at once.
     let (mut answers, mut part) = (Vec::new(), [0; 8192]);
     loop {
         match rustix::net::recv(socket, &mut part[..], RecvFlags::DONTWAIT) {

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use nix::net::if_::InterfaceFlags;
+use sampan_resources::ports::has_only_localhost;
 
 use crate::Family;
 
@@ -33,6 +34,9 @@ fn leads_to_other_machines(interface: &str, flags: InterfaceFlags, address: Ipv4
 
 /// The kernel's choice in one family; `None` without a default route. No packet is sent.
 pub fn of_family(family: Family) -> Option<IpAddr> {
+    if has_only_localhost() {
+        return (family == Family::V4).then_some(Ipv4Addr::LOCALHOST.into());
+    }
     // Documentation addresses (RFC 5737, RFC 3849): only the kernel's choice of the source matters.
     let outside: IpAddr = match family {
         Family::V4 => Ipv4Addr::new(192, 0, 2, 1).into(),

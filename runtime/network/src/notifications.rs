@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
-use rustix::net::netlink::SocketAddrNetlink;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -49,7 +48,7 @@ impl Notifications {
 
     fn subscribe(socket: OwnedFd, groups: &[u32]) -> io::Result<Self> {
         let mask = groups.iter().fold(0_u32, |mask, group| mask | (1 << (group - 1)));
-        rustix::net::bind(&socket, &SocketAddrNetlink::new(0, mask))?;
+        crate::system::subscribe(&socket, mask)?;
         #[expect(deprecated, reason = "its descriptor must stay the same one, and an `OwnedFd` does")]
         let socket = AsyncFd::with_interest(socket, Interest::READABLE)?;
         Ok(Self(socket))

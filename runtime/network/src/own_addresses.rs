@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
+use sampan_resources::ports::has_only_localhost;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -18,10 +19,12 @@ pub async fn follow(
     addresses: watch::Sender<BTreeSet<IpAddr>>,
     shutdown: CancellationToken,
 ) {
-    if let Some(Err(error)) = shutdown.run_until_cancelled(publish(&families, &addresses)).await {
+    if has_only_localhost() {
+        addresses.send_modify(|all| all.extend([IpAddr::from(Ipv4Addr::LOCALHOST)]));
+    } else if let Some(Err(error)) = shutdown.run_until_cancelled(publish(&families, &addresses)).await {
         tracing::warn!(%error, "changes of this machine's addresses cannot be watched");
-        shutdown.cancelled().await;
     }
+    shutdown.cancelled().await;
 }
 
 async fn publish(families: &[Family], addresses: &watch::Sender<BTreeSet<IpAddr>>) -> io::Result<()> {

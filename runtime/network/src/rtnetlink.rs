@@ -9,7 +9,6 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 use crate::Family;
 use crate::conflict::KnownRoute;
@@ -17,6 +16,7 @@ use crate::netfilter::{
     ACK, CREATE, REQUEST, attribute, attributes, encode, exchange, messages, nested, text,
 };
 use crate::packet::{field, octets};
+use crate::system::{self, Netlink};
 
 /// The index of the loopback interface in every network namespace.
 pub(crate) const LO: u32 = 1;
@@ -119,12 +119,12 @@ pub(crate) struct Rtnetlink(OwnedFd);
 
 impl Rtnetlink {
     pub(crate) fn open() -> io::Result<Self> {
-        Ok(Self(rustix::net::socket_with(
-            AddressFamily::NETLINK,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC,
-            None,
-        )?))
+        system::netlink(Netlink::Route).map(Self)
+    }
+
+    /// A socket of another network namespace.
+    pub(crate) fn open_in(namespace: &std::fs::File) -> io::Result<Self> {
+        system::netlink_in(namespace).map(Self)
     }
 
     pub(crate) fn into_socket(self) -> OwnedFd {

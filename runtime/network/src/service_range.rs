@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 
 use crate::pod_network::SetUp;
 use crate::port_space::{FirstAddress, PortSpace};
-use crate::{Cidrs, LoopbackRanges, NetworkError, loopback, route};
+use crate::{Cidrs, LocalPorts, LoopbackRanges, NetworkError, loopback, route};
 
 /// The services' addresses on this machine.
 #[derive(Clone, Debug)]
@@ -16,6 +16,7 @@ pub struct ServiceRange {
     range: Cidrs,
     how: How,
     ports: PortSpace,
+    local_ports: Option<LocalPorts>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl ServiceRange {
             let warn = |why: &String| tracing::warn!(services = %range, why, "failed to add a local route for the service CIDR");
             routed.inspect_err(warn).map_or(How::StoodFor(loopback::SERVICES), |()| How::Routed)
         };
-        Self { range, how, ports: PortSpace::default() }
+        Self { range, how, ports: PortSpace::default(), local_ports: None }
     }
 
     /// Gives routed addresses a port space of their own. `pods` is the range of this node's pods.
@@ -79,7 +80,8 @@ impl ServiceRange {
 
     /// Reserves the loopback addresses at which services are served. If another node on this machine has them, a free
     /// range replaces them.
-    pub fn reserved(self, ranges: &LoopbackRanges) -> Result<Self, NetworkError> {
+    pub fn reserved(mut self, ranges: &LoopbackRanges) -> Result<Self, NetworkError> {
+        self.local_ports = ranges.local_ports();
         let own = self.range.ipv4().and_then(loopback::range_of);
         // A loopback range larger than a /16 is the user's choice, and cannot be replaced.
         if self.how == How::Routed || (self.how == How::Loopback && own.is_none()) {
@@ -95,6 +97,11 @@ impl ServiceRange {
             "pods can use the services' addresses; other processes must use those of another loopback range"
         );
         Ok(Self { how: How::StoodFor(reserved), ..self })
+    }
+
+    /// See [`LoopbackRanges::local_ports`].
+    pub(crate) fn local_ports(&self) -> Option<&LocalPorts> {
+        self.local_ports.as_ref()
     }
 
     /// The loopback range that replaces the services' addresses, if one does.

@@ -28,6 +28,8 @@ pub(crate) struct Guest {
     pub outgoing: Outgoing,
     /// What it holds.
     pub account: InstanceAccount,
+    /// Keeps the addresses of its sockets open.
+    pub ports: sampan_resources::ports::Owner,
 }
 
 impl Guest {
@@ -43,7 +45,7 @@ impl Guest {
         table.set_max_capacity(MAX_RESOURCES);
         let outgoing =
             Outgoing { container, grants: launch.grants.clone(), next: None, depth: Depth::default() };
-        Self { wasi, table, http: WasiHttpCtx::new(), launch, outgoing, account }
+        Self { wasi, table, http: WasiHttpCtx::new(), launch, outgoing, account, ports: Default::default() }
     }
 
     /// The guest's container.

@@ -146,7 +146,7 @@ async fn accept(
 }
 
 async fn carry(mut stream: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let mut pod = TcpStream::connect(target).await?;
+    let mut pod = sampan_resources::ports::connect(target).await?;
     stream.set_nodelay(true)?;
     pod.set_nodelay(true)?;
     copy_bidirectional(&mut stream, &mut pod).await.map(drop)

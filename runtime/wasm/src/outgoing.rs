@@ -256,10 +256,7 @@ pub(crate) async fn dial(net: &PodNet, host: &str, port: u16) -> Result<TcpStrea
 
 async fn connect_from(net: &PodNet, remote: SocketAddr) -> io::Result<TcpStream> {
     let socket = net.inside(if remote.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })??;
-    if let Some(source) = net.source_address(remote) {
-        socket.bind(source)?;
-    }
-    let stream = socket.connect(remote).await?;
+    let stream = sampan_resources::ports::connect_from(socket, net.source_address(remote), remote).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -118,7 +118,7 @@ async fn dial(
     to: SocketAddr,
     client: Option<(&String, IpAddr)>,
 ) -> Result<TcpStream, StreamError> {
-    let Some((from, client)) = client else { return Ok(TcpStream::connect(to).await?) };
+    let Some((from, client)) = client else { return Ok(sampan_resources::ports::connect(to).await?) };
     let source = node.packets().and_then(|packets| packets.overlay().stand_in(from, client));
     let source = source.ok_or_else(|| {
         StreamError::new(Kind::Forbidden, format!("{client} is not a pod address of node {from:?}"))

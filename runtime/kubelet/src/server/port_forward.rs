@@ -85,7 +85,7 @@ async fn connect(
     let mut why = String::new();
     for address in &found.addresses {
         let to = SocketAddr::new(*address, port);
-        match TcpStream::connect(to).await {
+        match sampan_resources::ports::connect(to).await {
             Ok(pod) => {
                 // Without TCP_NODELAY the connection works too, only slower.
                 drop(pod.set_nodelay(true));

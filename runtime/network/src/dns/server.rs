@@ -9,6 +9,7 @@ use std::time::Duration;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::DNSClass;
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
+use sampan_resources::ports::{self, Owner, Transport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -31,6 +32,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct Sockets {
     pub(super) udp: UdpSocket,
     pub(super) tcp: TcpListener,
+    _owner: Owner,
 }
 
 impl Sockets {
@@ -39,9 +41,11 @@ impl Sockets {
     /// # Errors
     /// When it is in use, does not belong to this machine, or this user may not use its port.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        let tcp = TcpListener::bind(address).await?;
-        let udp = UdpSocket::bind(tcp.local_addr()?).await?;
-        Ok(Self { udp, tcp })
+        let owner = Owner::default();
+        let tcp = TcpListener::bind(ports::bind_address(Transport::Tcp, address, &owner)?).await?;
+        let address = ports::record(Transport::Tcp, address, tcp.local_addr()?, Some(&owner));
+        let udp = UdpSocket::bind(ports::bind_address(Transport::Udp, address, &owner)?).await?;
+        Ok(Self { udp, tcp, _owner: owner })
     }
 
     /// Their address.
@@ -49,7 +53,7 @@ impl Sockets {
     /// # Errors
     /// When the kernel returns an error.
     pub fn address(&self) -> io::Result<SocketAddr> {
-        self.tcp.local_addr()
+        Ok(ports::open_address(Transport::Tcp, self.tcp.local_addr()?))
     }
 }
 

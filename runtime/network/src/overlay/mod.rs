@@ -6,7 +6,6 @@
 //! pods. Where the machine cannot have such an interface, TCP connections are forwarded instead (see
 //! [`crate::remote`]).
 
-mod device;
 mod nodes;
 mod routed;
 
@@ -22,8 +21,8 @@ use sampan_client::Informer;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::system::{self, Device};
 use crate::{Cidrs, StandIn, packet};
-use device::Device;
 pub use nodes::{MACHINE, Machine, Node, NodeObject, Nodes};
 use routed::Reach;
 pub use routed::Routed;
@@ -162,7 +161,7 @@ impl Overlay {
         Box::pin(async move {
             let mut told = false;
             let device = loop {
-                match Device::open(self.0.cluster, self.0.own, MTU) {
+                match system::device(self.0.cluster, self.0.own, MTU) {
                     Ok(device) => break device,
                     Err(why) if !told => {
                         tracing::warn!(
@@ -178,19 +177,19 @@ impl Overlay {
                 }
             };
             self.set_has_interface(true);
-            let reading = device.read(|packets| {
+            let mut take = |packets: Vec<Bytes>| {
                 let Some(ends) = packets.first().and_then(|first| packet::complete(first)) else { return };
                 let nodes = self.nodes();
                 // Only packets from this node's own pods are sent; this machine is no router for other senders.
                 if let Some(node) = nodes.of(ends.to).filter(|_| self.0.own.contains(ends.from)) {
                     links.send(&node.name, packets);
                 }
-            });
+            };
             let least = if self.0.own.has_ipv6() { LEAST_IPV6_MTU } else { LEAST_MTU };
             tokio::select! {
-                error = reading => tracing::error!(%error, "the overlay interface was deleted"),
+                error = device.read(&mut take) => tracing::error!(%error, "the overlay interface was deleted"),
                 () = device.write(waiting) => {}
-                () = follow_mtu(&device, least, links.mtu()) => {}
+                () = follow_mtu(device.as_ref(), least, links.mtu()) => {}
                 () = shutdown.cancelled() => {}
             }
             self.set_has_interface(false);
@@ -198,7 +197,7 @@ impl Overlay {
     }
 }
 
-async fn follow_mtu(device: &Device, least: u16, mut mtu: watch::Receiver<u16>) {
+async fn follow_mtu(device: &dyn Device, least: u16, mut mtu: watch::Receiver<u16>) {
     while mtu.changed().await.is_ok() {
         let now = (*mtu.borrow_and_update()).clamp(least, MTU);
         match device.set_mtu(now) {

@@ -12,8 +12,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use rustix::net::netlink::{self, SocketAddrNetlink};
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use rustix::net::{RecvFlags, SendFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio_util::sync::CancellationToken;
@@ -209,13 +208,8 @@ struct Queue(AsyncFd<OwnedFd>);
 
 impl Queue {
     fn open() -> io::Result<Self> {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = rustix::net::socket_with(
-            AddressFamily::NETLINK,
-            SocketType::RAW,
-            flags,
-            Some(netlink::NETFILTER),
-        )?;
+        let socket = netfilter::open()?;
+        rustix::io::ioctl_fionbio(&socket, true)?;
         let config = |body| Message { kind: CONFIG, flags: REQUEST | ACK, family: IPV4, about: 0, body };
         // The first message binds the socket to the queue; the second makes the kernel copy the beginning of each
         // packet.
@@ -283,7 +277,7 @@ fn judge(question: &[u8], mark: u32, allowed: impl Fn(&[u8]) -> bool) -> Option<
 fn send(socket: &OwnedFd, message: &Message) -> io::Result<()> {
     let text = message.encode(0);
     debug_assert!(text.len() > HEADER);
-    rustix::net::sendto(socket, &text, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+    rustix::net::send(socket, &text, SendFlags::empty())?;
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
 
 use rustix::net::{Shutdown, SocketType, getpeername, getsockname, shutdown, sockopt};
+use sampan_resources::ports::{self, Transport};
 
 /// A TCP connection of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,28 +23,33 @@ pub struct Connection {
     pub accepted: bool,
 }
 
+impl Connection {
+    /// With the cluster's addresses, if ports of 127.0.0.1 stand for those of its server.
+    fn translated(self) -> Self {
+        let server = if self.accepted { self.local } else { self.remote };
+        if ports::open_address(Transport::Tcp, server) == server {
+            return self;
+        }
+        let [local, remote] = [self.local, self.remote].map(|end| ports::cluster_address(Transport::Tcp, end));
+        Self { local, remote, ..self }
+    }
+}
+
 /// Ends the connections for which `forbidden` returns true. Returns their number.
 ///
 /// # Errors
 /// When this process cannot list its own descriptors.
 pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
     // The list is complete before the first copy is made: copies would appear in it, and be copied again.
-    let numbers: Vec<RawFd> = std::fs::read_dir("/proc/self/fd")?
-        .flatten()
-        .filter(|entry| {
-            std::fs::read_link(entry.path()).is_ok_and(|to| to.to_string_lossy().starts_with("socket:"))
-        })
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .collect();
+    let numbers = crate::system::descriptors()?;
     let sockets = || numbers.iter().filter_map(|number| copy(*number));
-    let listening: BTreeSet<SocketAddr> = sockets()
-        .filter_map(|(socket, local)| sockopt::socket_acceptconn(&socket).ok()?.then_some(local))
-        .collect();
+    let peer = |socket: &OwnedFd| getpeername(socket).ok().flatten().and_then(|peer| SocketAddr::try_from(peer).ok());
+    let listening: BTreeSet<SocketAddr> =
+        sockets().filter(|(socket, _)| crate::system::is_listening(socket)).map(|(_, local)| local).collect();
     let mut ended = 0;
     for (socket, local) in sockets() {
-        let remote = getpeername(&socket).ok().flatten().and_then(|remote| remote.try_into().ok());
-        if let Some(remote) = remote
-            && forbidden(Connection { local, remote, accepted: listening.contains(&local) })
+        if let Some(remote) = peer(&socket)
+            && forbidden(Connection { local, remote, accepted: listening.contains(&local) }.translated())
             && shutdown(&socket, Shutdown::Both).is_ok()
         {
             ended += 1;

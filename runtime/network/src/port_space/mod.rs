@@ -15,11 +15,10 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use socket2::{Domain, Socket, Type};
 
 use crate::netfilter::{self, Lifetime, Message};
-use crate::{Cidrs, Family};
+use crate::Cidrs;
 use pairs::{Pair, Pairs};
 use rules::Table;
 
@@ -160,11 +159,10 @@ impl Open {
 
 /// Whether another socket keeps a TCP or UDP socket from binding an address.
 fn is_in_use(ip: IpAddr, port: u16) -> bool {
-    let family = if Family::of(ip) == Family::V4 { AddressFamily::INET } else { AddressFamily::INET6 };
-    [SocketType::STREAM, SocketType::DGRAM].into_iter().any(|kind| {
-        let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC, None);
-        socket.and_then(|socket| rustix::net::bind(&socket, &SocketAddr::new(ip, port)))
-            == Err(Errno::ADDRINUSE)
+    let address = SocketAddr::new(ip, port);
+    [Type::STREAM, Type::DGRAM].into_iter().any(|kind| {
+        let bound = Socket::new(Domain::for_address(address), kind, None).and_then(|socket| socket.bind(&address.into()));
+        bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
     })
 }
 

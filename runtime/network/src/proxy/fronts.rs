@@ -5,6 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use sampan_resources::ports::{self, Owner, Transport};
+
 use super::sockets::{self, Token};
 use super::{Inner, Socket};
 use crate::ProxyConfig;
@@ -76,8 +78,18 @@ fn places(front: &Front, config: &ProxyConfig) -> Vec<SocketAddr> {
 }
 
 impl Inner {
+    /// The addresses of a front, with its local port if services have such ports.
+    fn places(&self, front: &Front) -> Vec<SocketAddr> {
+        let mut places = places(front, &self.config);
+        if let Some(ports) = self.config.services.local_ports().filter(|_| matches!(front.at, At::Cluster(_))) {
+            let name = self.table.read().find(front).map(|port| port.name.clone());
+            places.extend(name.filter(|name| !name.is_api()).and_then(|name| ports.address(&name)));
+        }
+        places
+    }
+
     pub(super) fn open_front(&self, fronts: &mut Fronts, front: &Front) {
-        let places = places(front, &self.config);
+        let places = self.places(front);
         let sockets: Vec<_> =
             places.iter().map(|place| (*place, self.open(front, *place, Told::Not))).collect();
         if sockets.iter().any(|(_, socket)| matches!(socket, SocketState::Refused)) {
@@ -96,7 +108,7 @@ impl Inner {
     pub(super) fn address_changed(&self) {
         let mut fronts = self.fronts.lock();
         for (front, sockets) in &mut fronts.0 {
-            let places = places(front, &self.config);
+            let places = self.places(front);
             for token in tokens(sockets.extract_if(.., |(place, _)| !places.contains(place))) {
                 self.sockets.remove(token);
             }
@@ -168,9 +180,15 @@ impl Inner {
 
     fn socket(&self, front: &Front, place: SocketAddr) -> io::Result<Token> {
         let place = self.config.services.socket_address(place)?;
+        let (front, owner) = (*front, Owner::default());
         let socket = match front.protocol {
-            Protocol::Tcp => Socket::Connections(sockets::listen(place)?, *front),
-            Protocol::Udp => Socket::Datagrams(Arc::new(sockets::datagrams(place)?), *front),
+            Protocol::Tcp => {
+                Socket::Connections { socket: ports::bind(Transport::Tcp, place, &owner, sockets::listen)?, front, _owner: owner }
+            }
+            Protocol::Udp => {
+                let socket = Arc::new(ports::bind(Transport::Udp, place, &owner, sockets::datagrams)?);
+                Socket::Datagrams { socket, front, _owner: owner }
+            }
         };
         self.sockets.add(Arc::new(socket))
     }

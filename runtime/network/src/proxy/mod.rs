@@ -37,6 +37,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
+use sampan_resources::ports::Owner;
 use sampan_resources::{Pool, Shares};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -142,8 +143,8 @@ struct Inner {
 
 /// One of the proxy's sockets.
 enum Socket {
-    Connections(std::net::TcpListener, Front),
-    Datagrams(Arc<std::net::UdpSocket>, Front),
+    Connections { socket: std::net::TcpListener, front: Front, _owner: Owner },
+    Datagrams { socket: Arc<std::net::UdpSocket>, front: Front, _owner: Owner },
     /// An endpoint's socket for its responses to one client's datagrams.
     Answers(Arc<udp::Flow>),
 }
@@ -151,8 +152,8 @@ enum Socket {
 impl std::os::fd::AsFd for Socket {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
         match self {
-            Self::Connections(socket, _) => socket.as_fd(),
-            Self::Datagrams(socket, _) => socket.as_fd(),
+            Self::Connections { socket, .. } => socket.as_fd(),
+            Self::Datagrams { socket, .. } => socket.as_fd(),
             Self::Answers(flow) => flow.as_fd(),
         }
     }
@@ -197,6 +198,9 @@ impl Proxy {
             Change::Deleted(service) => table.remove_service(&ObjectKey::of(service.as_ref())),
         });
         self.0.update_demand(change);
+        if let (Change::Deleted(service), Some(ports)) = (change, self.0.config.services.local_ports()) {
+            ports.release(&ObjectKey::of(service.as_ref()));
+        }
     }
 
     /// The same for an endpoint slice.
@@ -442,8 +446,8 @@ impl Inner {
         let mut exhausted = false;
         for (token, socket) in ready {
             match socket.as_ref() {
-                Socket::Connections(listener, front) => exhausted |= self.accept(listener, front),
-                Socket::Datagrams(socket, front) => self.forward(socket, front),
+                Socket::Connections { socket, front, .. } => exhausted |= self.accept(socket, front),
+                Socket::Datagrams { socket, front, .. } => self.forward(socket, front),
                 Socket::Answers(flow) => self.answer(token, flow),
             }
         }

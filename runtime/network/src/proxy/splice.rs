@@ -2,21 +2,13 @@
 //! its pages through a pipe instead (`splice`). An idle connection has neither a buffer nor a pipe.
 
 use std::io;
-use std::os::fd::AsFd;
-use std::time::Duration;
 
-use rustix::pipe::{SpliceFlags, fcntl_setpipe_size};
 use sampan_resources::Share;
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 use super::copy::until_bulk;
-
-/// The size of a pipe in bytes: four times the usual one. The pipes of a user who is not root may have 64 MiB together.
-const PIPE: usize = 256 << 10;
-/// After this time without data, the pipe is closed.
-const IDLE: Duration = Duration::from_millis(200);
+use crate::system;
 
 /// The same as [`super::both_ways`], for sockets. Its pipes count against `share`.
 pub(super) async fn both_ways(a: &mut TcpStream, b: &mut TcpStream, share: &Share) -> io::Result<()> {
@@ -27,32 +19,10 @@ pub(super) async fn both_ways(a: &mut TcpStream, b: &mut TcpStream, share: &Shar
 async fn one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, share: &Share) -> io::Result<()> {
     while until_bulk(&mut from, &mut to).await?.is_continue() {
         if let Some(_pipe) = share.take(2) {
-            through_pipe(from.as_ref(), to.as_ref()).await?;
+            system::splice((from.as_ref(), to.as_ref())).await?;
         }
     }
     Ok(())
-}
-
-/// Moves bytes until the sender pauses or ends; none if the process has no free descriptors.
-async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
-    let Ok((output, input)) = io::pipe() else { return Ok(()) };
-    // If the kernel refuses, the pipe keeps its size.
-    let _ = fcntl_setpipe_size(&input, PIPE);
-    loop {
-        // The pipe is empty here, so only the socket can make the call wait.
-        let filling = from.async_io(Interest::READABLE, || splice(from, &input, PIPE));
-        let mut held = tokio::time::timeout(IDLE, filling).await.unwrap_or(Ok(0))?;
-        if held == 0 {
-            return Ok(());
-        }
-        while held > 0 {
-            held -= to.async_io(Interest::WRITABLE, || splice(&output, to, held)).await?;
-        }
-    }
-}
-
-fn splice(from: &impl AsFd, to: &impl AsFd, most: usize) -> io::Result<usize> {
-    Ok(rustix::pipe::splice(from, None, to, None, most, SpliceFlags::NONBLOCK)?)
 }
 
 #[cfg(test)]
@@ -77,7 +47,7 @@ mod tests {
         let asking = async {
             for _ in 0..2 {
                 client.write_all(&burst).await.unwrap();
-                tokio::time::sleep(2 * IDLE).await;
+                tokio::time::sleep(std::time::Duration::from_millis(400)).await;
             }
             client.shutdown().await.unwrap();
             let mut echoed = Vec::new();

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use sampan_resources::ports::{self, Transport};
 use tokio::net::TcpStream;
 use tokio_util::context::TokioContext;
 
@@ -40,7 +41,7 @@ impl Inner {
     pub(super) fn accept(self: &Arc<Self>, listener: &TcpListener, front: &Front) -> bool {
         for _ in 0..ACCEPTS_PER_TURN {
             match listener.accept() {
-                Ok((connection, client)) => self.begin(connection, client, front),
+                Ok((connection, client)) => self.begin(connection, ports::client_address(Transport::Tcp, listener, client), front),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 // The socket was removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return false,
@@ -229,7 +230,7 @@ impl Inner {
                 }
                 _ => {}
             }
-            let pod = TcpStream::connect(endpoint.address).await?;
+            let pod = ports::connect(endpoint.address).await?;
             pod.set_nodelay(true)?;
             Ok(Dialled::Socket(pod))
         });

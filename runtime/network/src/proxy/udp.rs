@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_client::ObjectKey;
 use sampan_resources::Lease;
+use sampan_resources::ports::{self, Owner, Transport};
 use tokio::sync::mpsc;
 
 use super::copy::with_buffer;
@@ -56,6 +57,7 @@ pub(super) struct Flows {
 /// The connection between a client and its endpoint.
 pub(super) struct Flow {
     key: Key,
+    client: IpAddr,
     front: Front,
     endpoint: SocketAddr,
     /// The service's socket, which sends the responses.
@@ -66,6 +68,7 @@ pub(super) struct Flow {
     last: AtomicU64,
     sent: AtomicU64,
     _descriptor: Lease,
+    _owner: Owner,
 }
 
 enum Way {
@@ -209,7 +212,7 @@ impl Inner {
         front: &Front,
         key: Key,
     ) -> io::Result<Option<Arc<Flow>>> {
-        let client = key.1.ip();
+        let client = ports::client_address(Transport::Udp, service, key.1).ip();
         let port = self.table.read().find(front).cloned();
         let Some(port) = port.filter(|port| self.admits(port, front, client)) else { return Ok(None) };
         let allowed = |to: &Endpoint| self.may_forward(client, to);
@@ -221,9 +224,11 @@ impl Inner {
             self.take_descriptors(&port.name, 1).filter(|_| has_room())
         });
         let descriptor = descriptor.ok_or_else(|| io::Error::other("too many concurrent UDP clients"))?;
-        let (way, carrier) = self.way(&endpoint)?;
+        let owner = Owner::default();
+        let (way, carrier) = self.way(&endpoint, &owner)?;
         let flow = Arc::new(Flow {
             key,
+            client,
             front: *front,
             endpoint: endpoint.address,
             service: service.clone(),
@@ -232,6 +237,7 @@ impl Inner {
             last: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             _descriptor: descriptor,
+            _owner: owner,
         });
         let token = match carrier {
             None => Some(self.sockets.add(Arc::new(Socket::Answers(flow.clone())))?),
@@ -244,16 +250,18 @@ impl Inner {
         Ok(Some(flow))
     }
 
-    fn way(&self, endpoint: &Endpoint) -> io::Result<(Way, Option<Carrier>)> {
+    fn way(&self, endpoint: &Endpoint, owner: &Owner) -> io::Result<(Way, Option<Carrier>)> {
         if let (Place::Node(node), Some(remote)) = (&endpoint.place, &self.config.remote) {
             let (queue, datagrams) = mpsc::channel(QUEUE);
             let carrier =
                 Carrier { remote: remote.clone(), node: node.clone(), to: endpoint.address, datagrams };
             return Ok((Way::Far(queue), Some(carrier)));
         }
-        let any = Family::of(endpoint.address.ip()).unspecified();
-        let socket = sockets::datagrams(SocketAddr::new(any, 0))?;
-        socket.connect(endpoint.address)?;
+        // A pod with a loopback address cannot reply to 127.0.0.1, which stands for itself: so its own address is the source.
+        let ip = endpoint.address.ip();
+        let source = if ip.is_loopback() { ip } else { Family::of(ip).unspecified() };
+        let socket = ports::bind(Transport::Udp, SocketAddr::new(source, 0), owner, sockets::datagrams)?;
+        socket.connect(ports::destination(Transport::Udp, endpoint.address)?)?;
         Ok((Way::Near(socket), None))
     }
 
@@ -290,7 +298,7 @@ impl Inner {
 
     /// Whether a client's endpoint still exists.
     pub(super) fn still_answers(&self, flow: &Flow) -> bool {
-        let (table, client) = (self.table.read(), flow.key.1.ip());
+        let (table, client) = (self.table.read(), flow.client);
         let endpoint = table.find(&flow.front).and_then(|port| port.at(flow.endpoint));
         endpoint.is_some_and(|to| self.may_forward(client, to))
     }

@@ -14,6 +14,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_resources::Connection;
+use sampan_resources::ports::{self, Owner, Transport};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use wasmtime_wasi::sockets::SocketAddrUse;
@@ -34,7 +35,10 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// The listening sockets of a container.
-pub(crate) struct Listeners(Vec<TcpListener>);
+pub(crate) struct Listeners {
+    sockets: Vec<TcpListener>,
+    _owner: Owner,
+}
 
 /// Registers an accepted socket with the current tokio runtime.
 fn adopt(stream: std::net::TcpStream) -> io::Result<TcpStream> {
@@ -47,16 +51,18 @@ fn adopt(stream: std::net::TcpStream) -> io::Result<TcpStream> {
 /// # Errors
 /// When an address is not available; the error names it.
 pub(crate) fn listen(addresses: &[SocketAddr], net: &PodNet) -> io::Result<Listeners> {
-    Ok(Listeners(addresses.iter().map(|address| net.listen(*address)).collect::<io::Result<_>>()?))
+    let owner = Owner::default();
+    let listen = |address: &SocketAddr| ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address));
+    Ok(Listeners { sockets: addresses.iter().map(listen).collect::<io::Result<_>>()?, _owner: owner })
 }
 
 impl Listeners {
     /// The next connection on any of them.
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         std::future::poll_fn(|cx| {
-            for listener in &self.0 {
+            for listener in &self.sockets {
                 if let Poll::Ready(accepted) = listener.poll_accept(cx) {
-                    return Poll::Ready(accepted);
+                    return Poll::Ready(accepted.map(|(stream, client)| (stream, ports::client_address(Transport::Tcp, listener, client))));
                 }
             }
             Poll::Pending
@@ -67,8 +73,9 @@ impl Listeners {
     /// Closes the sockets; returns the connections that clients have made and that were not accepted yet.
     fn close(self) -> Vec<(TcpStream, SocketAddr)> {
         let mut waiting = Vec::new();
-        for listener in self.0.into_iter().filter_map(|listener| listener.into_std().ok()) {
+        for listener in self.sockets.into_iter().filter_map(|listener| listener.into_std().ok()) {
             while let Ok((stream, remote)) = listener.accept() {
+                let remote = ports::client_address(Transport::Tcp, &listener, remote);
                 waiting.extend(adopt(stream).ok().map(|stream| (stream, remote)));
             }
         }

@@ -32,7 +32,7 @@ pub(super) async fn open(
     broker: &Broker,
 ) -> Result<(BoxedStream, SocketAddr), Error> {
     let stream = connect(&container.net, broker).await.map_err(|why| unreachable(broker, &why))?;
-    let remote = stream.peer_addr().map_err(|error| unreachable(broker, &error.to_string()))?;
+    let remote = container.net.peer_of(&stream).map_err(|error| unreachable(broker, &error.to_string()))?;
     if !broker.has_tls() {
         return Ok((Box::new(stream), remote));
     }

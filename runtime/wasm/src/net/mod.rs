@@ -6,7 +6,7 @@
 //! and connections within the cluster use the pod's own address as their source. For connections to the outside the
 //! kernel chooses the source, because responses could not reach a pod's address. A service's address is replaced by
 //! that of one of its pods. [`view`] translates the addresses that a guest reads. Guests of host-network pods are not
-//! restricted.
+//! restricted. Where the machine lacks the pods' addresses, [`ports`] translates them once more, next to the socket.
 
 mod exchanges;
 mod names;
@@ -27,6 +27,8 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use sampan_cri::{DnsConfig, PodRef, SandboxConfig};
+use sampan_resources::ports;
+pub use sampan_resources::ports::Transport;
 use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::sockets::SocketAddrUse;
 
@@ -92,15 +94,6 @@ pub trait PodConnectivity: Send + Sync + 'static {
     async fn until_forbidden(&self, _pod: &PodRef, _remote: SocketAddr, _made_by: MadeBy) {
         std::future::pending().await
     }
-}
-
-/// A transport protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
-    /// A connection.
-    Tcp,
-    /// Datagrams.
-    Udp,
 }
 
 /// The side that opened a connection.
@@ -264,7 +257,7 @@ impl PodNet {
             return Some(SocketAddr::new(remote.ip(), 0));
         }
         if self.host_network || !self.network.is_cluster(remote.ip()) {
-            return None;
+            return ports::machine_source(remote);
         }
         // A loopback address cannot be the source for destinations outside the machine.
         let own = self.own(remote.ip()).filter(|own| remote.ip().is_loopback() || !own.is_loopback())?;
@@ -280,7 +273,7 @@ impl PodNet {
         let own = self.is_own(address.ip());
         match use_ {
             // A socket that only connects or sends gets its address from the kernel.
-            SocketAddrUse::TcpBind | SocketAddrUse::UdpBind => own || is_any(address),
+            SocketAddrUse::TcpBind | SocketAddrUse::UdpBind => own || is_any(address) || is_translated_any(address),
             SocketAddrUse::TcpListen => own,
             SocketAddrUse::TcpConnect => own || self.network.may_connect(&self.pod, address, Transport::Tcp),
             SocketAddrUse::TcpAccept => own || self.network.may_accept(&self.pod, address),
@@ -340,6 +333,11 @@ impl PodNet {
         let net = self.clone();
         builder.allow_tcp(true).allow_udp(true).allow_ip_name_lookup(true).socket_addr_check(
             move |address, use_| {
+                let transport = match use_ {
+                    SocketAddrUse::UdpBind | SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => Transport::Udp,
+                    _ => Transport::Tcp,
+                };
+                let address = net.cluster_address(address, transport);
                 let permitted = net.permits(address, use_)
                     && is_granted(address, use_)
                     && (!matches!(use_, SocketAddrUse::TcpAccept) || has_room());
@@ -352,6 +350,11 @@ impl PodNet {
 /// Whether the address is the wildcard address with port 0.
 fn is_any(address: SocketAddr) -> bool {
     address.ip().is_unspecified() && address.port() == 0
+}
+
+/// Whether a socket binds this address in order to get a port that stands for one of the pod's.
+fn is_translated_any(address: SocketAddr) -> bool {
+    ports::has_only_localhost() && address == (Ipv4Addr::LOCALHOST, 0).into()
 }
 
 /// Whether a bind to an address is refused whoever asks. The standard functions have the right error codes for these.

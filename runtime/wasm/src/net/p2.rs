@@ -6,6 +6,7 @@ use std::vec;
 
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;
+use sampan_resources::ports;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
 use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress, IpSocketAddress, Network};
@@ -51,7 +52,7 @@ fn borrow<S: 'static>(socket: &Resource<S>) -> Resource<S> {
 /// Replaces the functions that return the local and the remote address of a kind of socket.
 fn addresses<S: 'static>(
     instance: &mut LinkerInstance<'_, Guest>,
-    kind: &str,
+    (kind, transport): (&str, Transport),
     local: Getter<S>,
     remote: Getter<S>,
 ) -> wasmtime::Result<()> {
@@ -59,18 +60,18 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let peer = remote(guest, borrow(&this)).ok().map(SocketAddr::from);
-            let bound = local(guest, this);
-            lower(bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(bound.into(), peer))))
+            let (peer, bound) = (remote(guest, borrow(&this)).ok(), local(guest, this));
+            let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
+            lower(bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))))
         },
     )?;
     instance.func_wrap(
         &format!("[method]{kind}.remote-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let bound = local(guest, borrow(&this)).ok().map(SocketAddr::from);
-            let peer = remote(guest, this);
-            lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(peer.into(), bound))))
+            let (bound, peer) = (local(guest, borrow(&this)).ok(), remote(guest, this));
+            let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
+            lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
         },
     )
 }
@@ -88,7 +89,8 @@ async fn bind_tcp(
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().bind_address(named))?;
-    let result = HostTcpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, target.into()).await;
+    let address = ports::bind_address(Transport::Tcp, target, &guest.ports)?;
+    let result = HostTcpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
     let bound =
         if result.is_ok() { Some(HostTcpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
     after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Tcp);
@@ -102,11 +104,37 @@ async fn bind_udp(
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().datagram_bind_address(named))?;
-    let result = HostUdpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, target.into()).await;
+    let address = ports::bind_address(Transport::Udp, target, &guest.ports)?;
+    let result = HostUdpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
     let bound =
         if result.is_ok() { Some(HostUdpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
     after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Udp);
     result
+}
+
+async fn connect(
+    guest: &mut Guest,
+    this: Resource<TcpSocket>,
+    network: Resource<Network>,
+    named: SocketAddr,
+) -> Result<(), SocketError> {
+    let remote = guest.net().socket_target(named, Transport::Tcp);
+    let source = guest.net().source_address(remote);
+    let mut sockets = guest.sockets();
+    if let Some(source) = source {
+        let address = ports::source_bind_address(source).into();
+        // If the guest has bound the socket, this fails and the socket keeps its address.
+        if HostTcpSocket::start_bind(&mut sockets, borrow(&this), borrow(&network), address).await.is_ok() {
+            HostTcpSocket::finish_bind(&mut sockets, borrow(&this))?;
+            let bound = HostTcpSocket::local_address(&mut sockets, borrow(&this))?;
+            ports::record(Transport::Tcp, source, bound.into(), None);
+        }
+    }
+    sockets.start_connect(this, network, ports::destination(Transport::Tcp, remote)?.into())
+}
+
+fn datagram_target(guest: &Guest, named: IpSocketAddress) -> Result<IpSocketAddress, SocketError> {
+    Ok(ports::destination(Transport::Udp, guest.net().socket_target(named.into(), Transport::Udp))?.into())
 }
 
 fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -114,7 +142,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut tcp = linker.instance(&format!("wasi:sockets/tcp@{VERSION}"))?;
     addresses::<TcpSocket>(
         &mut tcp,
-        "tcp-socket",
+        ("tcp-socket", Transport::Tcp),
         |guest, this| HostTcpSocket::local_address(&mut guest.sockets(), this),
         |guest, this| HostTcpSocket::remote_address(&mut guest.sockets(), this),
     )?;
@@ -127,21 +155,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     tcp.func_wrap_async(
         "[method]tcp-socket.start-connect",
         |mut store: StoreContextMut<'_, Guest>, (this, network, address): Arguments| {
-            Box::new(async move {
-                let guest = store.data_mut();
-                let remote = guest.net().socket_target(address.into(), Transport::Tcp);
-                let source = guest.net().source_address(remote);
-                let mut sockets = guest.sockets();
-                if let Some(source) = source {
-                    let (socket, net) =
-                        (Resource::new_borrow(this.rep()), Resource::new_borrow(network.rep()));
-                    // If the guest has bound the socket, this fails and the socket keeps its address.
-                    if HostTcpSocket::start_bind(&mut sockets, socket, net, source.into()).await.is_ok() {
-                        let _ = HostTcpSocket::finish_bind(&mut sockets, Resource::new_borrow(this.rep()));
-                    }
-                }
-                lower(sockets.start_connect(this, network, remote.into()))
-            })
+            Box::new(async move { lower(connect(store.data_mut(), this, network, address.into()).await) })
         },
     )
 }
@@ -151,7 +165,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut udp = linker.instance(&format!("wasi:sockets/udp@{VERSION}"))?;
     addresses::<UdpSocket>(
         &mut udp,
-        "udp-socket",
+        ("udp-socket", Transport::Udp),
         |guest, this| HostUdpSocket::local_address(&mut guest.sockets(), this),
         |guest, this| HostUdpSocket::remote_address(&mut guest.sockets(), this),
     )?;
@@ -168,9 +182,10 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
          (this, address): (Resource<UdpSocket>, Option<IpSocketAddress>)| {
             Box::new(async move {
                 let guest = store.data_mut();
-                let remote =
-                    address.map(|address| guest.net().socket_target(address.into(), Transport::Udp).into());
-                let streams: Result<Streams, SocketError> = guest.sockets().stream(this, remote).await;
+                let streams: Result<Streams, SocketError> = match address.map(|named| datagram_target(guest, named)).transpose() {
+                    Ok(remote) => guest.sockets().stream(this, remote).await,
+                    Err(error) => Err(error),
+                };
                 lower(streams)
             })
         },
@@ -182,7 +197,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
             let mut received = HostIncomingDatagramStream::receive(&mut guest.sockets(), this, most);
             for datagram in received.iter_mut().flatten() {
                 datagram.remote_address =
-                    guest.net().shown_remote(datagram.remote_address.into(), None).into();
+                    guest.net().shown_sender(datagram.remote_address.into()).into();
             }
             lower(received)
         },
@@ -193,7 +208,10 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
          (this, mut datagrams): (Resource<OutgoingDatagramStream>, Vec<OutgoingDatagram>)| {
             let guest = store.data_mut();
             for remote in datagrams.iter_mut().filter_map(|datagram| datagram.remote_address.as_mut()) {
-                *remote = guest.net().socket_target((*remote).into(), Transport::Udp).into();
+                match datagram_target(guest, *remote) {
+ Ok(target) => *remote = target,
+ Err(error) => return lower(Err(error)),
+}
             }
             lower(HostOutgoingDatagramStream::send(&mut guest.sockets(), this, datagrams))
         },

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use futures::FutureExt as _;
+use sampan_resources::ports;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Access, Accessor, Linker, LinkerInstance, Resource};
 use wasmtime_wasi::p3::bindings::sockets::ip_name_lookup;
@@ -46,7 +47,7 @@ fn borrow<S: 'static>(socket: &Resource<S>) -> Resource<S> {
 /// Replaces the functions that return the local and the remote address of a kind of socket.
 fn addresses<S: 'static>(
     instance: &mut LinkerInstance<'_, Guest>,
-    kind: &str,
+    (kind, transport): (&str, Transport),
     local: Getter<S>,
     remote: Getter<S>,
 ) -> wasmtime::Result<()> {
@@ -54,18 +55,18 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.get-local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let peer = remote(guest, borrow(&this)).ok().map(SocketAddr::from);
-            let bound = local(guest, this);
-            lower(bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(bound.into(), peer))))
+            let (peer, bound) = (remote(guest, borrow(&this)).ok(), local(guest, this));
+            let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
+            lower(bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))))
         },
     )?;
     instance.func_wrap(
         &format!("[method]{kind}.get-remote-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let bound = local(guest, borrow(&this)).ok().map(SocketAddr::from);
-            let peer = remote(guest, this);
-            lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(peer.into(), bound))))
+            let (bound, peer) = (local(guest, borrow(&this)).ok(), remote(guest, this));
+            let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
+            lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
         },
     )
 }
@@ -82,7 +83,8 @@ async fn bind_tcp(
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().bind_address(named))?;
-    let result = HostTcpSocket::bind(&mut guest.sockets(), borrow(&this), target.into()).await;
+    let address = ports::bind_address(Transport::Tcp, target, &guest.ports)?;
+    let result = HostTcpSocket::bind(&mut guest.sockets(), borrow(&this), address.into()).await;
     let bound = if result.is_ok() {
         Some(HostTcpSocket::get_local_address(&mut guest.sockets(), this)?)
     } else {
@@ -98,7 +100,8 @@ async fn bind_udp(
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().datagram_bind_address(named))?;
-    let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(&this), target.into()).await;
+    let address = ports::bind_address(Transport::Udp, target, &guest.ports)?;
+    let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(&this), address.into()).await;
     let bound = if result.is_ok() {
         Some(HostUdpSocket::get_local_address(&mut guest.sockets(), this)?)
     } else {
@@ -109,7 +112,7 @@ async fn bind_udp(
 }
 
 /// Binds a socket that is about to listen to the pod's address, unless the guest has bound it.
-async fn bind_implicitly(guest: &mut Guest, socket: Resource<TcpSocket>) {
+fn bind_implicitly(guest: &mut Guest, socket: Resource<TcpSocket>) {
     let family = HostTcpSocket::get_address_family(&mut guest.sockets(), borrow(&socket));
     let wildcard: IpAddr = match family {
         Ok(IpAddressFamily::Ipv6) => Ipv6Addr::UNSPECIFIED.into(),
@@ -118,8 +121,18 @@ async fn bind_implicitly(guest: &mut Guest, socket: Resource<TcpSocket>) {
     let is_bound = HostTcpSocket::get_local_address(&mut guest.sockets(), borrow(&socket)).is_ok();
     if !is_bound && let Some(address) = guest.net().implicit_listen_address(wildcard) {
         // After a failure, listening fails too.
-        let _ = HostTcpSocket::bind(&mut guest.sockets(), socket, address.into()).await;
+        if let Some(bound) = bind_source(guest, &socket, address) {
+            ports::record(Transport::Tcp, address, bound, Some(&guest.ports));
+        }
     }
+}
+
+/// Binds a socket to a source address, unless the guest has bound it. The check of addresses never waits, so the bind does
+/// not either.
+fn bind_source(guest: &mut Guest, socket: &Resource<TcpSocket>, source: SocketAddr) -> Option<SocketAddr> {
+    let address = ports::source_bind_address(source).into();
+    HostTcpSocket::bind(&mut guest.sockets(), borrow(socket), address).now_or_never()?.ok()?;
+    HostTcpSocket::get_local_address(&mut guest.sockets(), borrow(socket)).ok().map(SocketAddr::from)
 }
 
 fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -127,7 +140,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut sockets = linker.instance(&format!("wasi:sockets/types@{VERSION}"))?;
     addresses::<TcpSocket>(
         &mut sockets,
-        "tcp-socket",
+        ("tcp-socket", Transport::Tcp),
         |guest, this| HostTcpSocket::get_local_address(&mut guest.sockets(), this),
         |guest, this| HostTcpSocket::get_remote_address(&mut guest.sockets(), this),
     )?;
@@ -135,7 +148,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         "[method]tcp-socket.listen",
         |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
             Box::new(async move {
-                bind_implicitly(store.data_mut(), borrow(&this)).await;
+                bind_implicitly(store.data_mut(), borrow(&this));
                 let access = Access::<Guest, WasiSockets>::new(store, Guest::sockets);
                 lower(<WasiSockets as HostTcpSocketWithStore<Guest>>::listen(access, this).await)
             })
@@ -154,35 +167,33 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let remote = accessor.with(|mut access| {
                     let guest = access.get();
                     let remote = guest.net().socket_target(address.into(), Transport::Tcp);
-                    if let Some(source) = guest.net().source_address(remote) {
-                        // If the guest has bound the socket, it keeps its address. The check of
-                        // addresses never waits, so the bind does not either.
-                        let socket = Resource::<TcpSocket>::new_borrow(this.rep());
-                        let mut sockets = guest.sockets();
-                        let _ = HostTcpSocket::bind(&mut sockets, socket, source.into()).now_or_never();
+                    if let Some(source) = guest.net().source_address(remote)
+                        && let Some(bound) = bind_source(guest, &this, source)
+                    {
+                        ports::record(Transport::Tcp, source, bound, None);
                     }
-                    remote
+                    ports::destination(Transport::Tcp, remote)
                 });
                 let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                lower(WasiSockets::connect(&accessor, this, remote.into()).await)
+                lower(async { WasiSockets::connect(&accessor, this, remote?.into()).await }.await)
             })
         },
     )
 }
 
 /// The destination of a datagram socket. A socket that the guest has not bound gets the pod's address.
-fn datagram_target(guest: &mut Guest, socket: &Resource<UdpSocket>, named: SocketAddr) -> IpSocketAddress {
+fn datagram_target(guest: &mut Guest, socket: &Resource<UdpSocket>, named: SocketAddr) -> Result<IpSocketAddress, SocketError> {
     let remote = guest.net().socket_target(named, Transport::Udp);
     if let Some(source) = guest.net().source_address(remote) {
-        let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(socket), source.into()).now_or_never();
+        let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(socket), ports::source_bind_address(source).into()).now_or_never();
         if matches!(result, Some(Ok(()))) {
             let bound = HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(socket));
             if let Ok(bound) = bound {
-                guest.net().record_bind(named.ip(), bound.into(), Transport::Udp);
+                after_bind(guest, named, source, Some(bound.into()), Transport::Udp);
             }
         }
     }
-    remote.into()
+    Ok(ports::destination(Transport::Udp, remote)?.into())
 }
 
 fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -190,7 +201,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut sockets = linker.instance(&format!("wasi:sockets/types@{VERSION}"))?;
     addresses::<UdpSocket>(
         &mut sockets,
-        "udp-socket",
+        ("udp-socket", Transport::Udp),
         |guest, this| HostUdpSocket::get_local_address(&mut guest.sockets(), this),
         |guest, this| HostUdpSocket::get_remote_address(&mut guest.sockets(), this),
     )?;
@@ -202,7 +213,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
                 let received = <WasiSockets as HostUdpSocketWithStore<Guest>>::receive(&accessor, this).await;
                 lower(received.map(|(data, sender)| {
-                    (data, IpSocketAddress::from(net.shown_remote(sender.into(), None)))
+                    (data, IpSocketAddress::from(net.shown_sender(sender.into())))
                 }))
             })
         },
@@ -219,7 +230,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
             Box::new(async move {
                 let guest = store.data_mut();
                 let remote = datagram_target(guest, &this, address.into());
-                lower(guest.sockets().connect(this, remote).await)
+                lower(async { guest.sockets().connect(this, remote?).await }.await)
             })
         },
     )?;
@@ -230,12 +241,10 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
             Box::pin(async move {
                 let remote = accessor.with(|mut access| {
                     let guest = access.get();
-                    address.map(|address| datagram_target(guest, &this, address.into()))
+                    address.map(|address| datagram_target(guest, &this, address.into())).transpose()
                 });
                 let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                lower(
-                    <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&accessor, this, data, remote).await,
-                )
+                lower(async { <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&accessor, this, data, remote?).await }.await)
             })
         },
     )

@@ -9,8 +9,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use sampan_resources::ports;
+use tokio::net::TcpStream;
 
-use super::{PodNet, Transport, is_localhost};
+use super::{PodNet, Transport, is_any, is_localhost};
 use crate::guest::Guest;
 
 /// A loopback address that no node gives to a pod or a service.
@@ -42,6 +44,21 @@ impl PodNet {
     /// When the node has no port for it.
     pub(super) fn socket_address(&self, public: SocketAddr) -> io::Result<SocketAddr> {
         if self.host_network { Ok(public) } else { self.network.socket_address(public) }
+    }
+
+    /// The address that one end of the pod's socket stands for.
+    pub(super) fn cluster_address(&self, end: SocketAddr, transport: Transport) -> SocketAddr {
+        if self.host_network { ports::open_address(transport, end) } else { ports::cluster_address(transport, end) }
+    }
+
+    /// The address to which a connection of the pod was made.
+    pub(crate) fn peer_of(&self, stream: &TcpStream) -> io::Result<SocketAddr> {
+        Ok(self.cluster_address(stream.peer_addr()?, Transport::Tcp))
+    }
+
+    /// What a guest sees as the sender of a datagram.
+    pub(super) fn shown_sender(&self, sender: SocketAddr) -> SocketAddr {
+        self.shown_remote(self.cluster_address(sender, Transport::Udp), None)
     }
 
     /// A socket was bound to `bound`, because the guest has named `named`: to bind it, or as a destination.
@@ -89,7 +106,7 @@ impl PodNet {
 
     /// A message for users if a bind to the pod's address fails because of a program of the machine.
     pub(super) fn explain_conflict(&self, address: SocketAddr, transport: Transport) -> Option<String> {
-        if self.host_network || !self.addresses.contains(&address.ip()) {
+        if self.host_network || !self.addresses.contains(&address.ip()) || ports::is_translated(address.ip()) {
             return None;
         }
         let port = address.port();
@@ -116,7 +133,12 @@ pub(super) fn after_bind(
     transport: Transport,
 ) {
     if let Some(bound) = bound {
-        guest.net().record_bind(named.ip(), bound, transport);
+        let net = guest.net();
+        // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
+        let own = net.own(target.ip()).filter(|own| is_any(target) && !net.host_network && ports::is_translated(*own));
+        let address = own.map_or(target, |own| SocketAddr::new(own, 0));
+        let address = ports::record(transport, address, bound, Some(&guest.ports));
+        net.record_bind(named.ip(), if own.is_some() { bound } else { address }, transport);
     } else if let Some(message) = guest.net().explain_conflict(target, transport) {
         guest.container().account.warn_about_sockets("PortUnavailable", &message);
     }

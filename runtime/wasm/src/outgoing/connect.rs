@@ -30,7 +30,7 @@ impl Client {
             if proxy.is_some() { check_behind_proxy(&self.net, origin).await? } else { Vec::new() };
         let peer = proxy.map_or(origin, |proxy| &proxy.origin);
         let tcp = dial(&self.net, &peer.host, peer.port).await?;
-        remotes.push(tcp.peer_addr().map_err(Error::Connect)?);
+        remotes.push(self.net.peer_of(&tcp).map_err(Error::Connect)?);
         let mut stream: BoxedStream = Box::new(tcp);
         if proxy.is_some() && peer.scheme == Scheme::Https {
             let config = self.certificates.for_proxy().await.map_err(invalid_setting)?;

@@ -49,7 +49,7 @@ pub(in crate::act) fn url(action: &HTTPGetAction, container: &Container, pod: Ip
 /// Connects; errors have the texts that Kubernetes' users know.
 pub(super) async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     let connected = match host.parse::<IpAddr>() {
-        Ok(address) => TcpStream::connect((address, port)).await,
+        Ok(address) => sampan_resources::ports::connect((address, port).into()).await,
         Err(_) => TcpStream::connect((host, port)).await,
     };
     connected.map_err(|error| format!("dial tcp {}: {}", authority(host, port), explain(&error)))

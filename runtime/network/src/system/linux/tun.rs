@@ -1,14 +1,14 @@
-//! The TUN interface over which this process and the machine's kernel exchange packets: those of the machine for pods
-//! of other nodes, and those of such pods for this machine. The kernel removes the interface and its route when this
-//! is dropped.
+//! A TUN interface with offloads.
 
 use std::io;
 
+use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 use tun_rs::{AsyncDevice, DeviceBuilder, GROTable, IDEAL_BATCH_SIZE, VIRTIO_NET_HDR_LEN};
 
 use crate::rtnetlink::{Rtnetlink, Target};
+use crate::system::Device;
 use crate::{Cidrs, Family, sysctl};
 
 /// The name of the interface; the kernel replaces `%d` by a number.
@@ -18,15 +18,12 @@ const LONGEST: usize = 2048;
 /// The largest number of bytes that one read from the interface returns.
 const BATCH: usize = 65_535;
 
-/// See the module's description.
-pub(super) struct Device {
+pub(super) struct Tun {
     device: AsyncDevice,
     index: u32,
 }
 
-impl Device {
-    /// Creates the interface and the route for `cluster` through it. The first address of `own` is the source of
-    /// packets that the machine itself, not a pod, sends to pods of other nodes.
+impl Tun {
     pub(super) fn open(cluster: Cidrs, own: Cidrs, mtu: u16) -> Result<Self, String> {
         let device = DeviceBuilder::new().name(NAME).mtu(mtu).offload(true).build_async();
         let device = device.map_err(|error| format!("failed to create the TUN interface: {error}"))?;
@@ -43,10 +40,11 @@ impl Device {
         }
         Ok(Self { device, index })
     }
+}
 
-    /// Calls `take` with the packets that the machine sends to pods of other nodes, until the interface is removed.
-    /// The packets of one call are the parts of one combined packet, so they have the same addresses.
-    pub(super) async fn read(&self, mut take: impl FnMut(Vec<Bytes>)) -> io::Error {
+#[async_trait]
+impl Device for Tun {
+    async fn read(&self, take: &mut (dyn FnMut(Vec<Bytes>) + Send)) -> io::Error {
         let mut whole = vec![0; VIRTIO_NET_HDR_LEN + BATCH];
         let mut packets = vec![vec![0_u8; LONGEST]; IDEAL_BATCH_SIZE];
         let mut sizes = vec![0; IDEAL_BATCH_SIZE];
@@ -67,8 +65,7 @@ impl Device {
         }
     }
 
-    /// Writes the packets from other nodes to the interface.
-    pub(super) async fn write(&self, mut arrived: mpsc::Receiver<Bytes>) {
+    async fn write(&self, mut arrived: mpsc::Receiver<Bytes>) {
         let mut table = GROTable::default();
         let mut waiting = Vec::with_capacity(IDEAL_BATCH_SIZE);
         let mut buffers: Vec<BytesMut> = Vec::new();
@@ -90,8 +87,7 @@ impl Device {
         }
     }
 
-    /// Changes the interface's MTU, in bytes.
-    pub(super) fn set_mtu(&self, mtu: u16) -> Result<(), String> {
+    fn set_mtu(&self, mtu: u16) -> Result<(), String> {
         Rtnetlink::open()
             .and_then(|kernel| kernel.set_mtu(self.index, mtu.into()))
             .map_err(|error| error.to_string())

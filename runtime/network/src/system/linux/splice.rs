@@ -1,0 +1,37 @@
+//! Moves pages from one socket to another through a pipe.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::pipe::{SpliceFlags, fcntl_setpipe_size};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+
+/// The size of a pipe in bytes: four times the usual one. The pipes of a user who is not root may have 64 MiB together.
+const PIPE: usize = 256 << 10;
+/// After this time without data, the pipe is closed.
+const IDLE: Duration = Duration::from_millis(200);
+
+/// Moves bytes until the sender pauses or ends; none if the process has no free descriptors.
+pub(super) async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
+    let Ok((output, input)) = io::pipe() else { return Ok(()) };
+    // If the kernel refuses, the pipe keeps its size.
+    let _ = fcntl_setpipe_size(&input, PIPE);
+    loop {
+        // The pipe is empty here, so only the socket can make the call wait.
+        let filling = from.async_io(Interest::READABLE, || splice(from, &input, PIPE));
+        let mut held = tokio::time::timeout(IDLE, filling).await.unwrap_or(Ok(0))?;
+        if held == 0 {
+            return Ok(());
+        }
+        while held > 0 {
+            held -= to.async_io(Interest::WRITABLE, || splice(&output, to, held)).await?;
+        }
+    }
+}
+
+fn splice(from: &impl AsFd, to: &impl AsFd, most: usize) -> io::Result<usize> {
+    Ok(rustix::pipe::splice(from, None, to, None, most, SpliceFlags::NONBLOCK)?)
+}
+
