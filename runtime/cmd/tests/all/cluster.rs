@@ -45,9 +45,9 @@ pub(crate) fn keep_offline(node: &mut Command) {
     node.env("HTTPS_PROXY", "http://127.0.0.1:0").env_remove("NO_PROXY").env_remove("no_proxy");
 }
 
-/// A port that is free at present.
+/// A port that no other test gets.
 pub(crate) fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    sampan_cri::testing::reserved_port("127.0.0.1")
 }
 
 /// A range of pod addresses that no other test on this machine uses.

@@ -12,3 +12,12 @@ pub mod conformance;
 mod fake;
 
 pub use fake::{FakeContainer, FakeImages, FakeRuntime, FakeSandbox};
+
+/// A TCP port that the kernel gives to no other socket while this process runs. It refuses connections until a server that
+/// sets `SO_REUSEADDR` listens there.
+pub fn reserved_port(ip: &str) -> u16 {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(std::net::SocketAddr::new(ip.parse().unwrap(), 0)).unwrap();
+    std::mem::ManuallyDrop::new(socket).local_addr().unwrap().port()
+}

@@ -1,11 +1,12 @@
 //! Handlers for messages against Mosquitto, outgoing MQTT, and schedules.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
+use sampan_cri::testing::reserved_port;
 use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, ContainerRuntime as _, ContainerState, EventStream, Mount,
 };
@@ -60,7 +61,7 @@ impl Site {
                 bytes[at..at + name.len()].copy_from_slice(hidden.as_bytes());
             }
         }
-        let (node, port) = (Node::new(), TcpListener::bind((HOST, 0)).unwrap().local_addr().unwrap().port());
+        let (node, port) = (Node::new(), reserved_port(HOST));
         let mut config =
             container(&node.configured_component(&bytes, image(format!("mqtt://{HOST}:{port}"))));
         let host_path = node.path("config");

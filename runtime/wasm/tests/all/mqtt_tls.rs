@@ -1,6 +1,6 @@
 //! The SDK's MQTT client in a container, against Mosquitto with TLS and client certificates.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
@@ -25,7 +25,7 @@ async fn both_sides_check_each_others_certificates() {
     guest.write("both/ca.crt", format!("\u{feff}{}", authority.replace('\n', "\r\n")));
     guest.write("ca/ca.crt", authority);
     guest.write("bad/ca.crt", "text");
-    let port = TcpListener::bind((HOST, 0)).unwrap().local_addr().unwrap().port();
+    let port = reserved_port(HOST);
     let files = "certfile broker.crt\nkeyfile broker.key\ncafile both/tls.crt\nrequire_certificate true";
     guest.write(
         "conf",
