@@ -49,6 +49,7 @@ mod operator;
 mod outside;
 mod placement;
 mod plans;
+mod pod_traffic;
 mod pods;
 mod privileges;
 mod production;
