@@ -25,6 +25,7 @@ mod leading;
 mod linux;
 mod listen;
 mod local_registry;
+mod local_ports;
 mod logging;
 mod machine;
 mod node;

@@ -25,7 +25,7 @@ async fn both_sides_check_each_others_certificates() {
     guest.write("both/ca.crt", format!("\u{feff}{}", authority.replace('\n', "\r\n")));
     guest.write("ca/ca.crt", authority);
     guest.write("bad/ca.crt", "text");
-    let port = reserved_port(HOST);
+    let port = sampan_cri::testing::reserved_port(HOST);
     let files = "certfile broker.crt\nkeyfile broker.key\ncafile both/tls.crt\nrequire_certificate true";
     guest.write(
         "conf",
