@@ -27,7 +27,10 @@ pub(crate) fn print_all(informers: &mut SharedInformers, ports: LocalPorts) {
                 && let Some(address) = ports.address(&name)
             {
                 let PortName { namespace, service, .. } = name;
-                print(&format!("service {namespace}/{service}, port {}/{}: {address}\n", port.number, port.protocol));
+                print(&format!(
+                    "service {namespace}/{service}, port {}/{}: {address}\n",
+                    port.number, port.protocol
+                ));
             }
         }
     });

@@ -277,7 +277,9 @@ pub(crate) fn start(
     let proxy = Proxy::new(config).doing(|| "services cannot be served".to_owned())?;
     let (by_service, by_node) = (proxy.clone(), proxy.clone());
     informers.on_change(move |change| by_service.service_changed(change));
-    if let Some(ports) = around.settings.loopback.local_ports().filter(|_| around.settings.supervisor.owns_process()) {
+    if let Some(ports) =
+        around.settings.loopback.local_ports().filter(|_| around.settings.supervisor.owns_process())
+    {
         crate::local_ports::print_all(informers, ports);
     }
     if around.settings.metered {

@@ -41,7 +41,8 @@ impl LocalPorts {
             // From a random start, so that a cluster hardly takes the ports of another one that is stopped.
             let start = getrandom::u32().unwrap_or_default() as usize % PORTS.len();
             let mut ports = PORTS.cycle().skip(start).take(PORTS.len());
-            let port = ports.find(|port| !recorded.ports.values().any(|used| used == port) && is_free(*port))?;
+            let port =
+                ports.find(|port| !recorded.ports.values().any(|used| used == port) && is_free(*port))?;
             recorded.ports.insert(key.clone(), port);
             recorded.write();
         }
@@ -71,7 +72,8 @@ impl Recorded {
 }
 
 fn is_free(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+        && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
 #[cfg(test)]

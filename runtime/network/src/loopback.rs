@@ -57,7 +57,8 @@ struct Recorded {
 impl LoopbackRanges {
     /// The ranges of the node that records them in `file`.
     pub fn new(file: PathBuf) -> Self {
-        let local_ports = has_only_localhost().then(|| LocalPorts::new(file.with_file_name("service-ports.json")));
+        let local_ports =
+            has_only_localhost().then(|| LocalPorts::new(file.with_file_name("service-ports.json")));
         Self(Arc::new(Inner { file, local_ports, pods: Mutex::default(), services: Mutex::default() }))
     }
 

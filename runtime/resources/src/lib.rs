@@ -7,6 +7,7 @@
 mod connections;
 pub mod limits;
 mod pool;
+pub mod ports;
 mod system;
 
 pub use connections::{Connection, Connections, InFlight};

@@ -40,7 +40,8 @@ async fn start(environment: &str) -> (Cluster, tempfile::TempDir) {
     cluster.limits = Some(environment.to_owned());
     cluster.directory.assign_loopback_ranges();
     let guest = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/testguest.wasm");
-    let imported = sampan().args(["image", "import", "-d"]).arg(cluster.data_dir()).args(["test/guest", guest]).status();
+    let imported =
+        sampan().args(["image", "import", "-d"]).arg(cluster.data_dir()).args(["test/guest", guest]).status();
     assert!(imported.unwrap().success());
     cluster.resume().await;
     cluster.said("  http://").await;
@@ -64,7 +65,9 @@ async fn run(cluster: &Cluster, name: &str, line: &str) -> (String, String) {
 /// Returns the address of the application's pod.
 async fn pods_reach_each_other(cluster: &Cluster) -> String {
     let server = cluster.wait_for("echo", is_ready).await.status.unwrap().pod_ip.unwrap();
-    let line = format!("tcp-send {server}:7007 a then tcp-send echo:7000 b then udp-send {server}:7007 c then udp-send echo:7000 d");
+    let line = format!(
+        "tcp-send {server}:7007 a then tcp-send echo:7000 b then udp-send {server}:7007 c then udp-send echo:7000 d"
+    );
     let (client, output) = run(cluster, "client", &line).await;
     assert_eq!(output, "a\nb\nc\nd\n");
     let seen = logs(cluster, "echo", "tcp").await;
@@ -89,7 +92,10 @@ async fn pods_reach_each_other_on_loopback_addresses() {
 
 /// The local address that the cluster has printed for a port of the service.
 fn printed(output: &str, port: &str) -> String {
-    let line = output.lines().rev().find_map(|line| line.strip_prefix(&format!("service default/echo, port {port}: ")));
+    let line = output
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix(&format!("service default/echo, port {port}: ")));
     line.unwrap_or_else(|| panic!("{output}")).to_owned()
 }
 
@@ -114,7 +120,8 @@ async fn the_portable_side_needs_only_localhost_and_keeps_the_ports_of_services(
     client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     client.send_to(b"x", &datagrams).unwrap();
     assert_eq!(client.recv_from(&mut [0; 9]).unwrap(), (1, datagrams.parse().unwrap()));
-    let proxied = http::Request::get("/api/v1/namespaces/default/services/echo:8000/proxy/healthz").body(Vec::new());
+    let proxied =
+        http::Request::get("/api/v1/namespaces/default/services/echo:8000/proxy/healthz").body(Vec::new());
     assert_eq!(cluster.client().await.request_text(proxied.unwrap()).await.unwrap(), "ok\n");
 
     cluster.kill();
@@ -125,13 +132,18 @@ async fn the_portable_side_needs_only_localhost_and_keeps_the_ports_of_services(
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    let policy = json!({"metadata": {"name": "none"}, "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}});
+    let policy =
+        json!({"metadata": {"name": "none"}, "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}});
     let create = http::Request::post("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies")
         .header("content-type", "application/json")
         .body(policy.to_string().into_bytes());
     cluster.client().await.request_text(create.unwrap()).await.unwrap();
     for attempt in 0.. {
-        if !run(&cluster, &format!("denied-{attempt}"), "tcp-send echo:7000 passed").await.1.starts_with("passed") {
+        if !run(&cluster, &format!("denied-{attempt}"), "tcp-send echo:7000 passed")
+            .await
+            .1
+            .starts_with("passed")
+        {
             break;
         }
         assert!(Instant::now() < deadline, "the policy has no effect");

@@ -30,7 +30,8 @@ impl Connection {
         if ports::open_address(Transport::Tcp, server) == server {
             return self;
         }
-        let [local, remote] = [self.local, self.remote].map(|end| ports::cluster_address(Transport::Tcp, end));
+        let [local, remote] =
+            [self.local, self.remote].map(|end| ports::cluster_address(Transport::Tcp, end));
         Self { local, remote, ..self }
     }
 }
@@ -43,7 +44,9 @@ pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
     // The list is complete before the first copy is made: copies would appear in it, and be copied again.
     let numbers = crate::system::descriptors()?;
     let sockets = || numbers.iter().filter_map(|number| copy(*number));
-    let peer = |socket: &OwnedFd| getpeername(socket).ok().flatten().and_then(|peer| SocketAddr::try_from(peer).ok());
+    let peer = |socket: &OwnedFd| {
+        getpeername(socket).ok().flatten().and_then(|peer| SocketAddr::try_from(peer).ok())
+    };
     let listening: BTreeSet<SocketAddr> =
         sockets().filter(|(socket, _)| crate::system::is_listening(socket)).map(|(_, local)| local).collect();
     let mut ended = 0;

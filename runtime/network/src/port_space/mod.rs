@@ -17,8 +17,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
 
-use crate::netfilter::{self, Lifetime, Message};
 use crate::Cidrs;
+use crate::netfilter::{self, Lifetime, Message};
 use pairs::{Pair, Pairs};
 use rules::Table;
 
@@ -161,7 +161,8 @@ impl Open {
 fn is_in_use(ip: IpAddr, port: u16) -> bool {
     let address = SocketAddr::new(ip, port);
     [Type::STREAM, Type::DGRAM].into_iter().any(|kind| {
-        let bound = Socket::new(Domain::for_address(address), kind, None).and_then(|socket| socket.bind(&address.into()));
+        let bound = Socket::new(Domain::for_address(address), kind, None)
+            .and_then(|socket| socket.bind(&address.into()));
         bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
     })
 }

@@ -81,7 +81,8 @@ impl Inner {
     /// The addresses of a front, with its local port if services have such ports.
     fn places(&self, front: &Front) -> Vec<SocketAddr> {
         let mut places = places(front, &self.config);
-        if let Some(ports) = self.config.services.local_ports().filter(|_| matches!(front.at, At::Cluster(_))) {
+        if let Some(ports) = self.config.services.local_ports().filter(|_| matches!(front.at, At::Cluster(_)))
+        {
             let name = self.table.read().find(front).map(|port| port.name.clone());
             places.extend(name.filter(|name| !name.is_api()).and_then(|name| ports.address(&name)));
         }
@@ -182,9 +183,11 @@ impl Inner {
         let place = self.config.services.socket_address(place)?;
         let (front, owner) = (*front, Owner::default());
         let socket = match front.protocol {
-            Protocol::Tcp => {
-                Socket::Connections { socket: ports::bind(Transport::Tcp, place, &owner, sockets::listen)?, front, _owner: owner }
-            }
+            Protocol::Tcp => Socket::Connections {
+                socket: ports::bind(Transport::Tcp, place, &owner, sockets::listen)?,
+                front,
+                _owner: owner,
+            },
             Protocol::Udp => {
                 let socket = Arc::new(ports::bind(Transport::Udp, place, &owner, sockets::datagrams)?);
                 Socket::Datagrams { socket, front, _owner: owner }

@@ -143,8 +143,16 @@ struct Inner {
 
 /// One of the proxy's sockets.
 enum Socket {
-    Connections { socket: std::net::TcpListener, front: Front, _owner: Owner },
-    Datagrams { socket: Arc<std::net::UdpSocket>, front: Front, _owner: Owner },
+    Connections {
+        socket: std::net::TcpListener,
+        front: Front,
+        _owner: Owner,
+    },
+    Datagrams {
+        socket: Arc<std::net::UdpSocket>,
+        front: Front,
+        _owner: Owner,
+    },
     /// An endpoint's socket for its responses to one client's datagrams.
     Answers(Arc<udp::Flow>),
 }

@@ -64,7 +64,10 @@ impl<T: AsFd + Send + Sync + 'static> Sockets<T> {
     pub(super) async fn ready(&self) -> io::Result<Vec<(Token, Arc<T>)>> {
         let tokens = std::future::poll_fn(|cx| self.poller.poll_ready(cx)).await?;
         let held = self.held.lock();
-        Ok(tokens.into_iter().filter_map(|token| Some((Token(token), held.by_token.get(&token)?.clone()))).collect())
+        Ok(tokens
+            .into_iter()
+            .filter_map(|token| Some((Token(token), held.by_token.get(&token)?.clone())))
+            .collect())
     }
 }
 

@@ -41,7 +41,9 @@ impl Inner {
     pub(super) fn accept(self: &Arc<Self>, listener: &TcpListener, front: &Front) -> bool {
         for _ in 0..ACCEPTS_PER_TURN {
             match listener.accept() {
-                Ok((connection, client)) => self.begin(connection, ports::client_address(Transport::Tcp, listener, client), front),
+                Ok((connection, client)) => {
+                    self.begin(connection, ports::client_address(Transport::Tcp, listener, client), front)
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 // The socket was removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return false,

@@ -113,7 +113,8 @@ mod tests {
     #[tokio::test]
     async fn a_poller_returns_a_socket_as_long_as_it_has_data() {
         for poller in [poller().unwrap(), portable::poller().unwrap()] {
-            let sockets: Vec<_> = (0..200).map(|_| Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap())).collect();
+            let sockets: Vec<_> =
+                (0..200).map(|_| Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap())).collect();
             for (token, socket) in (0..).zip(&sockets) {
                 poller.add(token, socket.clone()).unwrap();
             }

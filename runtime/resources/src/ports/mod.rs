@@ -85,12 +85,21 @@ pub fn bind_address(transport: Transport, address: SocketAddr, owner: &Owner) ->
 
 /// A socket that is to have `address` was bound to `bound`. Returns the address that it has now. Without an owner, it is
 /// only a source, to which nothing can connect.
-pub fn record(transport: Transport, mut address: SocketAddr, bound: SocketAddr, owner: Option<&Owner>) -> SocketAddr {
+pub fn record(
+    transport: Transport,
+    mut address: SocketAddr,
+    bound: SocketAddr,
+    owner: Option<&Owner>,
+) -> SocketAddr {
     if is_translated(address.ip()) {
         if address.port() == 0 {
             address.set_port(bound.port());
         }
-        table(transport).insert(bound.port(), address, owner.map_or_else(Weak::new, |owner| Arc::downgrade(&owner.0)));
+        table(transport).insert(
+            bound.port(),
+            address,
+            owner.map_or_else(Weak::new, |owner| Arc::downgrade(&owner.0)),
+        );
         return address;
     }
     if has_only_localhost() && (bound.ip() == Ipv4Addr::LOCALHOST || bound.ip() == Ipv4Addr::UNSPECIFIED) {
@@ -174,7 +183,11 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 ///
 /// # Errors
 /// Those of the kernel.
-pub async fn connect_from(socket: TcpSocket, source: Option<SocketAddr>, address: SocketAddr) -> io::Result<TcpStream> {
+pub async fn connect_from(
+    socket: TcpSocket,
+    source: Option<SocketAddr>,
+    address: SocketAddr,
+) -> io::Result<TcpStream> {
     if let Some(source) = source {
         socket.bind(source_bind_address(source))?;
         record(Transport::Tcp, source, socket.local_addr()?, None);

@@ -72,7 +72,10 @@ mod tests {
         table.remove(50_001);
         assert_eq!((table.open_port(web), table.address(50_001)), (Some(50_000), None));
         drop(owner);
-        assert_eq!((table.open_port(web), table.port(web), table.address(50_000)), (None, Some(50_000), Some(web)));
+        assert_eq!(
+            (table.open_port(web), table.port(web), table.address(50_000)),
+            (None, Some(50_000), Some(web))
+        );
         table.insert(50_000, cache, Weak::new());
         assert_eq!((table.port(web), table.address(50_000)), (None, Some(cache)));
         assert_eq!((table.by_port.len(), table.by_address.len()), (1, 1));

@@ -52,7 +52,8 @@ fn adopt(stream: std::net::TcpStream) -> io::Result<TcpStream> {
 /// When an address is not available; the error names it.
 pub(crate) fn listen(addresses: &[SocketAddr], net: &PodNet) -> io::Result<Listeners> {
     let owner = Owner::default();
-    let listen = |address: &SocketAddr| ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address));
+    let listen =
+        |address: &SocketAddr| ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address));
     Ok(Listeners { sockets: addresses.iter().map(listen).collect::<io::Result<_>>()?, _owner: owner })
 }
 
@@ -62,7 +63,9 @@ impl Listeners {
         std::future::poll_fn(|cx| {
             for listener in &self.sockets {
                 if let Poll::Ready(accepted) = listener.poll_accept(cx) {
-                    return Poll::Ready(accepted.map(|(stream, client)| (stream, ports::client_address(Transport::Tcp, listener, client))));
+                    return Poll::Ready(accepted.map(|(stream, client)| {
+                        (stream, ports::client_address(Transport::Tcp, listener, client))
+                    }));
                 }
             }
             Poll::Pending

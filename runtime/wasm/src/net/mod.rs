@@ -273,7 +273,9 @@ impl PodNet {
         let own = self.is_own(address.ip());
         match use_ {
             // A socket that only connects or sends gets its address from the kernel.
-            SocketAddrUse::TcpBind | SocketAddrUse::UdpBind => own || is_any(address) || is_translated_any(address),
+            SocketAddrUse::TcpBind | SocketAddrUse::UdpBind => {
+                own || is_any(address) || is_translated_any(address)
+            }
             SocketAddrUse::TcpListen => own,
             SocketAddrUse::TcpConnect => own || self.network.may_connect(&self.pod, address, Transport::Tcp),
             SocketAddrUse::TcpAccept => own || self.network.may_accept(&self.pod, address),
@@ -334,7 +336,9 @@ impl PodNet {
         builder.allow_tcp(true).allow_udp(true).allow_ip_name_lookup(true).socket_addr_check(
             move |address, use_| {
                 let transport = match use_ {
-                    SocketAddrUse::UdpBind | SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => Transport::Udp,
+                    SocketAddrUse::UdpBind | SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => {
+                        Transport::Udp
+                    }
                     _ => Transport::Tcp,
                 };
                 let address = net.cluster_address(address, transport);

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::vec;
 
 use futures::FutureExt as _;
-use tokio::task::JoinHandle;
 use sampan_resources::ports;
+use tokio::task::JoinHandle;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
 use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress, IpSocketAddress, Network};
@@ -62,7 +62,9 @@ fn addresses<S: 'static>(
             let guest = store.data_mut();
             let (peer, bound) = (remote(guest, borrow(&this)).ok(), local(guest, this));
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
-            lower(bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))))
+            lower(
+                bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))),
+            )
         },
     )?;
     instance.func_wrap(
@@ -90,7 +92,8 @@ async fn bind_tcp(
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().bind_address(named))?;
     let address = ports::bind_address(Transport::Tcp, target, &guest.ports)?;
-    let result = HostTcpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
+    let result =
+        HostTcpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
     let bound =
         if result.is_ok() { Some(HostTcpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
     after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Tcp);
@@ -105,7 +108,8 @@ async fn bind_udp(
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().datagram_bind_address(named))?;
     let address = ports::bind_address(Transport::Udp, target, &guest.ports)?;
-    let result = HostUdpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
+    let result =
+        HostUdpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
     let bound =
         if result.is_ok() { Some(HostUdpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
     after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Udp);
@@ -182,10 +186,11 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
          (this, address): (Resource<UdpSocket>, Option<IpSocketAddress>)| {
             Box::new(async move {
                 let guest = store.data_mut();
-                let streams: Result<Streams, SocketError> = match address.map(|named| datagram_target(guest, named)).transpose() {
-                    Ok(remote) => guest.sockets().stream(this, remote).await,
-                    Err(error) => Err(error),
-                };
+                let streams: Result<Streams, SocketError> =
+                    match address.map(|named| datagram_target(guest, named)).transpose() {
+                        Ok(remote) => guest.sockets().stream(this, remote).await,
+                        Err(error) => Err(error),
+                    };
                 lower(streams)
             })
         },
@@ -196,8 +201,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
             let guest = store.data_mut();
             let mut received = HostIncomingDatagramStream::receive(&mut guest.sockets(), this, most);
             for datagram in received.iter_mut().flatten() {
-                datagram.remote_address =
-                    guest.net().shown_sender(datagram.remote_address.into()).into();
+                datagram.remote_address = guest.net().shown_sender(datagram.remote_address.into()).into();
             }
             lower(received)
         },
@@ -209,9 +213,9 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
             let guest = store.data_mut();
             for remote in datagrams.iter_mut().filter_map(|datagram| datagram.remote_address.as_mut()) {
                 match datagram_target(guest, *remote) {
- Ok(target) => *remote = target,
- Err(error) => return lower(Err(error)),
-}
+                    Ok(target) => *remote = target,
+                    Err(error) => return lower(Err(error)),
+                }
             }
             lower(HostOutgoingDatagramStream::send(&mut guest.sockets(), this, datagrams))
         },

@@ -57,7 +57,9 @@ fn addresses<S: 'static>(
             let guest = store.data_mut();
             let (peer, bound) = (remote(guest, borrow(&this)).ok(), local(guest, this));
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
-            lower(bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))))
+            lower(
+                bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))),
+            )
         },
     )?;
     instance.func_wrap(
@@ -182,10 +184,19 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
 }
 
 /// The destination of a datagram socket. A socket that the guest has not bound gets the pod's address.
-fn datagram_target(guest: &mut Guest, socket: &Resource<UdpSocket>, named: SocketAddr) -> Result<IpSocketAddress, SocketError> {
+fn datagram_target(
+    guest: &mut Guest,
+    socket: &Resource<UdpSocket>,
+    named: SocketAddr,
+) -> Result<IpSocketAddress, SocketError> {
     let remote = guest.net().socket_target(named, Transport::Udp);
     if let Some(source) = guest.net().source_address(remote) {
-        let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(socket), ports::source_bind_address(source).into()).now_or_never();
+        let result = HostUdpSocket::bind(
+            &mut guest.sockets(),
+            borrow(socket),
+            ports::source_bind_address(source).into(),
+        )
+        .now_or_never();
         if matches!(result, Some(Ok(()))) {
             let bound = HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(socket));
             if let Ok(bound) = bound {
@@ -212,9 +223,10 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let net = accessor.with(|mut access| access.get().net().clone());
                 let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
                 let received = <WasiSockets as HostUdpSocketWithStore<Guest>>::receive(&accessor, this).await;
-                lower(received.map(|(data, sender)| {
-                    (data, IpSocketAddress::from(net.shown_sender(sender.into())))
-                }))
+                lower(
+                    received
+                        .map(|(data, sender)| (data, IpSocketAddress::from(net.shown_sender(sender.into())))),
+                )
             })
         },
     )?;
@@ -244,7 +256,13 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                     address.map(|address| datagram_target(guest, &this, address.into())).transpose()
                 });
                 let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                lower(async { <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&accessor, this, data, remote?).await }.await)
+                lower(
+                    async {
+                        <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&accessor, this, data, remote?)
+                            .await
+                    }
+                    .await,
+                )
             })
         },
     )

@@ -48,7 +48,11 @@ impl PodNet {
 
     /// The address that one end of the pod's socket stands for.
     pub(super) fn cluster_address(&self, end: SocketAddr, transport: Transport) -> SocketAddr {
-        if self.host_network { ports::open_address(transport, end) } else { ports::cluster_address(transport, end) }
+        if self.host_network {
+            ports::open_address(transport, end)
+        } else {
+            ports::cluster_address(transport, end)
+        }
     }
 
     /// The address to which a connection of the pod was made.
@@ -106,7 +110,8 @@ impl PodNet {
 
     /// A message for users if a bind to the pod's address fails because of a program of the machine.
     pub(super) fn explain_conflict(&self, address: SocketAddr, transport: Transport) -> Option<String> {
-        if self.host_network || !self.addresses.contains(&address.ip()) || ports::is_translated(address.ip()) {
+        if self.host_network || !self.addresses.contains(&address.ip()) || ports::is_translated(address.ip())
+        {
             return None;
         }
         let port = address.port();
@@ -135,7 +140,9 @@ pub(super) fn after_bind(
     if let Some(bound) = bound {
         let net = guest.net();
         // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
-        let own = net.own(target.ip()).filter(|own| is_any(target) && !net.host_network && ports::is_translated(*own));
+        let own = net
+            .own(target.ip())
+            .filter(|own| is_any(target) && !net.host_network && ports::is_translated(*own));
         let address = own.map_or(target, |own| SocketAddr::new(own, 0));
         let address = ports::record(transport, address, bound, Some(&guest.ports));
         net.record_bind(named.ip(), if own.is_some() { bound } else { address }, transport);

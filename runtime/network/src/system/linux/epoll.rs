@@ -47,7 +47,13 @@ impl Poller for Epoll {
             let room = rustix::buffer::spare_capacity(&mut events);
             match epoll::wait(self.0.get_ref(), room, Some(&Timespec::default())) {
                 Ok(0) => guard.clear_ready(),
-                Ok(_) => return Poll::Ready(Ok(events.iter().map(|event| event.data).map(EventData::u64).collect())),
+                Ok(_) => {
+                    return Poll::Ready(Ok(events
+                        .iter()
+                        .map(|event| event.data)
+                        .map(EventData::u64)
+                        .collect()));
+                }
                 Err(Errno::INTR) => {}
                 Err(error) => return Poll::Ready(Err(error.into())),
             }

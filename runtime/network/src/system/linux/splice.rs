@@ -34,4 +34,3 @@ pub(super) async fn through_pipe(from: &TcpStream, to: &TcpStream) -> io::Result
 fn splice(from: &impl AsFd, to: &impl AsFd, most: usize) -> io::Result<usize> {
     Ok(rustix::pipe::splice(from, None, to, None, most, SpliceFlags::NONBLOCK)?)
 }
-
