@@ -41,7 +41,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup update stable --no-self-update && rustup default stable
-      - run: tools/dist/toolchain "$TARGET"
+      - run: RUSTUP_ADD=1 tools/dist/toolchain "$TARGET"
       - run: tools/dist/build "$TARGET"
       - uses: actions/upload-artifact@v4
         with:
