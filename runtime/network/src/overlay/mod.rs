@@ -21,6 +21,7 @@ use sampan_client::Informer;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::rtnetlink::Rtnetlink;
 use crate::system::{self, Device};
 use crate::{Cidrs, StandIn, packet};
 pub use nodes::{MACHINE, Machine, Node, NodeObject, Nodes};
@@ -200,7 +201,7 @@ impl Overlay {
 async fn follow_mtu(device: &dyn Device, least: u16, mut mtu: watch::Receiver<u16>) {
     while mtu.changed().await.is_ok() {
         let now = (*mtu.borrow_and_update()).clamp(least, MTU);
-        match device.set_mtu(now) {
+        match Rtnetlink::open().and_then(|kernel| kernel.set_mtu(device.index(), now.into())) {
             Ok(()) => tracing::info!(mtu = now, "changed the overlay interface's MTU"),
             Err(why) => tracing::warn!(why, "failed to change the overlay interface's MTU"),
         }

@@ -55,8 +55,8 @@ pub(crate) trait Device: Send + Sync {
     /// Writes the packets from other nodes to the interface.
     async fn write(&self, arrived: mpsc::Receiver<Bytes>);
 
-    /// Changes the interface's MTU, in bytes.
-    fn set_mtu(&self, mtu: u16) -> Result<(), String>;
+    /// The index of the interface.
+    fn index(&self) -> u32;
 }
 
 /// The socket from which bytes come, and the one to which they go.

@@ -85,7 +85,7 @@ async fn bind_tcp(
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().bind_address(named))?;
-    let address = ports::bind_address(Transport::Tcp, target, &guest.ports)?;
+    let address = ports::bind_address(Transport::Tcp, target, &guest.ports).map_err(ErrorCode::from)?;
     let result = HostTcpSocket::bind(&mut guest.sockets(), borrow(&this), address.into()).await;
     let bound = if result.is_ok() {
         Some(HostTcpSocket::get_local_address(&mut guest.sockets(), this)?)
@@ -102,7 +102,7 @@ async fn bind_udp(
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let target = bind_target(guest, guest.net().datagram_bind_address(named))?;
-    let address = ports::bind_address(Transport::Udp, target, &guest.ports)?;
+    let address = ports::bind_address(Transport::Udp, target, &guest.ports).map_err(ErrorCode::from)?;
     let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(&this), address.into()).await;
     let bound = if result.is_ok() {
         Some(HostUdpSocket::get_local_address(&mut guest.sockets(), this)?)
@@ -174,7 +174,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                     {
                         ports::record(Transport::Tcp, source, bound, None);
                     }
-                    ports::destination(Transport::Tcp, remote)
+                    ports::destination(Transport::Tcp, remote).map_err(ErrorCode::from)
                 });
                 let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
                 lower(async { WasiSockets::connect(&accessor, this, remote?.into()).await }.await)
@@ -204,7 +204,7 @@ fn datagram_target(
             }
         }
     }
-    Ok(ports::destination(Transport::Udp, remote)?.into())
+    Ok(ports::destination(Transport::Udp, remote).map_err(ErrorCode::from)?.into())
 }
 
 fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {

@@ -87,9 +87,7 @@ impl Device for Tun {
         }
     }
 
-    fn set_mtu(&self, mtu: u16) -> Result<(), String> {
-        Rtnetlink::open()
-            .and_then(|kernel| kernel.set_mtu(self.index, mtu.into()))
-            .map_err(|error| error.to_string())
+    fn index(&self) -> u32 {
+        self.index
     }
 }
