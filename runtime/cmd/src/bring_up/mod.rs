@@ -75,7 +75,7 @@ pub(crate) async fn run(
             applied: applied.clone(),
             printed: HashSet::new(),
             failed: false,
-            node,
+            node: node.clone(),
         };
         if !sources.watch {
             following.until_ready(progress).await;
@@ -341,7 +341,7 @@ impl Following {
         let mut lines = Vec::new();
         for target in self.applied.iter().filter(|target| target.kind == "Service") {
             let Ok(Some(service)) = self.applier.get(target).await else { continue };
-            let ways = reach::ways(&service, self.node).await;
+            let ways = reach::ways(&service, &self.node).await;
             lines.extend(ways.into_iter().map(|way| (target.name.clone(), way)));
         }
         let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or_default();

@@ -4,6 +4,8 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
+use sampan_network::LocalPorts;
+use sampan_network::service::PortName;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -17,12 +19,14 @@ const PAUSE: Duration = Duration::from_millis(50);
 const UNPRIVILEGED: u16 = 10_000;
 
 /// The addresses at which this machine serves services.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct NodeAddresses {
     /// The address of node ports.
     pub(crate) own: IpAddr,
     /// The loopback range that has or replaces the services' addresses; `None` if they are routed.
     pub(crate) services: Option<Ipv4Net>,
+    /// The ports that replace the services' addresses, on a system that lacks those.
+    pub(crate) local_ports: Option<LocalPorts>,
 }
 
 /// A port of a service, and the addresses at which it may be served; the best first.
@@ -35,7 +39,7 @@ pub(super) struct Port {
 }
 
 /// The ports of a service on a machine with these addresses.
-fn ports(service: &Value, node: NodeAddresses) -> Vec<Port> {
+fn ports(service: &Value, node: &NodeAddresses) -> Vec<Port> {
     let cluster: Option<IpAddr> = text(service, "/spec/clusterIP").parse().ok();
     let ports = service.pointer("/spec/ports").and_then(Value::as_array);
     let one = |port: &Value| {
@@ -50,11 +54,20 @@ fn ports(service: &Value, node: NodeAddresses) -> Vec<Port> {
             "" => "TCP",
             protocol => protocol,
         };
+        let name = PortName {
+            namespace: text(service, "/metadata/namespace").to_owned(),
+            service: text(service, "/metadata/name").to_owned(),
+            port: text(port, "/name").to_owned(),
+        };
+        let places = match &node.local_ports {
+            Some(ports) => ports.address(&name).into_iter().collect(),
+            None => cluster.chain(outside).map(SocketAddr::from).collect(),
+        };
         Some(Port {
             scheme: scheme(port, own).filter(|_| protocol == "TCP"),
             protocol: protocol.to_owned(),
             number: own,
-            places: cluster.chain(outside).map(SocketAddr::from).collect(),
+            places,
         })
     };
     ports.into_iter().flatten().filter_map(one).collect()
@@ -82,7 +95,7 @@ fn scheme(port: &Value, number: u16) -> Option<&'static str> {
 }
 
 /// Lines that say how a service is reached; waits until it can be connected.
-pub(super) async fn ways(service: &Value, node: NodeAddresses) -> Vec<String> {
+pub(super) async fn ways(service: &Value, node: &NodeAddresses) -> Vec<String> {
     let name = text(service, "/metadata/name");
     let namespace = text(service, "/metadata/namespace");
     if text(service, "/spec/type") == "ExternalName" {
@@ -167,7 +180,11 @@ mod tests {
 
     #[test]
     fn ports_are_printed_in_a_form_that_can_be_pasted() {
-        let node = NodeAddresses { own: [192, 0, 2, 1].into(), services: "127.43.0.0/16".parse().ok() };
+        let node = &NodeAddresses {
+            own: [192, 0, 2, 1].into(),
+            services: "127.43.0.0/16".parse().ok(),
+            local_ports: None,
+        };
         for (cluster, port, expected) in [
             ("127.43.0.7", json!({"port": 8080}), &["http://127.43.0.7:8080/"][..]),
             ("127.43.0.7", json!({"port": 80}), &["http://127.43.0.7/", "http://127.43.0.7:10080/"]),
@@ -212,7 +229,7 @@ mod tests {
     async fn a_service_that_cannot_be_connected_is_reached_through_the_api() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let node = NodeAddresses { own: [127, 0, 0, 1].into(), services: None };
+        let node = &NodeAddresses { own: [127, 0, 0, 1].into(), services: None, local_ports: None };
         let service = |port: u16| json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": {"clusterIP": "127.0.0.1", "ports": [{"name": "http", "port": port}]}});
         assert_eq!(ways(&service(port), node).await, [format!("http://127.0.0.1:{port}/")]);
         drop(listener);

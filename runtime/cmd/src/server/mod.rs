@@ -175,6 +175,7 @@ async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
         let node = bring_up::NodeAddresses {
             own: settings.node.address(),
             services: settings.node.loopback.services(),
+            local_ports: settings.node.loopback.local_ports(),
         };
         let linux = linux_images(settings);
         Box::pin(bring_up::run(client(), &settings.sources, &images, node, linux, &progress)).await
