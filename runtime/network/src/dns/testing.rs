@@ -98,7 +98,7 @@ pub(super) async fn free_sockets() -> Sockets {
 
 impl Beyond {
     pub(super) async fn start() -> Self {
-        let Sockets { udp, tcp } = free_sockets().await;
+        let Sockets { udp, tcp, .. } = free_sockets().await;
         let address = tcp.local_addr().unwrap();
         let asked = Arc::new(AtomicUsize::new(0));
         let count = asked.clone();

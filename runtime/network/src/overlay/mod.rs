@@ -203,7 +203,7 @@ async fn follow_mtu(device: &dyn Device, least: u16, mut mtu: watch::Receiver<u1
         let now = (*mtu.borrow_and_update()).clamp(least, MTU);
         match Rtnetlink::open().and_then(|kernel| kernel.set_mtu(device.index(), now.into())) {
             Ok(()) => tracing::info!(mtu = now, "changed the overlay interface's MTU"),
-            Err(why) => tracing::warn!(why, "failed to change the overlay interface's MTU"),
+            Err(error) => tracing::warn!(%error, "failed to change the overlay interface's MTU"),
         }
     }
     std::future::pending().await

@@ -398,7 +398,7 @@ async fn policies_and_the_loopback_guard_apply_to_pooled_connections_and_behind_
 
 #[tokio::test]
 async fn errors_say_why_a_host_cannot_be_reached() {
-    let free = sampan_cri::testing::reserved_port(&UPSTREAM.to_string());
+    let free = sampan_cri::testing::reserved_port(UPSTREAM);
     let client = Node::new().client(&[]);
     let error = async |url: &str| seen(&client, get(url)).await.unwrap_err();
     assert!(matches!(error(&format!("http://upstream:{free}/")).await, Error::ConnectionRefused));
