@@ -48,7 +48,7 @@ async fn a_connection_reaches_only_the_requested_pod() {
     stream.read_to_string(&mut heard).await.unwrap();
     assert_eq!(heard, "ABC");
 
-    let port = sampan_cri::testing::reserved_port(&address.to_string());
+    let port = sampan_cri::testing::reserved_port(address);
     let told = format!(
         "failed to connect to localhost:{port} inside the pod: dial tcp {address}:{port}: connect: connection refused"
     );
