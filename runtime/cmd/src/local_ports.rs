@@ -23,7 +23,7 @@ pub(crate) fn print_all(informers: &mut SharedInformers, ports: LocalPorts) {
                 port: port.name.to_string(),
             };
             if !service.addresses.is_empty()
-                && !name.is_api()
+                && !is_built_in(&name)
                 && let Some(address) = ports.address(&name)
             {
                 let PortName { namespace, service, .. } = name;
@@ -34,4 +34,9 @@ pub(crate) fn print_all(informers: &mut SharedInformers, ports: LocalPorts) {
             }
         }
     });
+}
+
+/// The API has a port of its own, and the cluster's DNS serves only pods.
+fn is_built_in(name: &PortName) -> bool {
+    name.is_api() || (name.namespace == "kube-system" && name.service == sampan_controllers::cluster_dns::NAME)
 }
