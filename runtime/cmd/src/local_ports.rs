@@ -38,5 +38,6 @@ pub(crate) fn print_all(informers: &mut SharedInformers, ports: LocalPorts) {
 
 /// The API has a port of its own, and the cluster's DNS serves only pods.
 fn is_built_in(name: &PortName) -> bool {
-    name.is_api() || (name.namespace == "kube-system" && name.service == sampan_controllers::cluster_dns::NAME)
+    name.is_api()
+        || (name.namespace == "kube-system" && name.service == sampan_controllers::cluster_dns::NAME)
 }

@@ -85,7 +85,7 @@ pub(crate) fn list() -> Result<Vec<(Entry, Record)>, CommandError> {
 }
 
 /// Whether a server runs in a data directory, however it was started.
-fn is_in_use(data_dir: &Path) -> bool {
+pub(crate) fn is_in_use(data_dir: &Path) -> bool {
     control::is_running(&Directory::new(data_dir))
 }
 
@@ -101,7 +101,7 @@ impl Entry {
     }
 
     /// The name of the cluster's context in the user's kubeconfig.
-    pub(super) fn context(&self) -> String {
+    pub(crate) fn context(&self) -> String {
         format!("sampan-{}", self.name)
     }
 

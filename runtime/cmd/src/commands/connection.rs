@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
+use crate::clusters::catalog::{self, Entry, Record};
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
@@ -29,11 +30,15 @@ impl Source {
         kubeconfig(&directory).map(Self::DataDir).doing(unusable)
     }
 
-    /// The server, agent or development cluster in the default place, if the user may read its credentials.
+    /// A server, agent or development cluster whose credentials the user may read: one that is running before one that is
+    /// not, and one in a default place before the only named one.
     pub(super) fn of_this_machine() -> Option<Self> {
-        let directories =
+        let usual =
             [Mode::Server, Mode::Dev].into_iter().filter_map(|mode| data_dir::choose(mode, None).ok());
-        let text = directories.filter_map(|directory| kubeconfig(&directory).ok()).map(Self::DataDir).next();
+        let named = <[_; 1]>::try_from(running_clusters()).ok().map(|[(_, record)]| record.data_dir);
+        let mut directories: Vec<_> = usual.chain(named).collect();
+        directories.sort_by_cached_key(|directory| !catalog::is_in_use(directory));
+        let text = directories.iter().find_map(|directory| kubeconfig(directory).ok()).map(Self::DataDir);
         text.or_else(|| {
             std::fs::File::open(SERVER_KUBECONFIG).ok().map(|_| Self::File(SERVER_KUBECONFIG.into()))
         })
@@ -90,6 +95,16 @@ pub(super) fn has_variable() -> bool {
 /// Whether `~/.kube/config` exists.
 pub(super) fn has_user_file() -> bool {
     std::env::var_os("HOME").is_some_and(|home| Path::new(&home).join(".kube/config").exists())
+}
+
+/// Whether the current context of `~/.kube/config` is that of a running cluster of `sampan dev`.
+pub(super) fn has_selected_cluster() -> bool {
+    let selected = Kubeconfig::read().ok().and_then(|file| file.current_context);
+    selected.is_some_and(|selected| running_clusters().iter().any(|(entry, _)| entry.context() == selected))
+}
+
+fn running_clusters() -> Vec<(Entry, Record)> {
+    catalog::list().unwrap_or_default().into_iter().filter(|(entry, _)| entry.is_running()).collect()
 }
 
 fn is_loopback(host: &str) -> bool {

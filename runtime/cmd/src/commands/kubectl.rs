@@ -40,6 +40,9 @@ fn source(args: &ConnectionArgs) -> Result<Source, CommandError> {
     if let Some(directory) = std::env::var_os("SAMPAN_DATA_DIR").filter(|directory| !directory.is_empty()) {
         return Source::of_data_dir(&PathBuf::from(directory));
     }
+    if connection::has_selected_cluster() {
+        return Ok(Source::Kubectl);
+    }
     match Source::of_this_machine() {
         Some(source) => Ok(source),
         None if connection::has_user_file() => Ok(Source::Kubectl),

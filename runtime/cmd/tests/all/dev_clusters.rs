@@ -84,6 +84,14 @@ fn named_clusters_run_side_by_side_until_they_are_stopped_or_deleted() {
         assert!(String::from_utf8_lossy(&refused.stderr).contains(cause), "{refused:?}");
     }
     assert_eq!(user.clusters(), ["a running", "b running"]);
+    let get = || {
+        user.sampan("get")
+            .env_remove("SAMPAN_DATA_DIR")
+            .args(["configmap", "one", "-o", "name"])
+            .output()
+            .unwrap()
+    };
+    assert_eq!(get().stdout, b"configmap/one\n", "the selected context counts: {:?}", get());
 
     user.ok("cluster", &["stop", "a"]);
     assert_eq!(user.clusters(), ["a stopped", "b running"]);
