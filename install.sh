@@ -41,8 +41,7 @@ detect_target() {
       if has_32_bit_userland; then echo armv7-unknown-linux-musleabihf; else echo aarch64-unknown-linux-musl; fi
       ;;
     Linux/armv7l | Linux/armv8l) echo armv7-unknown-linux-musleabihf ;;
-    Linux/riscv64) echo riscv64gc-unknown-linux-musl ;;
-    Linux/*) fail "unsupported processor $processor: sampan needs x86-64, arm64, armv7 or riscv64" ;;
+    Linux/*) fail "unsupported processor $processor: releases are for x86-64, arm64 and armv7" ;;
     Darwin/*)
       # Under Rosetta, uname reports x86_64.
       [ "$processor" = arm64 ] || [ "$(sysctl -n hw.optional.arm64 2>/dev/null)" = 1 ] ||

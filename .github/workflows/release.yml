@@ -26,7 +26,7 @@ jobs:
           grep -qFx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml || { echo "::error::the tag is not the version in Cargo.toml"; exit 1; }
           [ "$HAS_KEY" = true ] || { echo "::error::the secret SAMPAN_RELEASE_KEY is not set"; exit 1; }
       - id: targets
-        run: echo "list=$(awk '$4 == "always" { print $1 }' tools/dist/targets | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "list=$(awk '!/^#/ { print $1 }' tools/dist/targets | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
   build:
     needs: plan

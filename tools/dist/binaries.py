@@ -7,7 +7,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 # The class (1: 32 bits, 2: 64 bits) and the machine in an ELF header, by OCI architecture.
-ELF_MACHINES = {"amd64": (2, 62), "arm64": (2, 183), "arm": (1, 40), "riscv64": (2, 243)}
+ELF_MACHINES = {"amd64": (2, 62), "arm64": (2, 183), "arm": (1, 40)}
 PT_INTERP = 3
 MACH_O_ARM64 = bytes.fromhex("cffaedfe0c000001")
 
@@ -22,7 +22,6 @@ class Target:
 
     triple: str
     debian: str
-    optional: bool
     os: str
     architecture: str
     variant: str = ""
@@ -31,7 +30,7 @@ class Target:
 def read_targets() -> dict[str, Target]:
     lines = (ROOT / "tools/dist/targets").read_text().splitlines()
     rows = [line.split() for line in lines if line and not line.startswith("#")]
-    return {triple: Target(triple, debian, built == "optional", *platform.split("/")) for triple, debian, platform, built in rows}
+    return {triple: Target(triple, debian, *platform.split("/")) for triple, debian, platform in rows}
 
 
 def check_processor(binary: Path, target: Target) -> None:

@@ -34,7 +34,7 @@ def parse_arguments() -> argparse.Namespace:
         "targets",
         nargs="*",
         metavar="TARGET[=BINARY]",
-        help="a target of tools/dist/targets, which is built unless its binary is given (default: all that are not optional)",
+        help="a target of tools/dist/targets, which is built unless its binary is given (default: all)",
     )
     add("--key", type=Path, required=True, metavar="FILE", help="the Ed25519 private key, as `sampan bundle key` makes it")
     add("--out", type=Path, metavar="DIR", help="a new or empty directory, or an earlier release (default: target/packages)")
@@ -59,7 +59,7 @@ def source_timestamp() -> int:
 def select_targets(arguments: list[str]) -> dict[Target, Path | None]:
     known = read_targets()
     selected: dict[Target, Path | None] = {}
-    for argument in arguments or [triple for triple, target in known.items() if not target.optional]:
+    for argument in arguments or known:
         triple, separator, binary = argument.partition("=")
         if triple not in known:
             raise ReleaseError(f'unknown target "{triple}": expected one of {", ".join(known)}')
