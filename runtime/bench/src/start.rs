@@ -21,14 +21,17 @@ const SLOW_STOP: Duration = Duration::from_secs(5);
 pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let mut fresh = Vec::new();
     let mut again = Vec::new();
+    let mut throwaway = Vec::new();
     for _ in 0..ROUNDS {
         let directory = tempfile::tempdir()?;
         let data = directory.path().join("data");
         fresh.push(time(sampan, &data).await?);
         again.push(time(sampan, &data).await?);
+        throwaway.push(time_throwaway(sampan)?);
     }
     row("empty directory to node Ready, median of 5", millis(percentile(&mut fresh, 0.5)), "1 s");
     row("restart with state to node Ready, median of 5", millis(percentile(&mut again, 0.5)), "0.5 s");
+    row("`sampan dev -- true`, median of 5", millis(percentile(&mut throwaway, 0.5)), "0.2 s");
     row(
         "an HTTP pod is away during a restart, beside a pod that stops in 5 s",
         millis(outage(sampan).await?),
@@ -45,6 +48,16 @@ async fn time(sampan: &Path, data: &Path) -> Result<Duration, BenchError> {
     let took = begin.elapsed();
     node.stop()?;
     Ok(took)
+}
+
+/// The time to create a cluster for a command that does nothing, and to remove it.
+fn time_throwaway(sampan: &Path) -> Result<Duration, BenchError> {
+    let begin = Instant::now();
+    let output = std::process::Command::new(sampan).args(["dev", "--", "true"]).output()?;
+    if !output.status.success() {
+        return Err(BenchError::Failed(String::from_utf8_lossy(&output.stderr).into_owned()));
+    }
+    Ok(begin.elapsed())
 }
 
 /// The longest time between two responses of an HTTP pod while its node is restarted.
