@@ -47,6 +47,10 @@ emulate() {
   while read -r name magic; do
     [ "$name" != "$(uname -m)" ] || continue
     qemu=$(command -v "qemu-$name") || continue
+    if [ "$name" = riscv64 ]; then
+      # That build is dynamic, and its compiler's process would not inherit QEMU_LD_PREFIX.
+      printf '#!/bin/sh\nexec %s -L /usr/riscv64-linux-gnu "$@"\n' "$qemu" >"$work/qemu" && chmod +x "$work/qemu" && qemu=$work/qemu
+    fi
     printf '%s\n' ":$name:M:18:$magic::$qemu:" >/proc/sys/fs/binfmt_misc/register || exit 1
   done <<'END'
 aarch64 \xb7\x00
