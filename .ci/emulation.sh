@@ -35,7 +35,6 @@ architecture() {
     62) echo amd64 ;;
     183) echo arm64 ;;
     40) echo arm ;;
-    243) echo riscv64 ;;
     *) echo unknown ;;
   esac
 }
@@ -47,15 +46,10 @@ emulate() {
   while read -r name magic; do
     [ "$name" != "$(uname -m)" ] || continue
     qemu=$(command -v "qemu-$name") || continue
-    if [ "$name" = riscv64 ]; then
-      # That build is dynamic, and its compiler's process would not inherit QEMU_LD_PREFIX.
-      printf '#!/bin/sh\nexec %s -L /usr/riscv64-linux-gnu "$@"\n' "$qemu" >"$work/qemu" && chmod +x "$work/qemu" && qemu=$work/qemu
-    fi
     printf '%s\n' ":$name:M:18:$magic::$qemu:" >/proc/sys/fs/binfmt_misc/register || exit 1
   done <<'END'
 aarch64 \xb7\x00
 arm \x28\x00
-riscv64 \xf3\x00
 END
 }
 

@@ -7,7 +7,7 @@ use std::fmt;
 /// The distance of an image that may need a newer processor than the wanted one, where that has no variant.
 const UNCERTAIN: u32 = 1 << 16;
 
-/// A supported processor architecture. All are little-endian.
+/// A processor architecture. All are little-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Architecture {
     /// x86-64, also called amd64.
@@ -16,14 +16,11 @@ pub enum Architecture {
     Aarch64,
     /// 32-bit Arm, from ARMv7 on.
     Armv7,
-    /// 64-bit RISC-V.
+    /// 64-bit RISC-V, which is only named: the compiler of WebAssembly fails there.
     Riscv64,
 }
 
 impl Architecture {
-    /// All of them.
-    pub const ALL: [Self; 4] = [Self::X86_64, Self::Aarch64, Self::Armv7, Self::Riscv64];
-
     /// The one for which this program was built, which may differ from the kernel's.
     #[must_use]
     pub fn of_this_program() -> Option<Self> {
@@ -153,13 +150,16 @@ fn level(architecture: &str, variant: &str) -> Option<u32> {
 mod tests {
     use super::*;
 
+    const ALL: [Architecture; 4] =
+        [Architecture::X86_64, Architecture::Aarch64, Architecture::Armv7, Architecture::Riscv64];
+
     #[test]
     fn each_architecture_is_found_by_its_names() {
-        for architecture in Architecture::ALL {
+        for architecture in ALL {
             assert_eq!(Architecture::from_name(architecture.name()), Some(architecture));
             assert_eq!(Architecture::from_name(architecture.go_name()), Some(architecture));
         }
-        assert_eq!(Architecture::ALL.map(Architecture::go_name), ["amd64", "arm64", "arm", "riscv64"]);
+        assert_eq!(ALL.map(Architecture::go_name), ["amd64", "arm64", "arm", "riscv64"]);
         assert_eq!(Architecture::from_name("armv6l"), None);
         assert_eq!(Architecture::from_elf(1, 40), Some(Architecture::Armv7));
         assert_eq!(Architecture::from_elf(1, 243), None, "32-bit RISC-V");

@@ -127,14 +127,10 @@ fn kernel() -> Finding {
         Some(built_for) if sampan_wasm::engine::IS_INTERPRETED => {
             good("kernel", format!("{system}, {machine}; the build for {built_for} interprets WebAssembly"))
         }
+        None | Some(Architecture::Riscv64) => {
+            bad("kernel", format!("{machine} is not supported; x86_64, aarch64 and armv7 are"))
+        }
         Some(_) => good("kernel", format!("{system}, {machine}")),
-        None => bad(
-            "kernel",
-            format!(
-                "{machine} is not supported; {} are",
-                Architecture::ALL.map(Architecture::name).join(", ")
-            ),
-        ),
     }
 }
 
