@@ -10,7 +10,7 @@ use super::files::{Loaded, entries, is_manifest};
 pub enum Depth {
     /// Only those in the directory itself.
     Top,
-    /// Also those in its subdirectories.
+    /// Also those in its subdirectories. As in kubectl, links to directories are not followed.
     Recursive,
 }
 
@@ -20,7 +20,7 @@ pub fn files_in(directory: &Path, depth: Depth) -> std::io::Result<Vec<PathBuf>>
     for entry in entries(directory)? {
         if !entry.is_dir() {
             files.extend(is_manifest(&entry).then_some(entry));
-        } else if depth == Depth::Recursive {
+        } else if depth == Depth::Recursive && !entry.is_symlink() {
             files.extend(files_in(&entry, depth)?);
         }
     }
@@ -31,4 +31,19 @@ pub fn files_in(directory: &Path, depth: Depth) -> std::io::Result<Vec<PathBuf>>
 pub fn parse(file: &Path, text: &str) -> Loaded {
     let content = documents::read(file, text);
     Loaded { manifests: content.manifests, errors: content.errors, ..Loaded::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_to_a_parent_directory_repeats_no_file() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("inner/a.yaml");
+        std::fs::create_dir(root.path().join("inner")).unwrap();
+        std::fs::write(&file, "").unwrap();
+        std::os::unix::fs::symlink("..", root.path().join("inner/up")).unwrap();
+        assert_eq!(files_in(root.path(), Depth::Recursive).unwrap(), [file]);
+    }
 }
