@@ -1,0 +1,17 @@
+//! The one definition of "ready", modelled on kstatus: pure functions of objects as the API returns them.
+//!
+//! A verdict describes one moment. A container without a probe is ready as soon as it runs, also between two crashes, so
+//! a caller that waits for success must see the verdict hold for a while, with no change of [`restarts`].
+
+mod fields;
+mod object;
+mod pod;
+#[cfg(test)]
+mod tests;
+mod verdict;
+mod workload;
+
+pub use object::{node_readiness, readiness};
+pub use pod::{pod_readiness, pod_trouble, restarts};
+pub use verdict::Readiness;
+pub use workload::{owns, pod_selector};

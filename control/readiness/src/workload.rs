@@ -1,0 +1,170 @@
+//! The readiness of objects that have pods: by the counts in their status, and by those pods.
+
+use sampan_api::selector::LabelSelector;
+use serde_json::Value;
+
+use crate::Readiness::{self, Failed, InProgress, Ready};
+use crate::fields::{
+    condition, condition_with, explain, group_kind, is, is_deleted, is_set, items, number, text,
+};
+use crate::object::UNSEEN;
+use crate::pod::{Trouble, container_trouble, pod_readiness};
+
+const TEMPLATE_HASH: &str = "/metadata/labels/pod-template-hash";
+
+/// The label selector of the pods of a workload or a Job, in the syntax of a query; `None` for other objects.
+pub fn pod_selector(object: &Value) -> Option<String> {
+    let selector = object.pointer("/spec/selector")?;
+    let selector = match group_kind(object) {
+        ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") | ("batch", "Job") => {
+            LabelSelector::from_json(Some(selector)).ok()?
+        }
+        ("", "ReplicationController") => LabelSelector::from_set(
+            selector.as_object()?.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))),
+        ),
+        _ => return None,
+    };
+    Some(selector.to_string()).filter(|selector| !selector.is_empty())
+}
+
+/// Whether a pod that an object's selector matches is that object's: the selectors of workloads may overlap. A pod without
+/// a controller counts if it would be adopted.
+pub fn owns(object: &Value, pod: &Value) -> bool {
+    let (kind, name) = (text(object, "/kind"), text(object, "/metadata/name"));
+    let controller =
+        items(pod, "/metadata/ownerReferences").iter().find(|owner| is_set(owner, "/controller"));
+    match (controller.map(|owner| (text(owner, "/kind"), text(owner, "/name"))), kind) {
+        (Some(owner), "Deployment") => {
+            owner == ("ReplicaSet", format!("{name}-{}", text(pod, TEMPLATE_HASH)).as_str())
+        }
+        (Some(owner), _) => owner == (kind, name),
+        (None, "Deployment") => !text(pod, TEMPLATE_HASH).is_empty(),
+        (None, _) => true,
+    }
+}
+
+/// The readiness of a Deployment, StatefulSet, DaemonSet, ReplicaSet or ReplicationController.
+pub(crate) fn workload(object: &Value, pods: &[Value]) -> Readiness {
+    if number(object, "/status/observedGeneration") < number(object, "/metadata/generation") {
+        return InProgress(UNSEEN.to_owned());
+    }
+    // Pods that have ended, such as evicted ones, are replaced and say nothing about the workload.
+    let is_live = |pod: &&Value| {
+        owns(object, pod)
+            && !is_deleted(pod)
+            && !["Failed", "Succeeded"].contains(&text(pod, "/status/phase"))
+    };
+    let live: Vec<_> = pods.iter().filter(is_live).map(|pod| (pod, pod_readiness(pod))).collect();
+    let ready = live.iter().filter(|(_, verdict)| verdict.is_ready()).count();
+    // The counts in the status follow the pods with a delay.
+    let stale = || {
+        let (ready, wanted) = (i64::try_from(ready).ok()?, wanted(object));
+        (!pods.is_empty() && ready < wanted).then(|| format!("{ready} of {wanted} pods are ready"))
+    };
+    let Some(shortfall) = shortfall(object).or_else(stale) else { return Ready };
+    let with_pod = |(pod, verdict): &(&Value, Readiness)| {
+        Some(format!("{shortfall}: pod {}: {}", text(pod, "/metadata/name"), verdict.cause()?))
+    };
+    let current = || live.iter().filter(|(pod, _)| is_current(object, pod));
+    if let Some(cause) = current().filter(|(_, verdict)| matches!(verdict, Failed(_))).find_map(with_pod) {
+        return Failed(cause);
+    }
+    let refusal = condition_with(object, "ReplicaFailure", "True")
+        .map(|refusal| format!("{shortfall}: {}", explain(refusal, "pods cannot be created")));
+    let cause = refusal.or_else(|| current().chain(&live).find_map(with_pod)).unwrap_or(shortfall);
+    match condition_with(object, "Progressing", "False").map(|progress| text(progress, "/reason")) {
+        Some("ProgressDeadlineExceeded") => Failed(format!("its progress deadline has passed: {cause}")),
+        _ => InProgress(cause),
+    }
+}
+
+/// How many pods must be ready.
+fn wanted(object: &Value) -> i64 {
+    let replicas = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
+    match text(object, "/kind") {
+        "DaemonSet" => number(object, "/status/desiredNumberScheduled"),
+        // One that was created paused has no pods.
+        "Deployment" if is_set(object, "/spec/paused") => replicas.min(number(object, "/status/replicas")),
+        _ => replicas,
+    }
+}
+
+/// What the counts in the status lack.
+fn shortfall(object: &Value) -> Option<String> {
+    let status = |field: &str| number(object, &format!("/status/{field}"));
+    let count = |what: &str, field: &str, wanted: i64| {
+        (status(field) < wanted).then(|| format!("{} of {wanted} pods are {what}", status(field)))
+    };
+    let wanted = wanted(object);
+    let updated = match text(object, "/spec/updateStrategy/type") {
+        "OnDelete" => 0,
+        _ => wanted - number(object, "/spec/updateStrategy/rollingUpdate/partition"),
+    };
+    match text(object, "/kind") {
+        "Deployment" if !is_set(object, "/spec/paused") => count("updated", "updatedReplicas", wanted)
+            .or_else(|| {
+                (status("replicas") > status("updatedReplicas"))
+                    .then(|| "the new pods have not replaced the old ones".to_owned())
+            })
+            .or_else(|| count("available", "availableReplicas", wanted)),
+        "StatefulSet" => {
+            count("updated", "updatedReplicas", updated).or_else(|| count("ready", "readyReplicas", wanted))
+        }
+        "DaemonSet" => count("updated", "updatedNumberScheduled", updated)
+            .or_else(|| count("available", "numberAvailable", wanted)),
+        _ => count("available", "availableReplicas", wanted),
+    }
+}
+
+/// Whether a pod is known to stay. One that a rollout is about to replace does not fail the workload: the rollout may be
+/// the repair.
+fn is_current(object: &Value, pod: &Value) -> bool {
+    let status = |field: &str| number(object, &format!("/status/{field}"));
+    if is_set(object, "/spec/paused") || text(object, "/spec/updateStrategy/type") == "OnDelete" {
+        return true;
+    }
+    match text(object, "/kind") {
+        // The status names the newest ReplicaSet only in this message.
+        "Deployment" => match condition(object, "Progressing").map(|progress| text(progress, "/message")) {
+            Some(message) if message.contains(&format!("-{}\"", text(pod, TEMPLATE_HASH))) => true,
+            _ => status("updatedReplicas") > 0 && status("updatedReplicas") >= status("replicas"),
+        },
+        "StatefulSet" => {
+            let ordinal = text(pod, "/metadata/name").rsplit('-').next().and_then(|end| end.parse().ok());
+            let partition = number(object, "/spec/updateStrategy/rollingUpdate/partition");
+            text(pod, "/metadata/labels/controller-revision-hash") == text(object, "/status/updateRevision")
+                || ordinal.is_some_and(|ordinal: i64| ordinal < partition)
+        }
+        "DaemonSet" => status("updatedNumberScheduled") >= status("currentNumberScheduled").max(1),
+        _ => true,
+    }
+}
+
+/// The readiness of a Job. Its own limits decide how often its containers may crash.
+pub(crate) fn job(object: &Value, pods: &[Value]) -> Readiness {
+    if is(object, "Complete") {
+        return Ready;
+    }
+    let mut own: Vec<_> = pods.iter().filter(|pod| owns(object, pod) && !is_deleted(pod)).collect();
+    own.sort_by_key(|pod| std::cmp::Reverse(text(pod, "/metadata/creationTimestamp")));
+    let describe = |state: &str, pod: Option<&&Value>| {
+        let verdict = pod.map(|pod| (text(pod, "/metadata/name"), pod_readiness(pod)));
+        match verdict.as_ref().and_then(|(name, verdict)| Some((name, verdict.cause()?))) {
+            Some((name, cause)) => format!("{state}: pod {name}: {cause}"),
+            None => state.to_owned(),
+        }
+    };
+    let unready = own.iter().find(|pod| !pod_readiness(pod).is_ready());
+    if let Some(failure) =
+        ["Failed", "FailureTarget"].iter().find_map(|it| condition_with(object, it, "True"))
+    {
+        return Failed(describe(&explain(failure, "it has failed"), unready));
+    }
+    if is_set(object, "/spec/suspend") {
+        return Ready;
+    }
+    match own.iter().find(|pod| matches!(container_trouble(pod), Some(Trouble::CannotRun(_)))) {
+        Some(pod) => Failed(describe("it is not complete", Some(pod))),
+        None => InProgress(describe("it is not complete", unready)),
+    }
+}
