@@ -2,8 +2,10 @@
 //! can be used for the same objects.
 
 mod once;
+mod target;
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{Method, Request, StatusCode};
@@ -11,73 +13,28 @@ use http_body_util::BodyExt as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use kube::client::Body;
 use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use sampan_api::patch::three_way;
 use sampan_api::schema;
-use serde::{Deserialize, Serialize};
+use sampan_client::Recorder;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-pub use once::DryRun;
+pub use self::once::DryRun;
+pub use self::target::Target;
+use self::target::escape;
+use crate::prune::{KEPT, KEPT_REASON};
 
 /// kubectl's annotation with the object that was applied last.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// How long temporary errors (a conflict, a new namespace without its service account) are retried.
 const RETRY_FOR: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Kinds whose objects can hardly be changed; they are deleted and created again instead.
-const REPLACED: [&str; 2] = ["Pod", "Job"];
+/// The media type of a list that has only the metadata of its objects.
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+const JSON: &str = "application/json";
 
 /// The reason of the error for a kind that the API does not serve.
 const UNKNOWN_KIND: &str = "UnknownKind";
-
-/// An object by its address in the API.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Target {
-    /// The object's API group and version.
-    pub api_version: String,
-    /// The object's kind.
-    pub kind: String,
-    /// `None` for objects of the whole cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<String>,
-    /// The object's name.
-    pub name: String,
-    /// The resource's plural name, as used in URLs.
-    pub(crate) plural: String,
-}
-
-/// Percent-encodes a segment of a URL's path, or a value of its query.
-fn escape(text: &str) -> PercentEncode<'_> {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
-    utf8_percent_encode(text, RESERVED)
-}
-
-impl Target {
-    /// Its path in the API.
-    fn path(&self) -> String {
-        format!("{}/{}", self.collection(), escape(&self.name))
-    }
-
-    fn collection(&self) -> String {
-        let root = if self.api_version.contains('/') { "/apis" } else { "/api" };
-        let version = &self.api_version;
-        let namespace = self.namespace.as_ref().map(|namespace| format!("/namespaces/{}", escape(namespace)));
-        format!("{root}/{version}{}/{}", namespace.unwrap_or_default(), self.plural)
-    }
-}
-
-/// `deployment.apps/web`, as kubectl calls it.
-impl std::fmt::Display for Target {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.kind.to_lowercase())?;
-        if let Some((group, _)) = self.api_version.split_once('/') {
-            write!(f, ".{group}")?;
-        }
-        write!(f, "/{}", self.name)
-    }
-}
 
 /// The result of applying an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,12 +120,18 @@ pub struct Applier {
     client: kube::Client,
     manager: &'static str,
     resources: Mutex<HashMap<String, Vec<APIResource>>>,
+    recorder: OnceLock<Recorder>,
 }
 
 impl Applier {
     /// An applier with the field manager `manager`.
     pub fn new(client: kube::Client, manager: &'static str) -> Self {
-        Self { client, manager, resources: Mutex::default() }
+        Self { client, manager, resources: Mutex::default(), recorder: OnceLock::new() }
+    }
+
+    /// Records events in the name of the field manager.
+    pub fn recorder(&self) -> &Recorder {
+        self.recorder.get_or_init(|| Recorder::new(self.client.clone(), self.manager, ""))
     }
 
     /// Creates or changes the object; also returns the API's warnings.
@@ -194,19 +157,20 @@ impl Applier {
     pub async fn check(&self, object: &Value) -> Result<(), ApplyError> {
         match self.dry_run(object).await {
             Err(refusal) if !matches!(refusal.code, 0 | 400 | 422) => Ok(()),
-            result => result,
+            result => result.map(drop),
         }
     }
 
-    /// Applies the object as a dry run; returns every error, also those about objects that it needs.
-    pub async fn dry_run(&self, object: &Value) -> Result<(), ApplyError> {
+    /// Applies the object as a dry run, and returns it as it would be stored. Returns every error, also those about
+    /// objects that it needs.
+    pub async fn dry_run(&self, object: &Value) -> Result<Value, ApplyError> {
         let target = self.target(object).await?;
         // Objects of some kinds are replaced if they cannot be changed.
-        match self.get(&target).await?.filter(|_| !REPLACED.contains(&target.kind.as_str())) {
-            None => self.dry_run_as_new(object).await,
+        match self.get(&target).await?.filter(|_| !target.runs_once()) {
+            None => self.dry_run_as_new(object).await.map(|()| object.clone()),
             Some(live) => {
                 let wanted = merged(&annotated(object), &live);
-                self.write(Method::PUT, &target.path(), &wanted, "&dryRun=All").await.map(drop)
+                Ok(self.write(Method::PUT, &target.path(), &wanted, "&dryRun=All").await?.object)
             }
         }
     }
@@ -227,9 +191,7 @@ impl Applier {
             live = None;
         }
         match self.apply_once(target, object, live.as_ref(), DryRun::None).await {
-            Err(refusal)
-                if live.is_some() && refusal.code == 422 && REPLACED.contains(&target.kind.as_str()) =>
-            {
+            Err(refusal) if live.is_some() && refusal.code == 422 && target.runs_once() => {
                 self.delete(target).await?;
                 self.wait_deleted(target).await?;
                 let made = self.create(target, &annotated(object)).await?;
@@ -258,11 +220,17 @@ impl Applier {
     ) -> Result<Vec<Value>, ApplyError> {
         let (namespace, selector) = (escape(namespace), escape(selector));
         let path = format!("/api/v1/namespaces/{namespace}/{plural}?{by}={selector}");
-        let mut list = self.call(Method::GET, &path, None).await?.object;
-        match list.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => Ok(items),
-            _ => Ok(Vec::new()),
-        }
+        Ok(items(self.call(Method::GET, &path, None).await?.object))
+    }
+
+    /// The objects of the list at a path, with only their metadata.
+    pub(crate) async fn list_metadata(&self, path: &str) -> Result<Vec<Value>, ApplyError> {
+        Ok(items(self.send(Method::GET, path, None, METADATA_LIST).await?.object))
+    }
+
+    /// Changes the object with a JSON merge patch.
+    pub async fn patch(&self, target: &Target, patch: &Value) -> Result<(), ApplyError> {
+        self.write(Method::PATCH, &target.path(), patch, "").await.map(drop)
     }
 
     async fn create(&self, target: &Target, object: &Value) -> Result<ApiResponse, ApplyError> {
@@ -358,12 +326,24 @@ impl Applier {
         path: &str,
         body: Option<&Value>,
     ) -> Result<ApiResponse, ApplyError> {
+        self.send(method, path, body, JSON).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        accept: &str,
+    ) -> Result<ApiResponse, ApplyError> {
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { JSON };
         let failed = |error: &dyn std::error::Error| ApplyError::new(sampan_util::error::chain(error));
         let bytes = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header(http::header::CONTENT_TYPE, "application/json")
+            .header(http::header::CONTENT_TYPE, content_type)
+            .header(http::header::ACCEPT, accept)
             .body(Body::from(bytes))
             .map_err(|error| failed(&error))?;
         let response = self.client.send(request).await.map_err(|error| failed(&error))?;
@@ -376,6 +356,13 @@ impl Applier {
         let warnings = head.headers.get_all(http::header::WARNING).iter();
         let warnings = warnings.filter_map(|value| warning(value.to_str().ok()?)).collect();
         Ok(ApiResponse { object, warnings })
+    }
+}
+
+fn items(mut list: Value) -> Vec<Value> {
+    match list.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
     }
 }
 
@@ -416,50 +403,25 @@ fn annotated(object: &Value) -> Value {
     object
 }
 
-/// The live object with the changes of the manifest.
+/// The live object with the changes of the manifest. One that pruning has kept is taken over again.
 fn merged(annotated: &Value, live: &Value) -> Value {
     let text = |key: &str| annotated.get(key).and_then(Value::as_str).unwrap_or_default();
     let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
     let annotation = live.pointer("/metadata/annotations").and_then(|all| all.get(LAST_APPLIED));
     let before =
         annotation.and_then(|annotation| serde_json::from_str(annotation.as_str()?).ok()).unwrap_or_default();
-    three_way::merge(schema::kind(group, version, text("kind")), &before, annotated, live)
+    let mut merged = three_way::merge(schema::kind(group, version, text("kind")), &before, annotated, live);
+    for (map, key) in [("/metadata/labels", KEPT), ("/metadata/annotations", KEPT_REASON)] {
+        if let Some(members) = merged.pointer_mut(map).and_then(Value::as_object_mut) {
+            members.remove(key);
+        }
+    }
+    merged
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn names_are_escaped_in_paths() {
-        let target = Target {
-            api_version: "rbac.authorization.k8s.io/v1".into(),
-            kind: "Role".into(),
-            namespace: Some("a/b".into()),
-            name: "on-call team?#".into(),
-            plural: "roles".into(),
-        };
-        assert_eq!(
-            target.path(),
-            "/apis/rbac.authorization.k8s.io/v1/namespaces/a%2Fb/roles/on-call%20team%3F%23"
-        );
-    }
-
-    #[test]
-    fn targets_have_the_paths_and_names_of_kubernetes() {
-        let target = |api_version: &str, namespace: Option<&str>| Target {
-            api_version: api_version.into(),
-            kind: "Deployment".into(),
-            namespace: namespace.map(Into::into),
-            name: "web".into(),
-            plural: "deployments".into(),
-        };
-        let apps = target("apps/v1", Some("shop"));
-        assert_eq!(apps.path(), "/apis/apps/v1/namespaces/shop/deployments/web");
-        assert_eq!(apps.to_string(), "deployment.apps/web");
-        assert_eq!(target("v1", None).path(), "/api/v1/deployments/web");
-        assert_eq!(target("v1", None).to_string(), "deployment/web");
-    }
 
     #[test]
     fn the_applied_object_is_stored_as_kubectl_does() {
@@ -477,6 +439,9 @@ mod tests {
         let mut live = first.clone();
         live["metadata"]["uid"] = json!("u");
         assert_eq!(merged(&first, &live), live);
+        let mut kept = live.clone();
+        kept["metadata"]["labels"] = json!({KEPT: "true", "a": "b"});
+        assert_eq!(merged(&first, &kept)["metadata"]["labels"], json!({"a": "b"}));
         let changed = annotated(
             &json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"y": "1"}}),
         );

@@ -1,5 +1,5 @@
 //! Applies the manifests in the data directory's subdirectory `manifests`: at the server's start and when they
-//! change; objects are deleted when their file is deleted.
+//! change; objects are pruned when their file is deleted.
 //!
 //! Each server has its own directory. The applied objects are recorded in the cluster, so that a
 //! file which was deleted while the server was off is noticed, and no object is deleted that another
@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::inventory::{Applied, Inventory, superfluous, union};
+use super::inventory::{Applied, Inventory, union};
 use super::{Applier, Manifest, Outcome, files, order};
 
 /// The directory in the data directory.
@@ -91,7 +91,7 @@ impl DirectorySync {
 
     /// Applies and deletes objects according to the files; returns whether everything succeeded.
     async fn reconcile(&mut self, now: &Stamps) -> bool {
-        let (before, others) = match self.inventory.read(&self.applier).await {
+        let (before, _) = match self.inventory.read(&self.applier).await {
             Ok(inventory) => inventory,
             Err(error) => {
                 return self.log_error(format!("the record of applied objects cannot be read: {error}"));
@@ -126,15 +126,9 @@ impl DirectorySync {
                 Err(error) => complete = self.log_error(manifest.error(error.to_string()).to_string()),
             }
         }
-        for target in superfluous(&before, &wanted, &others) {
-            match self.applier.delete(&target).await {
-                Ok(()) => tracing::info!(%target, "deleted an object that was removed from the manifests"),
-                // The object stays in the record, so that the deletion is tried again.
-                Err(error) => return self.log_error(format!("{target} cannot be deleted: {error}")),
-            }
-        }
-        if let Err(error) = self.inventory.write(&self.applier, &both, &wanted).await {
-            return self.log_error(format!("failed to record the applied objects: {error}"));
+        match Box::pin(self.inventory.prune(&self.applier, &wanted, &BTreeSet::new())).await {
+            Ok(pruned) => pruned.iter().for_each(|(target, fate)| tracing::info!(%target, "{fate}")),
+            Err(error) => return self.log_error(format!("failed to prune removed objects: {error}")),
         }
         if complete {
             self.done.clone_from(now);

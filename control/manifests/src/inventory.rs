@@ -14,6 +14,8 @@ const NAMESPACE: &str = "kube-system";
 const LABEL: &str = "sampan.dev/applied-manifests";
 /// The key of a ConfigMap's data that contains the record.
 const KEY: &str = "files";
+/// The key with the objects that pruning has kept. Version 0.4 does not read it, so it would not delete them either.
+const KEPT_KEY: &str = "kept";
 
 /// The objects of each file.
 pub type Applied = BTreeMap<String, BTreeSet<Target>>;
@@ -57,6 +59,32 @@ impl Inventory {
             "data": {KEY: text},
         });
         applier.apply(&map).await.map(drop)
+    }
+
+    fn target(&self) -> Target {
+        Target {
+            api_version: "v1".to_owned(),
+            kind: "ConfigMap".to_owned(),
+            namespace: Some(NAMESPACE.to_owned()),
+            name: self.name.clone(),
+            plural: "configmaps".to_owned(),
+        }
+    }
+
+    /// The objects that pruning has kept. Some may have been deleted or taken over since.
+    pub async fn kept(&self, applier: &Applier) -> Result<BTreeSet<Target>, ApplyError> {
+        let map = applier.get(&self.target()).await?.unwrap_or_default();
+        let text = map.pointer(&format!("/data/{KEPT_KEY}")).and_then(Value::as_str).unwrap_or_default();
+        Ok(serde_json::from_str(text).unwrap_or_default())
+    }
+
+    /// A patch leaves the key out of the annotation of applied fields, so that [`Self::write`] does not remove it.
+    pub(crate) async fn write_kept(
+        &self,
+        applier: &Applier,
+        kept: &BTreeSet<Target>,
+    ) -> Result<(), ApplyError> {
+        applier.patch(&self.target(), &json!({"data": {KEPT_KEY: json!(kept).to_string()}})).await
     }
 }
 

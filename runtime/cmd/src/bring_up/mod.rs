@@ -22,7 +22,7 @@ use crate::output::print;
 use crate::sources::{Content, Module, Sources, report};
 pub(crate) use linux_images::LinuxImages;
 pub(crate) use reach::NodeAddresses;
-use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, superfluous, union};
+use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, union};
 
 /// The field manager's name.
 const MANAGER: &str = "sampan-dev";
@@ -200,21 +200,20 @@ async fn import(modules: Vec<Module>, images: PathBuf) -> Result<(), CommandErro
     imported.await.map_err(|error| CommandError::caused("failed to import the modules", error)).flatten()
 }
 
-/// Deletes objects that were in these sources when they were last applied, also by an earlier process, and are not
+/// Prunes objects that were in these sources when they were last applied, also by an earlier process, and are not
 /// any more. Objects from other sources stay.
 async fn delete_others(applier: &Applier, wanted: Applied) -> Result<(), ApplyError> {
     let notes = Inventory::new(NOTES.to_owned());
-    let (before, others) = notes.read(applier).await?;
+    let (before, _) = notes.read(applier).await?;
     let mut now = before.clone();
     now.extend(wanted);
     // The record is written first, so that it lists every object even if the process ends before all are deleted.
     let both = union(&before, &now);
     notes.write(applier, &before, &both).await?;
-    for target in superfluous(&before, &now, &others) {
-        applier.delete(&target).await?;
-        print(&format!("{target} deleted: no file has it any more\n"));
+    for (target, fate) in Box::pin(notes.prune(applier, &now, &BTreeSet::new())).await? {
+        print(&format!("{target} {fate}\n"));
     }
-    notes.write(applier, &both, &now).await
+    Ok(())
 }
 
 struct Following {

@@ -37,7 +37,7 @@ pub(super) async fn check(applier: &Applier, objects: &[Value], is_patient: bool
         let checked = if new_namespaces.iter().any(|name| name == text(object, "/metadata/namespace")) {
             check_elsewhere(applier, object).await
         } else {
-            applier.dry_run(object).await
+            applier.dry_run(object).await.map(drop)
         };
         if let Err(error) = checked
             && !is_premature(objects, object, &error)
