@@ -13,15 +13,18 @@ const MAX_GROWTH: usize = 1 << 20;
 
 /// Replaces expressions, and records which variables they name.
 pub(crate) struct Expander<'a> {
-    variables: &'a Variables,
+    /// `None` at a site without variables: an expression that needs a value stays as it is there.
+    variables: Option<&'a Variables>,
+    /// How often a variable without a value or a default was used.
+    misses: usize,
     pub(crate) named: BTreeSet<String>,
     /// Those that have neither a value nor a default.
     pub(crate) undefined: BTreeSet<String>,
 }
 
 impl<'a> Expander<'a> {
-    pub(crate) fn new(variables: &'a Variables) -> Self {
-        Self { variables, named: BTreeSet::new(), undefined: BTreeSet::new() }
+    pub(crate) fn new(variables: Option<&'a Variables>) -> Self {
+        Self { variables, misses: 0, named: BTreeSet::new(), undefined: BTreeSet::new() }
     }
 
     /// The string with all expressions replaced; the error names a malformed one.
@@ -45,7 +48,13 @@ impl<'a> Expander<'a> {
             };
             let (expression, after) =
                 split(after, '}').filter(|_| depth < MAX_DEPTH).ok_or_else(malformed)?;
-            result.push_str(&self.evaluate(expression, depth + 1)?.ok_or_else(malformed)?);
+            let misses = self.misses;
+            let value = self.evaluate(expression, depth + 1)?.ok_or_else(malformed)?;
+            if self.variables.is_none() && self.misses > misses && depth == 0 {
+                result.extend(["${", expression, "}"]);
+            } else {
+                result.push_str(&value);
+            }
             check_growth(result.len().saturating_sub(text.len()))?;
             rest = after;
         }
@@ -63,8 +72,8 @@ impl<'a> Expander<'a> {
             return Ok(None);
         }
         self.named.insert(name.to_owned());
-        let variables = self.variables;
-        let value = variables.get(name).map_or("", String::as_str);
+        let defined = self.variables.and_then(|variables| variables.get(name));
+        let value = defined.map_or("", String::as_str);
         if let Some(default) = [":=", ":-", "=", "-"].iter().find_map(|sign| operation.strip_prefix(sign)) {
             return if value.is_empty() {
                 self.nested(default, depth).map(Some)
@@ -72,15 +81,16 @@ impl<'a> Expander<'a> {
                 Ok(Some(value.to_owned()))
             };
         }
+        if defined.is_none() {
+            self.undefined.insert(name.to_owned());
+            self.misses += 1;
+        }
         if let Some(other) = operation.strip_prefix(":+") {
             return if value.is_empty() {
                 Ok(Some(String::new()))
             } else {
                 self.nested(other, depth).map(Some)
             };
-        }
-        if !variables.contains_key(name) {
-            self.undefined.insert(name.to_owned());
         }
         if counted.is_some() {
             return Ok(Some(value.chars().count().to_string()));
@@ -185,20 +195,28 @@ mod tests {
             ("${A#*.} ${A##*.} ${A%.*} ${A%%.*} ${A#x}", "west.eu eu eu.west eu eu.west.eu"),
             ("${A/eu/us} ${A//./\\/} ${A/#eu/${B}} ${A/%.eu}", "us.west.eu eu/west/eu Kiel.west.eu eu.west"),
         ] {
-            assert_eq!(Expander::new(&variables).expand(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(Expander::new(Some(&variables)).expand(text).as_deref(), Ok(expected), "{text}");
         }
         for text in ["${", "${}", "${A", "${A[0]}", "${a.b}", "${A:x}", &"${X:=".repeat(99)] {
-            assert!(Expander::new(&variables).expand(text).is_err(), "{text}");
+            assert!(Expander::new(Some(&variables)).expand(text).is_err(), "{text}");
         }
-        let mut expander = Expander::new(&variables);
+        let mut expander = Expander::new(Some(&variables));
         expander.expand("${B} ${EMPTY} ${X:=1} ${Y} $${Z}").unwrap();
         assert_eq!((expander.named.len(), Vec::from_iter(expander.undefined)), (4, vec!["Y".to_owned()]));
     }
 
     #[test]
+    fn without_variables_only_defaults_and_escapes_are_replaced() {
+        for text in ["rm -rf /data/${CACHE}/*", "${A:-${B}/x} ${#A} ${A:+set} ${A%/*} ${A//a/${B:=b}}"] {
+            assert_eq!(Expander::new(None).expand(text).as_deref(), Ok(text));
+        }
+        assert_eq!(Expander::new(None).expand("${A:=1}${A:=} $${B} ${C}").as_deref(), Ok("1 ${B} ${C}"));
+    }
+
+    #[test]
     fn a_string_that_variables_make_too_long_is_refused() {
         let variables: Variables = [("A".to_owned(), "x".repeat(1024))].into();
-        let expand = |text: &str| Expander::new(&variables).expand(text);
+        let expand = |text: &str| Expander::new(Some(&variables)).expand(text);
         assert_eq!(expand(&"${A}".repeat(1024)).unwrap().len(), 1 << 20);
         for text in ["${A}".repeat(2048), "${A//x/${A//x/${A//x/${A}}}}".to_owned()] {
             assert!(expand(&text).unwrap_err().contains("more than 1048576 bytes"));

@@ -23,8 +23,7 @@ use serde_json::Value;
 
 use crate::contents::{LIST, SIGNATURE, Signed};
 use crate::{
-    BundleError, Contents, Entry, IMAGES, LINUX, MANIFESTS, Offer, PublicKey, Rendered, Substitution,
-    Variables, archive, substitute,
+    BundleError, Contents, Entry, IMAGES, LINUX, MANIFESTS, Offer, PublicKey, Rendered, Variables, archive,
 };
 
 const BLOBS: &str = "blobs";
@@ -32,7 +31,7 @@ const PARTS: &str = "parts";
 const PENDING: &str = "pending";
 const BUNDLES: &str = "bundles";
 const TMP: &str = "tmp";
-/// The free disk space that must remain, in bytes.
+/// The least free disk space that must remain, in bytes.
 const SPARE: u64 = 16 << 20;
 /// How long the files of an unfinished download are kept after its last attempt.
 const PENDING_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -41,6 +40,8 @@ const PENDING_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Clone, Debug)]
 pub struct Store {
     directory: PathBuf,
+    /// The free disk space that must remain, in bytes.
+    reserve: u64,
 }
 
 /// A complete bundle in a store. Its signature and all its files were verified when it was added.
@@ -57,7 +58,13 @@ impl Store {
     /// The store in a directory that nothing else uses. The directory is created with the first bundle.
     #[must_use]
     pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.to_owned() }
+        Self { directory: directory.to_owned(), reserve: SPARE }
+    }
+
+    /// The same store, which takes no bundle that would leave fewer than so many bytes free on its disk.
+    #[must_use]
+    pub fn with_reserve(self, bytes: u64) -> Self {
+        Self { reserve: bytes.max(SPARE), ..self }
     }
 
     /// The bundle with this digest, if the store has it.
@@ -224,7 +231,7 @@ impl Store {
         }
         let free = rustix::fs::statvfs(self.directory.as_path())
             .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        let wanted = needed.saturating_add(SPARE);
+        let wanted = needed.saturating_add(self.reserve);
         if needed > 0 && wanted > free {
             return Err(BundleError::DiskFull(format!(
                 "not enough disk space: the bundle needs {} MB with a reserve, and the disk has {} MB left",
@@ -330,12 +337,6 @@ impl Bundle {
         let Some(Value::Array(objects)) = list.get_mut("items").map(Value::take) else {
             return Err(BundleError::Format(format!("{MANIFESTS} is not a list of objects")));
         };
-        match (self.contents.substitution, variables) {
-            (Substitution::Never, _) | (Substitution::IfConfigured, None) => {
-                Ok(Rendered { objects, undefined: BTreeSet::new() })
-            }
-            (_, Some(variables)) => substitute(objects, variables),
-            (Substitution::Always, None) => substitute(objects, &Variables::new()),
-        }
+        self.contents.substitution.render(objects, variables)
     }
 }

@@ -10,8 +10,8 @@ use sampan_api::schema::{self, Field, Kind, Message, Shape};
 use sampan_api::strict;
 use serde_json::{Map, Value};
 
-use crate::BundleError;
 use crate::envsubst::Expander;
+use crate::{BundleError, Substitution};
 
 /// The labels and annotations whose value `disabled` leaves an object untouched.
 const SWITCHES: [&str; 2] = ["kustomize.toolkit.fluxcd.io/substitute", "sampan.dev/substitute"];
@@ -24,7 +24,7 @@ pub type Variables = BTreeMap<String, String>;
 pub struct Rendered {
     /// The objects.
     pub objects: Vec<Value>,
-    /// The variables that had neither a value nor a default, and became empty.
+    /// The variables that became empty, because the site has variables, but no value for these, and they have no default.
     pub undefined: BTreeSet<String>,
 }
 
@@ -60,25 +60,47 @@ enum Goal {
     Sample,
 }
 
+impl Substitution {
+    /// Replaces the variables in a bundle's objects. At a site without `variables`, only defaults are filled in, and
+    /// all other expressions stay as they are: they may belong to a script.
+    pub fn render(self, objects: Vec<Value>, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
+        match (self, variables) {
+            (Self::Never, _) | (Self::IfConfigured, None) => {
+                Ok(Rendered { objects, undefined: BTreeSet::new() })
+            }
+            _ => replace(objects, variables),
+        }
+    }
+}
+
 /// Replaces the variables in objects.
-pub fn substitute(mut objects: Vec<Value>, variables: &Variables) -> Result<Rendered, BundleError> {
+pub fn substitute(objects: Vec<Value>, variables: &Variables) -> Result<Rendered, BundleError> {
+    replace(objects, Some(variables))
+}
+
+fn replace(mut objects: Vec<Value>, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
     let is_definition = |object: &&Value| text(object, "/kind") == "CustomResourceDefinition";
     let definitions: Vec<Value> = objects.iter().filter(is_definition).cloned().collect();
     let mut expander = Expander::new(variables);
     for object in objects.iter_mut().filter(|object| !is_disabled(object)) {
         let what = format!("{} {}", text(object, "/kind"), text(object, "/metadata/name"));
+        let fault = |why: String| BundleError::Variable(format!("{what}: {why}"));
         let of = Type::of(object, &definitions);
-        walk(object, of, Goal::Value, &mut expander)
-            .map_err(|why| BundleError::Variable(format!("{what}: {why}")))?;
+        walk(object, of, Goal::Value, &mut expander).map_err(fault)?;
+        if let Some(image) = variable_image(object).filter(|_| variables.is_none()) {
+            return Err(fault(format!("the image {image} has a variable without a value")));
+        }
     }
-    Ok(Rendered { objects, undefined: expander.undefined })
+    Ok(Rendered {
+        objects,
+        undefined: if variables.is_some() { expander.undefined } else { BTreeSet::new() },
+    })
 }
 
 /// A string with its defaults; `None` if one of its variables has none, or is malformed.
 #[must_use]
 pub fn expand(text: &str) -> Option<String> {
-    let none = Variables::new();
-    let mut expander = Expander::new(&none);
+    let mut expander = Expander::new(None);
     let expanded = expander.expand(text).ok();
     expanded.filter(|_| expander.undefined.is_empty())
 }
@@ -97,25 +119,25 @@ pub fn inspect(object: &Value) -> Option<Usage> {
         },
         _ => Vec::new(),
     };
-    let (mut expander, mut sample) = (Expander::new(&none), object.clone());
+    let (mut expander, mut sample) = (Expander::new(Some(&none)), object.clone());
     let malformed = walk(&mut sample, of, Goal::Sample, &mut expander).err();
     let before = mistakes(object);
     let after = if malformed.is_some() { before.clone() } else { mistakes(&sample) };
-    let is_required = before != after || has_variable_image(object);
+    let is_required = before != after || variable_image(object).is_some();
     Some(Usage { names: expander.named, is_required, mistakes: after, malformed })
 }
 
-/// Whether a container's image has a variable; no valid name of an image has a `$`.
-fn has_variable_image(value: &Value) -> bool {
+/// A container's image that has a variable; no valid name of an image has a `$`.
+fn variable_image(value: &Value) -> Option<&str> {
     match value {
-        Value::Object(members) => members.iter().any(|(key, member)| {
+        Value::Object(members) => members.iter().find_map(|(key, member)| {
             let containers =
                 member.as_array().filter(|_| ["containers", "initContainers"].contains(&key.as_str()));
-            containers.into_iter().flatten().any(|container| text(container, "/image").contains("${"))
-                || has_variable_image(member)
+            let mut images = containers.into_iter().flatten().map(|container| text(container, "/image"));
+            images.find(|image| image.contains("${")).or_else(|| variable_image(member))
         }),
-        Value::Array(items) => items.iter().any(has_variable_image),
-        _ => false,
+        Value::Array(items) => items.iter().find_map(variable_image),
+        _ => None,
     }
 }
 
@@ -286,6 +308,23 @@ mod tests {
         let wrong = deployment("${TEXT}".into(), false.into(), 1.into(), ["", ""]);
         let error = substitute(vec![wrong], &variables()).unwrap_err().to_string();
         assert_eq!(error, "Deployment web: spec: replicas: the value of ${TEXT} is not an integer");
+    }
+
+    #[test]
+    fn a_site_without_variables_blanks_nothing_and_refuses_what_needs_a_value() {
+        let render = |object: &Value| Substitution::Always.render(vec![object.clone()], None);
+        let script = deployment(1.into(), false.into(), 1.into(), ["rm -r /data/${CACHE}/*", ""]);
+        assert_eq!(
+            render(&script).unwrap(),
+            Rendered { objects: vec![script.clone()], ..Rendered::default() }
+        );
+        let count = deployment("${N}".into(), false.into(), 1.into(), ["", ""]);
+        assert!(render(&count).unwrap_err().to_string().contains("${N} is not an integer"));
+        let mut image = script;
+        image["spec"]["template"]["spec"]["containers"][0]["image"] = "app:${TAG}".into();
+        assert!(
+            render(&image).unwrap_err().to_string().contains("app:${TAG} has a variable without a value")
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use sampan_api::scheme;
-use sampan_bundle::Substitution;
+use sampan_bundle::{Hook, Substitution};
 use sampan_manifests::{Loaded, Location, Manifest};
 use serde_json::{Value, json};
 
@@ -70,20 +70,17 @@ fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Leaves out Helm's tests, and its hooks for deletions and rollbacks: they must not run when a release is installed.
+/// Names what sites cannot do for each of Helm's hooks, and leaves out those that would never run.
 fn drop_hooks(loaded: &mut Loaded) {
     let Loaded { manifests, errors, .. } = loaded;
     manifests.retain(|Manifest { location, object }| {
-        let hooks = text(object, "/metadata/annotations/helm.sh~1hook");
-        if hooks.is_empty() {
-            return true;
+        let Some(hook) = Hook::of(object) else { return true };
+        let is_kept = !hook.events.is_empty();
+        let fate = if is_kept { "" } else { "; it is left out" };
+        if !hook.unsupported.is_empty() {
+            let what = hook.unsupported.join(", ");
+            note(&format!("{} is a Helm hook, and sites cannot honour {what}{fate}", location.what));
         }
-        let is_kept = hooks
-            .split(',')
-            .map(str::trim)
-            .any(|hook| hook.ends_with("-install") || hook.ends_with("-upgrade"));
-        let fate = if is_kept { "applied with the other objects" } else { "left out" };
-        note(&format!("{} is a Helm hook ({hooks}), and is {fate}", location.what));
         errors.retain(|error| is_kept || error.location != *location);
         is_kept
     });
@@ -107,7 +104,10 @@ fn check_variables(loaded: &mut Loaded, mut wanted: Substitution) -> Substitutio
         names.extend(usage.names);
     }
     if wanted == Substitution::Always && !names.is_empty() {
-        note(&format!("sites fill in these variables: {}", Vec::from_iter(names).join(", ")));
+        note(&format!(
+            "sites with postBuild fill in these variables, and need those without a default: {}",
+            Vec::from_iter(names).join(", ")
+        ));
     }
     wanted
 }
