@@ -73,7 +73,8 @@ impl NodeParts {
             load_linux = crate::linux::images(settings).map(loader);
         }
         let Self { runtime, wasm, servers } = self;
-        Installer { data_dir: settings.data_dir.clone(), wasm, images, load_linux, servers }.routes(runtime)
+        let (data_dir, eviction) = (settings.data_dir.clone(), settings.pods.eviction.clone());
+        Installer { data_dir, eviction, wasm, images, load_linux, servers }.routes(runtime)
     }
 }
 

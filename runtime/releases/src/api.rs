@@ -8,7 +8,7 @@ use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, ApiResource, DynamicObject};
-use sampan_client::{EventType, Recorder};
+use sampan_client::EventType;
 use sampan_manifests::{Applier, ApplyError};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ use crate::workloads::{items, text};
 
 const API_VERSION: &str = "sampan.dev/v1";
 const KIND: &str = "Release";
-const COLLECTION: &str = "/apis/sampan.dev/v1/releases";
+pub(crate) const COLLECTION: &str = "/apis/sampan.dev/v1/releases";
 /// The field manager, and the source of events.
 pub(crate) const COMPONENT: &str = "sampan-releases";
 /// How often a change of the status is tried while others change the object.
@@ -34,7 +34,8 @@ pub(crate) struct Release {
     pub(crate) is_configured: bool,
     pub(crate) client: kube::Client,
     pub(crate) applier: Applier,
-    recorder: Recorder,
+    /// Secrets that take the place of the stored ones, while a change of the source is tried.
+    previews: Vec<Value>,
 }
 
 /// The objects of a resource, for watches.
@@ -99,16 +100,21 @@ impl Release {
                     .map_err(|error| error.to_string())?
             }
         };
+        Self::of(client, &object, Vec::new())
+    }
+
+    /// The Release in an object, which reads `previews` instead of the stored Secrets with their names.
+    pub(crate) fn of(client: &kube::Client, object: &Value, previews: Vec<Value>) -> Result<Self, String> {
         let spec = object.get("spec").map_or_else(|| Ok(Spec::default()), sampan_client::from_json);
         Ok(Self {
-            name: name.to_owned(),
-            uid: text(&object, "/metadata/uid").to_owned(),
+            name: text(object, "/metadata/name").to_owned(),
+            uid: text(object, "/metadata/uid").to_owned(),
             generation: object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default(),
             spec: spec.map_err(|error| format!("the spec of the Release cannot be read: {error}"))?,
             is_configured: object.get("spec").and_then(Value::as_object).is_some_and(|spec| !spec.is_empty()),
             client: client.clone(),
-            applier,
-            recorder: Recorder::new(client.clone(), COMPONENT, ""),
+            applier: Applier::new(client.clone(), COMPONENT),
+            previews,
         })
     }
 
@@ -165,7 +171,7 @@ impl Release {
             uid: Some(self.uid.clone()),
             ..ObjectReference::default()
         };
-        self.recorder.event(&object, kind, notice.reason, notice.message);
+        self.applier.recorder().event(&object, kind, notice.reason, notice.message);
     }
 
     /// The items of the list at a path.
@@ -180,6 +186,13 @@ impl Release {
 
     /// The Secret or ConfigMap that the spec refers to; `None` if it is optional and missing.
     pub(crate) async fn referenced(&self, reference: &ObjectRef) -> Result<Option<Value>, String> {
+        let is_meant = |one: &&Value| {
+            ["/kind", "/metadata/namespace", "/metadata/name"].map(|field| text(one, field))
+                == [reference.kind(), reference.namespace(), &reference.name]
+        };
+        if let Some(preview) = self.previews.iter().find(is_meant) {
+            return Ok(Some(preview.clone()));
+        }
         let (namespace, name) = (escape(reference.namespace()), escape(&reference.name));
         let path = format!("/api/v1/namespaces/{namespace}/{}/{name}", reference.plural());
         match optional(self.applier.request(Method::GET, &path, None).await)? {
@@ -197,6 +210,18 @@ impl Release {
         };
         let data = object.get("data").and_then(Value::as_object).into_iter().flatten();
         Ok(data.map(|(key, value)| (key.clone(), decode(value.as_str().unwrap_or_default()))).collect())
+    }
+
+    /// The site's variables; `None` without `postBuild`. A value loses its trailing newlines, which files have.
+    pub(crate) async fn variables(&self) -> Result<Option<sampan_bundle::Variables>, String> {
+        let Some(post_build) = &self.spec.post_build else { return Ok(None) };
+        let mut variables = sampan_bundle::Variables::new();
+        for reference in &post_build.substitute_from {
+            variables.extend(self.data(reference).await?);
+        }
+        variables.extend(post_build.substitute.clone());
+        variables.values_mut().for_each(|value| value.truncate(value.trim_end_matches(['\r', '\n']).len()));
+        Ok(Some(variables))
     }
 }
 

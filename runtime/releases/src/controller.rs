@@ -79,6 +79,7 @@ async fn serve(client: kube::Client, machine: Arc<Machine>, name: String, signal
     let mut parts = vec![
         Worker::new(&release, Arc::clone(&signals)).run().boxed(),
         crate::follow::run(&release, &machine).boxed(),
+        crate::source_change::run(&release, &machine, Arc::clone(&signals)).boxed(),
         watch_nodes(&client, Arc::clone(&signals)),
     ];
     for reference in release.spec.post_build.iter().flat_map(|post_build| &post_build.substitute_from) {

@@ -88,6 +88,24 @@ pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
     }
 }
 
+/// Checks that a Release can get and install bundles: its URL has one that it verifies. Downloads only the table of contents.
+pub(crate) async fn probe(release: &Release, machine: &Arc<Machine>) -> Result<(), String> {
+    release.variables().await?;
+    release.spec.window.next_opening(jiff::Timestamp::now()).map_err(|error| error.to_string())?;
+    let follower =
+        Follower { release, machine, url: release.spec.url.as_deref().unwrap_or_default(), known: None };
+    let verified = async {
+        let source = follower.source().await?;
+        follower.verify(&source, &Box::pin(source.resolve(None)).await?).await
+    };
+    let (Trouble::Transient(why) | Trouble::Refused(why) | Trouble::Damaged(why)) =
+        match Box::pin(verified).await {
+            Ok(_) => return Ok(()),
+            Err(trouble) => trouble,
+        };
+    Err(why)
+}
+
 impl Follower<'_> {
     async fn check(&mut self) -> Result<(), Trouble> {
         let (release, source) = (self.release, self.source().await?);

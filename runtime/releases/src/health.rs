@@ -1,110 +1,124 @@
-//! Whether workloads are ready, and whether they have been for long enough. Pure.
+//! Whose fault it is that workloads are not ready, and whether they have been ready for long enough. Pure.
+//!
+//! What is ready is defined by `sampan-readiness`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use sampan_readiness::{Readiness, owns, pod_readiness, pod_selector, readiness};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::state::Report;
-use crate::workloads::{condition, is, items, text};
+use crate::workloads::{images_for, is, items, text};
 
-/// How long a new leader watches before it fails an update, however old that is: pods restart with their machine.
+/// How long a trial goes on after its first interruption, however old it is: pods restart with their machine.
 const GRACE: Duration = Duration::from_secs(120);
 /// How much longer an update may take while its nodes are offline or out of disk space.
 const MAX_EXTENSION: Duration = Duration::from_secs(3600);
+/// The clock of a trial is recorded in steps of so many seconds. An interruption costs one step.
+const CLOCK_STEP: u64 = 5;
 
-/// Why a live object is not ready; `None` if it is.
-pub(crate) fn unready(object: &Value) -> Option<String> {
-    let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default();
-    let count = |what: &str, pointer: &str, wanted: i64| {
-        (number(pointer) < wanted).then(|| format!("{} of {wanted} pods are {what}", number(pointer)))
-    };
-    let unseen = (number("/status/observedGeneration") < number("/metadata/generation"))
-        .then(|| "its controller has not seen the change".to_owned());
-    let replicas = number("/spec/replicas");
-    let is_set = |pointer: &str| object.pointer(pointer) == Some(&Value::Bool(true));
-    let is_manual = text(object, "/spec/updateStrategy/type") == "OnDelete";
-    let group = text(object, "/apiVersion").split_once('/').map_or("", |(group, _)| group);
-    match (group, text(object, "/kind")) {
-        ("apps", "Deployment") if is_set("/spec/paused") => None,
-        ("apps", "Deployment") => unseen
-            .or_else(|| count("updated", "/status/updatedReplicas", replicas))
-            .or_else(|| {
-                (number("/status/replicas") > number("/status/updatedReplicas"))
-                    .then(|| "the new pods have not replaced the old ones".to_owned())
-            })
-            .or_else(|| count("available", "/status/availableReplicas", replicas)),
-        ("apps", "StatefulSet") => {
-            let updated =
-                if is_manual { 0 } else { replicas - number("/spec/updateStrategy/rollingUpdate/partition") };
-            unseen
-                .or_else(|| count("updated", "/status/updatedReplicas", updated))
-                .or_else(|| count("ready", "/status/readyReplicas", replicas))
-        }
-        ("apps", "DaemonSet") => {
-            let wanted = number("/status/desiredNumberScheduled");
-            unseen
-                .or_else(|| {
-                    count("updated", "/status/updatedNumberScheduled", if is_manual { 0 } else { wanted })
-                })
-                .or_else(|| count("available", "/status/numberAvailable", wanted))
-        }
-        ("apps", "ReplicaSet") | ("", "ReplicationController") => {
-            unseen.or_else(|| count("available", "/status/availableReplicas", replicas))
-        }
-        ("batch", "Job") if is(object, "Complete") || is_set("/spec/suspend") => None,
-        ("batch", "Job") if is(object, "Failed") => Some("it has failed".to_owned()),
-        ("batch", "Job") => Some("it is not complete".to_owned()),
-        ("", "Pod") if is(object, "Ready") || text(object, "/status/phase") == "Succeeded" => None,
-        ("", "Pod") => Some(pod_trouble(object).unwrap_or_else(|| "it is not ready".to_owned())),
-        // A bundle may contain its own Release.
-        ("sampan.dev", _) => None,
-        _ => condition(object, "Ready")
-            .filter(|_| !is(object, "Ready"))
-            .map(|ready| format!("its condition Ready is not true: {}", text(ready, "/message"))),
-    }
-}
-
-/// What keeps a pod from being ready, as far as its status tells.
-pub(crate) fn pod_trouble(pod: &Value) -> Option<String> {
-    if is(pod, "Ready") || text(pod, "/status/phase") == "Succeeded" {
-        return None;
-    }
-    let of_container = |status: &Value| {
-        let code = ["/state/terminated/exitCode", "/lastState/terminated/exitCode"].iter();
-        let code = code.filter_map(|pointer| status.pointer(pointer)?.as_i64()).find(|code| *code != 0);
-        let why = match (code, text(status, "/state/waiting/reason")) {
-            (Some(code), _) => format!("exited with code {code}"),
-            (None, "" | "PodInitializing") => return None,
-            (None, reason) => format!("is waiting: {reason}"),
-        };
-        Some(format!("container {} {why}", text(status, "/name")))
-    };
-    let unscheduled = condition(pod, "PodScheduled").filter(|_| !is(pod, "PodScheduled"));
-    let why =
-        containers(pod).find_map(of_container).or_else(|| Some(text(unscheduled?, "/message").to_owned()));
-    Some(why.unwrap_or_else(|| "a container is not ready".to_owned()))
-}
-
-fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    items(pod, "/status/initContainerStatuses").iter().chain(items(pod, "/status/containerStatuses"))
-}
-
-/// How often a pod's containers have restarted.
-pub(crate) fn restarts(pod: &Value) -> i64 {
-    containers(pod).filter_map(|status| status.get("restartCount")?.as_i64()).sum()
-}
-
-/// One look at a release's workloads.
+/// One look at a release's workloads. Each message names the first such object, with the cause.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sample {
-    /// The first object that is not ready, with the reason.
+    /// An object that is not ready, for whatever reason.
     pub(crate) unready: Option<String>,
-    /// The restarts of pods, by their names.
-    pub(crate) restarts: BTreeMap<String, i64>,
-    /// A fault of a node for which the release is not to blame.
-    pub(crate) disturbance: Option<String>,
+    /// One for which the release is to blame.
+    pub(crate) fault: Option<String>,
+    /// One that cannot be judged because of a node.
+    pub(crate) delay: Option<String>,
+    /// The pods for which the release is responsible, by their names.
+    pub(crate) restarts: BTreeMap<String, Restarts>,
+}
+
+/// The restarts of a pod's containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Restarts {
+    pub(crate) count: i64,
+    /// Why a container has ended last.
+    pub(crate) last: Exit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    /// It has succeeded, or none has ended.
+    Clean,
+    Crash,
+    /// Its node has ended without a shutdown.
+    Reset,
+}
+
+/// The end of a pod's container that has restarted last.
+pub(crate) fn last_exit(pod: &Value) -> Option<&Value> {
+    let containers =
+        items(pod, "/status/initContainerStatuses").iter().chain(items(pod, "/status/containerStatuses"));
+    containers
+        .filter_map(|status| status.pointer("/lastState/terminated"))
+        .max_by_key(|exit| text(exit, "/finishedAt"))
+}
+
+impl Restarts {
+    pub(crate) fn of(pod: &Value) -> Self {
+        let last = match last_exit(pod) {
+            Some(exit) if ["Unknown", "ContainerStatusUnknown"].contains(&text(exit, "/reason")) => {
+                Exit::Reset
+            }
+            Some(exit) if exit.get("exitCode").is_some_and(|code| code != 0) => Exit::Crash,
+            _ => Exit::Clean,
+        };
+        Self { count: sampan_readiness::restarts(pod), last }
+    }
+}
+
+/// Who is to blame for an object that is not ready.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Blame {
+    Release,
+    /// A node in this state keeps it from being judged.
+    Node(String),
+    /// It runs on all healthy nodes, and the others must not delay the verdict.
+    Nobody,
+}
+
+/// A state of a node that keeps any release's pods from getting ready there.
+pub(crate) fn disturbance(node: &Value) -> Option<String> {
+    let state = match (is(node, "Ready"), is(node, "DiskPressure")) {
+        (false, _) => "offline",
+        (true, true) => "short of disk space",
+        (true, false) => return None,
+    };
+    Some(format!("node {} is {state}", text(node, "/metadata/name")))
+}
+
+/// Judges a live object that is not ready. `revision` is the hash of a DaemonSet's newest revision.
+pub(crate) fn blame(object: &Value, pods: &[Value], nodes: &[Value], revision: Option<&str>) -> Blame {
+    let kind = text(object, "/kind");
+    // Other objects may depend on a pod anywhere.
+    let has_pods = kind == "Pod" || pod_selector(object).is_some();
+    let concerns =
+        |node: &&Value| !has_pods || !images_for(std::slice::from_ref(object), node, &|_| true).is_empty();
+    let (disturbed, healthy): (Vec<_>, Vec<_>) =
+        nodes.iter().filter(concerns).partition(|node| disturbance(node).is_some());
+    let Some(state) = disturbed.into_iter().find_map(disturbance) else { return Blame::Release };
+    let pod_on = |node: &Value, wanted: &dyn Fn(&Value) -> bool| {
+        let is_there = |pod: &&Value| text(pod, "/spec/nodeName") == text(node, "/metadata/name");
+        pods.iter().filter(is_there).filter(|pod| kind == "Pod" || owns(object, pod)).any(wanted)
+    };
+    // A workload replaces the pods that have ended.
+    let is_broken = |pod: &Value| {
+        !pod_readiness(pod).is_ready() && (kind == "Pod" || text(pod, "/status/phase") != "Failed")
+    };
+    let is_updated = |pod: &Value| Some(text(pod, "/metadata/labels/controller-revision-hash")) == revision;
+    let has_failed = kind == "Job" && matches!(readiness(object, pods), Readiness::Failed(_));
+    if has_failed || healthy.iter().any(|node| pod_on(node, &is_broken)) {
+        Blame::Release
+    } else if !healthy.is_empty() && healthy.iter().all(|node| pod_on(node, &is_updated)) {
+        Blame::Nobody
+    } else {
+        Blame::Node(state)
+    }
 }
 
 /// The time limits of a trial.
@@ -114,43 +128,70 @@ pub(crate) struct Limits {
     pub(crate) min_ready: Duration,
 }
 
+/// How long leaders have watched a trial. It is part of the status, so it survives restarts and needs no correct date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Clock {
+    seconds: u64,
+    /// How many leaders have begun to watch.
+    starts: u64,
+}
+
 /// What this leader has seen of the workloads during a step.
 pub(crate) struct Trial {
+    /// The clock when it began to watch.
+    before: Clock,
     begun: Instant,
     last_disturbed: Option<Instant>,
     ready_since: Option<Instant>,
-    restarts: BTreeMap<String, i64>,
+    restarts: BTreeMap<String, Restarts>,
 }
 
 impl Trial {
-    pub(crate) fn new(now: Instant) -> Self {
-        Self { begun: now, last_disturbed: None, ready_since: None, restarts: BTreeMap::new() }
+    /// Begins a trial, or continues the one with this clock.
+    pub(crate) fn new(mut before: Clock, now: Instant) -> Self {
+        before.seconds += if before.starts > 0 { CLOCK_STEP } else { 0 };
+        Self { before, begun: now, last_disturbed: None, ready_since: None, restarts: BTreeMap::new() }
     }
 
-    /// The verdict after another sample. `age` is the age of the step by the wall clock, which includes earlier leaders.
-    pub(crate) fn observe(&mut self, sample: Sample, limits: Limits, age: Duration, now: Instant) -> Report {
-        let restarted = sample
-            .restarts
-            .iter()
-            .find(|(pod, count)| self.restarts.get(*pod).is_some_and(|before| before < *count));
-        let trouble = sample.unready.or_else(|| restarted.map(|(pod, _)| format!("pod {pod} has restarted")));
+    /// The clock to record.
+    pub(crate) fn clock(&self, now: Instant) -> Clock {
+        let watched = (now - self.begun).as_secs() / CLOCK_STEP * CLOCK_STEP;
+        Clock { seconds: self.before.seconds + watched, starts: self.before.starts + 1 }
+    }
+
+    /// The verdict after another sample.
+    pub(crate) fn observe(&mut self, sample: Sample, limits: Limits, now: Instant) -> Report {
+        let restarted = (sample.restarts.iter())
+            .find(|(pod, now)| self.restarts.get(*pod).is_some_and(|before| before.count < now.count));
+        let (earlier, interruptions) = (Duration::from_secs(self.before.seconds), self.before.starts);
+        let is_restless = interruptions > 1 && earlier >= limits.timeout + limits.min_ready;
+        let fault = (sample.fault)
+            .or_else(|| restarted.map(|(pod, _)| format!("pod {pod} has restarted")))
+            .or_else(|| {
+                let is_open = is_restless && sample.delay.is_none() && !limits.min_ready.is_zero();
+                is_open.then(|| format!("the server has restarted {interruptions} times"))
+            });
         self.restarts = sample.restarts;
-        let Some(trouble) = trouble else {
-            // Workloads that got ready in time may complete this period after the limit.
-            let ready_for = now - *self.ready_since.get_or_insert(now);
-            let pending = || Report::Pending("the workloads are ready, and must stay so".to_owned());
-            return if ready_for >= limits.min_ready { Report::Done } else { pending() };
+        let watched = now - self.begun;
+        let may_extend = earlier + watched < limits.timeout + MAX_EXTENSION;
+        let (trouble, is_delay) = match (fault, sample.delay) {
+            (Some(fault), _) => (fault, false),
+            (None, Some(delay)) => (delay, true),
+            (None, None) => {
+                // Workloads that got ready in time may complete this period after the limit.
+                let ready_for = now - *self.ready_since.get_or_insert(now);
+                let pending = || Report::Pending("the workloads are ready, and must stay so".to_owned());
+                return if ready_for >= limits.min_ready { Report::Done } else { pending() };
+            }
         };
         self.ready_since = None;
-        let watched = now - self.begun;
-        let is_late = watched >= limits.timeout || (age >= limits.timeout && watched >= GRACE);
-        let may_extend = watched < limits.timeout + MAX_EXTENSION;
-        if let Some(disturbance) = sample.disturbance.filter(|_| may_extend) {
+        if is_delay {
             self.last_disturbed = Some(now);
-            return Report::Pending(format!("{trouble}; {disturbance}"));
         }
         let is_recovering = may_extend && self.last_disturbed.is_some_and(|at| now - at < limits.timeout);
-        if is_late && !is_recovering {
+        let has_grace = interruptions == 1 && watched < GRACE.min(limits.timeout);
+        if earlier + watched >= limits.timeout && !is_recovering && !has_grace {
             Report::Failed(format!("not ready within {}s: {trouble}", limits.timeout.as_secs()))
         } else {
             Report::Pending(trouble)
@@ -164,83 +205,96 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn each_kind_of_workload_has_its_own_readiness() {
-        let done = |kind: &str| json!({"conditions": [{"type": kind, "status": "True"}]});
-        for (api_version, kind, status, is_ready) in [
-            (
-                "apps/v1",
-                "Deployment",
-                json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}),
-                true,
-            ),
-            (
-                "apps/v1",
-                "Deployment",
-                json!({"replicas": 2, "updatedReplicas": 1, "availableReplicas": 1}),
-                false,
-            ),
-            ("apps/v1", "StatefulSet", json!({"updatedReplicas": 1, "readyReplicas": 1}), true),
-            ("apps/v1", "StatefulSet", json!({"readyReplicas": 1}), false),
-            ("apps/v1", "DaemonSet", json!({"desiredNumberScheduled": 1, "numberAvailable": 1}), false),
-            ("apps/v1", "DaemonSet", json!({}), true),
-            ("apps/v1", "ReplicaSet", json!({}), false),
-            ("batch/v1", "Job", done("Complete"), true),
-            ("batch/v1", "Job", done("Failed"), false),
-            ("v1", "Pod", done("Ready"), true),
-            ("v1", "Pod", json!({"phase": "Running"}), false),
-            ("v1", "ConfigMap", json!({}), true),
-            ("a.example/v1", "Boat", json!({"conditions": [{"type": "Ready", "status": "False"}]}), false),
-            ("sampan.dev/v1", "Release", json!({"conditions": [{"type": "Ready", "status": "False"}]}), true),
-        ] {
-            let object =
-                json!({"apiVersion": api_version, "kind": kind, "spec": {"replicas": 1}, "status": status});
-            assert_eq!(unready(&object).is_none(), is_ready, "{object}");
-        }
-        let unseen = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"generation": 2}});
-        assert!(unready(&unseen).is_some());
-    }
-
-    /// Feeds a sample a second to a trial with a timeout of 300 s; returns when it ends and whether it succeeds.
-    fn run(age: u64, sample: impl Fn(u64) -> Sample) -> (u64, bool) {
+    /// Feeds a sample a second to a trial with a timeout of 300 s, whose leader restarts when `restarts` says so. Returns
+    /// when it ends and whether it succeeds.
+    fn run_with(restarts: impl Fn(u64) -> bool, sample: impl Fn(u64) -> Sample) -> (u64, bool) {
         let (start, seconds) = (Instant::now(), Duration::from_secs);
         let limits = Limits { timeout: seconds(300), min_ready: seconds(15) };
-        let mut trial = Trial::new(start);
-        let verdict = |at| match trial.observe(sample(at), limits, seconds(age + at), start + seconds(at)) {
-            Report::Pending(_) => None,
-            report => Some((at, report == Report::Done)),
+        let (mut trial, mut recorded) = (Trial::new(Clock::default(), start), Clock::default());
+        let verdict = |at| {
+            let now = start + seconds(at);
+            if at > 0 && restarts(at) {
+                trial = Trial::new(recorded, now);
+            }
+            recorded = trial.clock(now);
+            match trial.observe(sample(at), limits, now) {
+                Report::Pending(_) => None,
+                report => Some((at, report == Report::Done)),
+            }
         };
         (0..10_000).find_map(verdict).unwrap()
     }
 
+    fn run(sample: impl Fn(u64) -> Sample) -> (u64, bool) {
+        run_with(|_| false, sample)
+    }
+
     fn unready_if(is_unready: bool) -> Sample {
-        Sample { unready: is_unready.then(|| "down".to_owned()), ..Sample::default() }
+        Sample { fault: is_unready.then(|| "down".to_owned()), ..Sample::default() }
     }
 
     #[test]
     fn workloads_must_get_ready_in_time_and_stay_so() {
-        assert_eq!(run(0, |at| unready_if(at < 5)), (20, true));
-        assert_eq!(run(0, |at| unready_if(at < 299)), (314, true));
-        assert_eq!(run(0, |_| unready_if(true)), (300, false));
-        assert_eq!(run(0, |at| unready_if(at % 10 == 0)), (300, false));
+        assert_eq!(run(|at| unready_if(at < 5)), (20, true));
+        assert_eq!(run(|at| unready_if(at < 299)), (314, true));
+        assert_eq!(run(|_| unready_if(true)), (300, false));
+        assert_eq!(run(|at| unready_if(at % 10 == 0)), (300, false));
         let restarting = |at: u64| Sample {
-            restarts: [("p".to_owned(), (at / 10).cast_signed())].into(),
+            restarts: [("p".to_owned(), Restarts { count: (at / 10).cast_signed(), last: Exit::Crash })]
+                .into(),
             ..Sample::default()
         };
-        assert_eq!(run(0, restarting), (300, false));
+        assert_eq!(run(restarting), (300, false));
     }
 
     #[test]
-    fn outages_do_not_count_against_a_release() {
-        assert_eq!(run(9000, |at| unready_if(at < 60)), (75, true));
-        assert_eq!(run(9000, |_| unready_if(true)), (120, false));
+    fn the_clock_survives_restarts_and_only_the_first_one_extends_it() {
+        assert_eq!(run_with(|at| at == 290, |at| unready_if(at < 350)), (365, true));
+        assert_eq!(run_with(|at| at == 290, |_| unready_if(true)), (410, false));
+        assert_eq!(run_with(|at| at % 20 == 0, |_| unready_if(true)), (300, false));
+        // These workloads look ready, but never for long enough.
+        assert_eq!(run_with(|at| at % 10 == 0, |_| unready_if(false)), (320, false));
+        assert_eq!(run_with(|at| at % 2 == 0, |_| unready_if(true)), (120, false));
+    }
+
+    #[test]
+    fn an_outage_extends_only_a_trial_that_has_no_other_fault() {
         let offline = |until: u64| {
             move |at: u64| Sample {
-                disturbance: (at <= until).then(|| "offline".to_owned()),
-                ..unready_if(true)
+                delay: (at <= until).then(|| "offline".to_owned()),
+                ..unready_if(at > until)
             }
         };
-        assert_eq!(run(0, offline(1000)), (1300, false));
-        assert_eq!(run(0, offline(9000)), (3900, false));
+        assert_eq!(run(offline(1000)), (1300, false));
+        assert_eq!(run(offline(9000)), (3900, false));
+        assert_eq!(run(|_| Sample { delay: Some("offline".to_owned()), ..unready_if(true) }), (300, false));
+    }
+
+    #[test]
+    fn an_offline_node_excuses_only_what_needs_it() {
+        let ready = |is: bool| json!({"conditions": [{"type": "Ready", "status": if is { "True" } else { "False" }}]});
+        let nodes = [("a", true), ("b", false)]
+            .map(|(name, is)| json!({"metadata": {"name": name}, "status": ready(is)}));
+        let pod = |node: &str, revision: &str, is: bool| {
+            let metadata = json!({"labels": {"controller-revision-hash": revision}});
+            json!({"metadata": metadata, "spec": {"nodeName": node}, "status": ready(is)})
+        };
+        let offline = || Blame::Node("node b is offline".to_owned());
+        for (kind, bound_to, pods, expected) in [
+            ("DaemonSet", "", vec![pod("a", "new", false), pod("b", "old", false)], Blame::Release),
+            ("DaemonSet", "", vec![pod("a", "new", true), pod("b", "old", false)], Blame::Nobody),
+            ("DaemonSet", "", vec![pod("a", "old", true), pod("b", "new", false)], offline()),
+            ("DaemonSet", "b", vec![pod("b", "new", false)], offline()),
+            ("StatefulSet", "", vec![pod("a", "new", true), pod("b", "new", false)], offline()),
+            ("StatefulSet", "", vec![pod("", "new", false)], offline()),
+            ("StatefulSet", "a", vec![], Blame::Release),
+        ] {
+            let template = json!({"spec": {"nodeName": bound_to, "containers": [{"image": "app"}]}});
+            let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
+            let object = json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec});
+            let revision = (kind == "DaemonSet").then_some("new");
+            assert_eq!(blame(&object, &pods, &nodes, revision), expected, "{kind} {pods:?}");
+            assert_eq!(blame(&object, &pods, &nodes[..1], revision), Blame::Release);
+        }
     }
 }

@@ -54,7 +54,7 @@ fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
 }
 
 /// Replaces a file if it has other content.
-fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     if std::fs::read(path).is_ok_and(|present| present == content) {
         return Ok(());
     }
@@ -129,7 +129,7 @@ impl Inbox {
     /// Waits until an offered bundle is ready, and passes each new state to `report`.
     ///
     /// # Errors
-    /// With the reason why the bundle does not run.
+    /// With the rest of a sentence about the release, which says why it is not ready.
     pub fn wait(&self, bundle: &Bundle, report: &mut dyn FnMut(&str)) -> Result<(), String> {
         let (name, mut last) = (&bundle.contents.name, String::new());
         loop {
@@ -142,7 +142,8 @@ impl Inbox {
             };
             match progress {
                 Progress::Ready => return Ok(()),
-                Progress::Failed(why) => return Err(why),
+                Progress::Failed(why) => return Err(format!("has failed: {why}")),
+                Progress::Unready(why) => return Err(format!("is installed, but not ready: {why}")),
                 Progress::UnderWay(state) if state != last => {
                     report(state.trim_end_matches([':', ' ']));
                     last = state;

@@ -20,7 +20,7 @@ use crate::api::{self, Absent, COMPONENT, Release};
 use crate::inbox::{Inbox, Offered};
 use crate::machine::{Machine, blocking};
 use crate::package::Package;
-use crate::state::{self, Notice, Origin, Status, UNVERSIONED};
+use crate::state::{self, Notice, Origin, Report, Status, UNVERSIONED};
 
 /// How often the inbox is read if the kernel cannot report its changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -143,7 +143,7 @@ impl Intake {
             record: release.put(&json!(package)).await?,
             origin: Origin::File,
         };
-        release.claim(&package.objects).await.map_err(|report| format!("{report:?}"))?;
+        release.claim(&package.objects).await.map_err(Report::into_message)?;
         let mut adopt = |status: &mut Status, now| {
             let message = format!("Took over {}", file.display());
             Vec::from_iter(status.adopt(bundle.clone(), now).then_some(Notice {

@@ -20,6 +20,7 @@ mod machine;
 pub mod node_call;
 mod package;
 mod records;
+mod source_change;
 mod spec;
 mod state;
 mod steps;

@@ -10,7 +10,7 @@ use crate::package::Package;
 /// The store of bundles in a data directory.
 #[must_use]
 pub fn store(data_dir: &Path) -> Store {
-    Store::new(&data_dir.join("runtime/bundles"))
+    Store::new(&data_dir.join("runtime/bundles")).with_reserve(crate::installer::recorded_reserve(data_dir))
 }
 
 /// A server.

@@ -5,10 +5,10 @@
 //! it only if the plain name has other content already. So a new image with an old tag reaches no pod before the switch,
 //! rolls out at it, and goes back with the objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use sampan_bundle::{Bundle, CompiledCode, Contents, MANIFESTS, Substitution, Variables};
+use sampan_bundle::{Bundle, CompiledCode, Contents, Hook, MANIFESTS, Substitution, Variables};
 use sampan_images::{Digest, ImageDescription, ImageKind, Libraries, Library, LinuxImage, Reference};
 use sampan_util::error::chain;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,9 @@ pub(crate) struct Image {
     pub(crate) name: String,
     pub(crate) pinned: String,
     pub(crate) content: Content,
+    /// The bytes of its files, for its largest platform. Version 0.4 recorded none.
+    #[serde(default)]
+    pub(crate) size: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,14 +59,17 @@ pub(crate) struct Code {
 }
 
 /// A package with the site's variables.
+#[derive(Default)]
 pub(crate) struct Rendering {
-    /// The objects in the order in which they are applied.
+    /// The objects in the order in which they are applied, without the hooks.
     pub(crate) objects: Vec<Value>,
+    /// Helm's hooks.
+    pub(crate) hooks: Vec<Value>,
     pub(crate) images: Vec<Image>,
     /// The plain names of the images that the objects call by their pinned names.
     pub(crate) pinned: BTreeSet<String>,
     pub(crate) code: Vec<Code>,
-    /// The variables without a value.
+    /// The variables that are empty because the site has no value for them.
     pub(crate) undefined: Vec<String>,
 }
 
@@ -103,7 +109,7 @@ pub(crate) fn users<'a>(plain: &str, names: &'a [String]) -> Vec<&'a str> {
 
 impl Image {
     fn new(name: &Reference, release: &str, id: &Digest, content: Content) -> Self {
-        Self { name: name.to_string(), pinned: pin(name, release, id), content }
+        Self { name: name.to_string(), pinned: pin(name, release, id), content, size: 0 }
     }
 
     /// Whether a node that runs it needs the file with this digest.
@@ -141,6 +147,17 @@ impl Package {
         for image in &contents.linux_images {
             let content = Content::Linux(image.clone());
             package.images.push(Image::new(&parse(&image.name)?, &contents.name, &image.digest, content));
+        }
+        let sizes: HashMap<_, _> = contents.files.values().map(|file| (file.digest, file.size)).collect();
+        let size =
+            |blobs: &mut dyn Iterator<Item = &Digest>| blobs.filter_map(|blob| sizes.get(blob)).sum::<u64>();
+        for image in &mut package.images {
+            image.size = match &image.content {
+                Content::Wasm { blobs, .. } => size(&mut blobs.iter()),
+                Content::Linux(linux) => {
+                    linux.platforms.iter().map(|one| size(&mut one.blobs.iter())).max().unwrap_or_default()
+                }
+            };
         }
         let code = |code: &CompiledCode| {
             Some(Code {
@@ -194,17 +211,9 @@ impl Package {
         variables: Option<&Variables>,
         pinned: &BTreeSet<String>,
     ) -> Result<Rendering, String> {
-        let Self { mut objects, substitution, images, code } = self;
-        let (none, mut undefined) = (Variables::new(), Vec::new());
-        let variables = match substitution {
-            Substitution::Never => None,
-            Substitution::IfConfigured => variables,
-            Substitution::Always => variables.or(Some(&none)),
-        };
-        if let Some(variables) = variables {
-            let rendered = sampan_bundle::substitute(objects, variables).map_err(|error| chain(&error))?;
-            (objects, undefined) = (rendered.objects, rendered.undefined.into_iter().collect());
-        }
+        let Self { objects, substitution, images, code } = self;
+        let rendered = substitution.render(objects, variables).map_err(|error| chain(&error))?;
+        let (mut objects, undefined) = (rendered.objects, rendered.undefined.into_iter().collect());
         let adapt = |container: &mut Value| {
             let name = complete(text(container, "/image"));
             let Some(image) = images.iter().find(|image| image.name == name) else { return };
@@ -220,11 +229,17 @@ impl Package {
         };
         objects.iter_mut().for_each(|object| visit_containers(object, &adapt));
         objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
-        Ok(Rendering { objects, images, pinned: pinned.clone(), code, undefined })
+        let (hooks, objects) = objects.into_iter().partition(|object| Hook::of(object).is_some());
+        Ok(Rendering { objects, hooks, images, pinned: pinned.clone(), code, undefined })
     }
 }
 
 impl Rendering {
+    /// The images of the pods that may run on a node, those of hooks too. `runs` says whether it has a runtime for an image.
+    pub(crate) fn images_for(&self, node: &Value, runs: &dyn Fn(&str) -> bool) -> BTreeSet<String> {
+        [&self.objects, &self.hooks].into_iter().flat_map(|objects| images_for(objects, node, runs)).collect()
+    }
+
     /// The bundle's image with a name, plain or pinned.
     pub(crate) fn image(&self, name: &str) -> Option<&Image> {
         let name = complete(name);
@@ -238,7 +253,7 @@ impl Rendering {
 
     /// A Linux image that one of the nodes is to run, although none of them has a runtime for it.
     pub(crate) fn lacks_runtime(&self, nodes: &[Value]) -> Option<String> {
-        let mut wanted = nodes.iter().flat_map(|node| images_for(&self.objects, node, &|_| true));
+        let mut wanted = nodes.iter().flat_map(|node| self.images_for(node, &|_| true));
         if nodes.iter().any(has_linux) { None } else { wanted.find(|name| self.is_linux(name)) }
     }
 }

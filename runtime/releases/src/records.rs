@@ -124,10 +124,10 @@ impl Release {
 
     /// Deletes the records that the status does not refer to.
     pub(crate) async fn collect_records(&self, status: &Status) -> Result<(), String> {
-        let revisions = status.current.iter().chain(status.next.iter().map(|next| &next.revision));
-        let mut kept: Vec<&str> = revisions.map(|revision| revision.variables.as_str()).collect();
+        let mut kept: Vec<&str> = status.revisions().map(|revision| revision.variables.as_str()).collect();
         kept.extend(status.bundles().chain(&status.previous).map(|bundle| bundle.record.as_str()));
         kept.extend(status.next.iter().map(|next| next.snapshot.as_str()));
+        kept.extend(status.probation.iter().map(|probation| probation.snapshot.as_str()));
         for secret in self.list(&format!("{}?labelSelector={OWNER}%3D{}", collection(), self.uid)).await? {
             let key = secret.pointer("/metadata/labels").and_then(|labels| labels.get(KEY)?.as_str());
             let created = sampan_api::time::parse(text(&secret, "/metadata/creationTimestamp"));

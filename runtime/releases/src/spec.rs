@@ -30,6 +30,7 @@ pub(crate) struct Spec {
     hold_timeout: Option<String>,
     ready_timeout: Option<String>,
     min_ready: Option<String>,
+    probation: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -51,6 +52,15 @@ pub(crate) struct Verify {
 pub(crate) struct PostBuild {
     pub(crate) substitute: BTreeMap<String, String>,
     pub(crate) substitute_from: Vec<ObjectRef>,
+    pub(crate) undefined_variables: UndefinedVariables,
+}
+
+/// What a variable without a value and without a default does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum UndefinedVariables {
+    #[default]
+    Reject,
+    Empty,
 }
 
 /// A reference to a Secret or a ConfigMap.
@@ -98,6 +108,10 @@ impl Spec {
 
     pub(crate) fn ready_timeout(&self) -> Duration {
         duration(self.ready_timeout.as_deref(), 300)
+    }
+
+    pub(crate) fn probation(&self) -> Duration {
+        duration(self.probation.as_deref(), 3600)
     }
 
     pub(crate) fn min_ready(&self) -> Duration {

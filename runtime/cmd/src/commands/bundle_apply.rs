@@ -75,7 +75,7 @@ pub(super) fn run(
     print("The images are imported, and the server applies the manifests.\n");
     if options.wait {
         let waited = inbox.wait(&bundle, &mut |state| print(&format!("{state}\n")));
-        waited.map_err(|why| CommandError::new(format!("the release {name} has failed: {why}")))?;
+        waited.map_err(|why| CommandError::new(format!("the release {name} {why}")))?;
         print(&format!("The release {name} is ready.\n"));
     } else {
         print(&format!("'kubectl get release {name}' shows the progress.\n"));

@@ -55,6 +55,8 @@ mod privileges;
 mod production;
 mod proxies;
 mod releases;
+mod releases_charts;
+mod releases_random;
 mod releases_registry;
 mod request;
 mod restart;

@@ -41,7 +41,7 @@ impl Vendor {
         vendor
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
@@ -108,8 +108,26 @@ impl Vendor {
         file
     }
 
+    /// Makes `VERSION.bundle` of objects in the namespace `shop`, with built-in images.
+    pub(crate) fn pack(&self, version: &str, objects: &[Value]) -> String {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+        std::fs::write(self.path("app.json"), list.to_string()).unwrap();
+        let file = format!("{version}.bundle");
+        self.ok(&[
+            "make",
+            &file,
+            "app.json",
+            "--name=shop",
+            "--namespace=shop",
+            "--version",
+            version,
+            "--key=key.pem",
+        ]);
+        file
+    }
+
     /// Runs `bundle apply`; returns its error, if any.
-    fn apply(&self, file: &str, data_dir: &Path, flags: &[&str]) -> Option<String> {
+    pub(crate) fn apply(&self, file: &str, data_dir: &Path, flags: &[&str]) -> Option<String> {
         let mut arguments =
             vec!["apply", file, "--key=key.pem.pub", "--data-dir", data_dir.to_str().unwrap()];
         arguments.extend(flags);

@@ -10,7 +10,7 @@ use sampan_images::{
 };
 use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
 
-use super::{Installer, Order, Outcome, Task};
+use super::{Installer, Order, Outcome, Task, room};
 use crate::machine::{self, store};
 use crate::package::{Content, Image, unpin, users};
 
@@ -40,6 +40,10 @@ impl Installer {
 
     /// Returns the plain names that have other content here.
     pub(super) async fn fulfil(&self, order: &Order, stage: &Stage) -> Result<Vec<String>, Outcome> {
+        let new = if order.task == Task::Stage { self.lacking(order).await? } else { Vec::new() };
+        if !new.is_empty() {
+            room::check(&self.data_dir, &self.eviction, new.iter().map(|image| image.size).sum())?;
+        }
         for image in &order.images {
             Box::pin(self.store(order, image, &image.pinned, stage)).await?;
         }
@@ -59,7 +63,37 @@ impl Installer {
             Task::Tag => {}
             Task::Settle { keep } => self.remove_unneeded(order, keep).await?,
         }
+        if !new.is_empty()
+            && let Err(full) = room::check(&self.data_dir, &self.eviction, 0)
+        {
+            // They have taken more than was expected, and the running release needs the space.
+            let held = self.images.list().await.map_err(fault)?.into_iter().flat_map(|image| image.names);
+            let is_new = |name: &String| {
+                new.iter()
+                    .any(|image| image.pinned == *name || (image.name == *name && !taken.contains(name)))
+            };
+            let keep = held.filter(|name| !is_new(name)).collect();
+            self.remove_unneeded(order, &keep).await?;
+            return Err(full);
+        }
         Ok(taken)
+    }
+
+    /// The images of an order whose content the node does not have yet.
+    async fn lacking<'a>(&self, order: &'a Order) -> Result<Vec<&'a Image>, Outcome> {
+        let mut lacking = Vec::new();
+        for image in &order.images {
+            let id = match &image.content {
+                Content::Wasm { description, .. } => Some(description.id),
+                Content::Linux(linux) => linux.for_this_machine().map(|platform| platform.id),
+            };
+            let plain = self.images.status(&image.name).await.map_err(fault)?;
+            let is_imported = plain.is_some_and(|held| Some(held.id) == id.map(|id| id.to_string()));
+            if !is_imported && self.images.status(&image.pinned).await.map_err(fault)?.is_none() {
+                lacking.push(image);
+            }
+        }
+        Ok(lacking)
     }
 
     async fn store(&self, order: &Order, image: &Image, name: &str, stage: &Stage) -> Result<(), Outcome> {
@@ -299,7 +333,7 @@ mod tests {
     fn a_plain_name_moves_only_after_success_and_never_away_from_others() {
         const NEW: &str = "a:1.shop.111111111111";
         let linux = LinuxImage { name: "a:1".into(), digest: Digest::of(b"a"), platforms: Vec::new() };
-        let image = Image { name: "a:1".into(), pinned: NEW.into(), content: Content::Linux(linux) };
+        let image = Image { name: "a:1".into(), pinned: NEW.into(), content: Content::Linux(linux), size: 0 };
         let settle = || Task::Settle { keep: BTreeSet::new() };
         for (task, is_pinned, holder, expected) in [
             (Task::Stage, false, None, true),

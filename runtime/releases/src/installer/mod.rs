@@ -4,6 +4,7 @@
 //! restarts: an order that is already fulfilled only reads the disk.
 
 mod images;
+mod room;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -18,6 +19,7 @@ use sampan_cri::{ImageError, ImageService, Progress};
 use sampan_distribution::Client;
 use sampan_images::single_flight::Stage;
 use sampan_images::{Digest, LinuxImage};
+use sampan_kubelet::eviction::Eviction;
 use sampan_wasm::{ImageStore, WasmRuntime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,9 +27,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::room::recorded_reserve;
 use crate::node_call;
 use crate::package::{Code, Image, Rendering};
-use crate::workloads::{has_linux, images_for};
+use crate::workloads::has_linux;
 
 /// The names of the calls.
 pub(crate) const INSTALL: &str = "releases/install";
@@ -67,7 +70,7 @@ pub(crate) enum Outcome {
     Done(Vec<String>),
     /// What the node is doing, or a fault that may pass.
     Working(String),
-    /// An image cannot run on this node.
+    /// An image cannot run on this node, or its disk has no room for the images.
     Failed(String),
 }
 
@@ -76,7 +79,7 @@ impl Order {
     pub(crate) fn new(release: &str, rendering: &Rendering, node: &Value, task: Task) -> Self {
         let runs = |name: &str| has_linux(node) || !rendering.is_linux(name);
         let (mut images, mut others) = (Vec::<Image>::new(), Vec::new());
-        for name in images_for(&rendering.objects, node, &runs) {
+        for name in rendering.images_for(node, &runs) {
             match rendering.image(&name) {
                 Some(image) if images.contains(image) => {}
                 Some(image) => images.push(image.clone()),
@@ -112,6 +115,8 @@ pub type LoadLinuxImage =
 pub struct Installer {
     /// The node's data directory.
     pub data_dir: PathBuf,
+    /// Its thresholds for disk pressure.
+    pub eviction: Eviction,
     /// Its WebAssembly images.
     pub wasm: Arc<ImageStore>,
     /// The images of all its runtimes.
@@ -140,6 +145,7 @@ struct Jobs {
 impl Installer {
     /// The routes to merge into the kubelet's router.
     pub fn routes(self, runtime: WasmRuntime) -> Router {
+        room::record_reserve(&self.data_dir, &self.eviction);
         let jobs = Arc::new(Jobs { installer: Arc::new(self), by_release: Mutex::default() });
         let install: node_call::Handler = Arc::new(move |order| Arc::clone(&jobs).serve(order).boxed());
         let holds: node_call::Handler =

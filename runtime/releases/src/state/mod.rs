@@ -5,25 +5,30 @@
 //! [`Step::Applying`]; from there on an update ends only by [`Step::Pruning`] or by [`Step::Restoring`].
 
 mod offer;
+mod probation;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod update;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_manifests::Target;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use offer::Permission;
 pub(crate) use offer::UNVERSIONED;
+pub(crate) use probation::{Probation, Stopwatch, Terms};
 pub(crate) use summary::Progress;
+pub(crate) use update::{Hooks, Occasion, Report, Step, Switch, Update};
 
 /// How many failures are remembered.
 const MAX_FAILURES: usize = 16;
 /// After this time a rejected update is checked again: the cluster may have changed.
-pub(crate) const REJECTION_TTL: Duration = Duration::from_secs(600);
+const REJECTION_TTL: Duration = Duration::from_secs(600);
 
 /// The `status` of a Release.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,6 +54,14 @@ pub(crate) struct Status {
     pub(crate) source_error: Option<String>,
     /// Why the variables cannot be read.
     pub(crate) variables_error: Option<String>,
+    /// Why the running release's workloads are not ready.
+    pub(crate) unready: Option<String>,
+    /// Present while the running release can still be rolled back.
+    pub(crate) probation: Option<Probation>,
+    /// The objects that no release has any more, and that pruning has kept.
+    pub(crate) kept: Vec<Target>,
+    /// Why the running release's changes to a source of updates are not applied yet.
+    pub(crate) source_change: Option<String>,
     /// Whether the spec has any field; `bundle apply` sees only the status.
     pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
@@ -98,44 +111,6 @@ pub(crate) enum Naming {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Update {
-    #[serde(flatten)]
-    pub(crate) revision: Revision,
-    pub(crate) step: Step,
-    /// When the step began.
-    pub(crate) since: Timestamp,
-    /// What the step waits for.
-    #[serde(default)]
-    pub(crate) message: String,
-    /// When a pod first held the update.
-    #[serde(default)]
-    pub(crate) held_since: Option<Timestamp>,
-    /// The key of the record with the objects that existed before, and were not part of the previous release.
-    #[serde(default)]
-    pub(crate) snapshot: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Step {
-    /// Nodes fetch and compile the images.
-    Preparing,
-    /// The manifests go through a dry run.
-    Checking,
-    /// The window is closed, or pods hold the update.
-    Waiting,
-    Applying,
-    /// The workloads must get ready.
-    Verifying,
-    /// Objects that the release no longer has are deleted.
-    Pruning,
-    /// The previous release's objects are put back.
-    RollingBack,
-    /// Its workloads get ready again.
-    Restoring,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) version: String,
     pub(crate) digest: String,
@@ -144,27 +119,6 @@ pub(crate) struct Failure {
     pub(crate) variables: Option<String>,
     pub(crate) message: String,
     pub(crate) time: Timestamp,
-}
-
-/// What the work of a step has found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Report {
-    /// The step is not complete, for a reason that may pass.
-    Pending(String),
-    /// Pods hold the update.
-    Held(String),
-    /// The nodes have the images; with the plain names of those that are to be pinned.
-    Prepared(Naming, BTreeSet<String>),
-    /// A direct update has applied its objects, and deleted the old ones.
-    Replaced,
-    /// Nodes and cluster may have changed during the wait.
-    Stale,
-    /// Nothing delays the switch; with the key of the snapshot.
-    Cleared(String),
-    /// Any other step is complete.
-    Done,
-    /// The release is at fault.
-    Failed(String),
 }
 
 /// An event to record.
@@ -201,16 +155,6 @@ impl Revision {
     }
 }
 
-impl Update {
-    fn new(revision: Revision, step: Step, since: Timestamp) -> Self {
-        Self { revision, step, since, message: String::new(), held_since: None, snapshot: String::new() }
-    }
-
-    fn has_switched(&self) -> bool {
-        self.step >= Step::Applying
-    }
-}
-
 impl Failure {
     fn concerns(&self, revision: &Revision) -> bool {
         self.digest == revision.bundle.digest
@@ -244,15 +188,25 @@ impl Status {
             && self.current.as_ref().is_none_or(|current| is_plain(&current.bundle))
     }
 
-    /// The bundles that run or may run soon.
+    /// Whether an update has begun to change what runs.
+    pub(crate) fn has_switched(&self) -> bool {
+        self.next.as_ref().is_some_and(Update::has_switched)
+    }
+
+    /// The revisions that run, or may run soon or again.
+    pub(crate) fn revisions(&self) -> impl Iterator<Item = &Revision> {
+        let next = self.next.iter().map(|next| &next.revision);
+        self.current.iter().chain(next).chain(self.probation.iter().map(|probation| &probation.fallback))
+    }
+
+    /// Their bundles, and the available one.
     pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
-        let revisions = self.current.iter().chain(self.next.iter().map(|next| &next.revision));
-        revisions.map(|revision| &revision.bundle).chain(&self.available)
+        self.revisions().map(|revision| &revision.bundle).chain(&self.available)
     }
 
     /// Takes over a bundle that was applied without a Release; returns whether there was no release yet.
     pub(crate) fn adopt(&mut self, bundle: Bundle, now: Timestamp) -> bool {
-        let is_first = self.current.is_none() && !self.next.as_ref().is_some_and(Update::has_switched);
+        let is_first = self.current.is_none() && !self.has_switched();
         if is_first {
             let revision =
                 Revision { bundle, variables: String::new(), naming: Naming::Tags, pinned: BTreeSet::new() };
@@ -283,7 +237,9 @@ impl Status {
             Some(next) if next.has_switched() => return Vec::new(),
             _ => {}
         }
-        self.next = revision.map(|revision| Update::new(revision, Step::Preparing, now));
+        let has_leftovers = self.next.is_some();
+        self.next =
+            revision.map(|revision| Update { has_leftovers, ..Update::new(revision, Step::Preparing, now) });
         let begun = self.next.as_ref().map(|next| format!("Preparing {}", self.describe(&next.revision)));
         begun.map(|message| Notice::normal("Preparing", message)).unwrap_or_default()
     }
@@ -311,49 +267,46 @@ impl Status {
         let name = self.describe(&seen.revision);
         let is_seen = |next: &&mut Update| next.step == seen.step && next.revision.is_same(&seen.revision);
         let Some(next) = self.next.as_mut().filter(is_seen) else { return Vec::new() };
-        let (step, notices) = match (next.step, report) {
-            (_, Report::Pending(message)) => {
-                next.message.clone_from(message);
-                return Vec::new();
-            }
+        match (next.step, report) {
+            (_, Report::Pending(message)) => next.message.clone_from(message),
             (_, Report::Held(message)) => {
                 next.message.clone_from(message);
                 let is_first = next.held_since.is_none();
                 next.held_since = Some(next.held_since.map_or(now, |since| since.min(now)));
-                return if is_first {
-                    Notice::normal("Held", format!("{name} waits: {message}"))
-                } else {
-                    Vec::new()
-                };
+                if is_first {
+                    return Notice::normal("Held", format!("{name} waits: {message}"));
+                }
             }
             (_, Report::Failed(why)) => return self.fail(seen, why, now),
+            (Step::Preparing, Report::Tidied) => next.has_leftovers = false,
             (Step::Preparing, Report::Prepared(naming, pinned)) => {
                 (next.revision.naming, next.revision.pinned) = (*naming, pinned.clone());
-                (Step::Checking, Vec::new())
+                next.begin(Step::Checking, None, now);
             }
-            (Step::Checking, Report::Done) => (Step::Waiting, Vec::new()),
-            (Step::Waiting, Report::Stale) => (Step::Preparing, Vec::new()),
-            (Step::Waiting, Report::Cleared(snapshot)) => {
-                next.snapshot.clone_from(snapshot);
-                (Step::Applying, Notice::normal("Applying", format!("Applying {name}")))
+            (Step::Checking, Report::Done) => next.begin(Step::Waiting, None, now),
+            (Step::Waiting, Report::Stale) => next.begin(Step::Preparing, None, now),
+            (Step::Waiting, Report::Cleared(switch)) => {
+                Switch { snapshot: next.snapshot, occasion: next.occasion, exempt: next.exempt } =
+                    switch.clone();
+                next.begin(Step::Applying, next.hooks_of(Step::Applying, now), now);
+                // Restarts from here on are not the running release's fault.
+                self.probation.iter_mut().for_each(|probation| probation.pods = None);
+                return Notice::normal("Applying", format!("Applying {name}"));
             }
-            (Step::Applying, Report::Done) => (Step::Verifying, Vec::new()),
+            (Step::Verifying, Report::Hooks(None)) => next.begin(Step::Pruning, None, now),
+            (step, Report::Hooks(hooks)) => next.begin(step, hooks.clone(), now),
+            (Step::Applying, Report::Done) => next.begin(Step::Verifying, None, now),
             (Step::Applying, Report::Replaced) => {
-                let replaced = self.current.replace(seen.revision.clone()).map(|current| current.bundle);
-                let replaced = replaced.filter(|replaced| replaced.digest != seen.revision.bundle.digest);
-                self.previous = replaced.or(self.previous.take());
-                (Step::Verifying, Vec::new())
+                next.begin(Step::Verifying, None, now);
+                self.make_current(&seen.revision);
             }
-            (Step::Verifying, Report::Done) => (Step::Pruning, Vec::new()),
-            (Step::RollingBack, Report::Done) => (Step::Restoring, Vec::new()),
+            (Step::Verifying, Report::Done) => match next.hooks_of(Step::Verifying, now) {
+                None => next.begin(Step::Pruning, None, now),
+                hooks => next.begin(Step::Verifying, hooks, now),
+            },
+            (Step::RollingBack, Report::Done) => next.begin(Step::Restoring, None, now),
             (Step::Pruning, Report::Done) => {
-                self.failed.retain(|failure| !failure.concerns(&seen.revision));
-                self.take_available(&seen.revision);
-                self.rejected.retain(|rejected| rejected.digest != seen.revision.bundle.digest);
-                let replaced = self.current.replace(seen.revision.clone()).map(|current| current.bundle);
-                let replaced = replaced.filter(|replaced| replaced.digest != seen.revision.bundle.digest);
-                (self.previous, self.next) = (replaced.or(self.previous.take()), None);
-                self.last_update_failed = false;
+                self.succeed(seen);
                 return Notice::normal("Ready", format!("{name} is ready"));
             }
             (Step::Restoring, Report::Done) => {
@@ -365,10 +318,27 @@ impl Status {
                     format!("Rolled back {name}{}", to.unwrap_or_default()),
                 );
             }
-            _ => return Vec::new(),
-        };
-        (next.step, next.since, next.message) = (step, now, String::new());
-        notices
+            _ => {}
+        }
+        Vec::new()
+    }
+
+    fn make_current(&mut self, revision: &Revision) {
+        let replaced = self.current.replace(revision.clone()).map(|current| current.bundle);
+        let replaced = replaced.filter(|replaced| replaced.digest != revision.bundle.digest);
+        self.previous = replaced.or(self.previous.take());
+    }
+
+    fn succeed(&mut self, update: &Update) {
+        let revision = &update.revision;
+        if let Some(fallback) = self.fallback() {
+            self.probation = Some(Probation::new(fallback.clone(), update));
+        }
+        self.failed.retain(|failure| !failure.concerns(revision));
+        self.take_available(revision);
+        self.rejected.retain(|rejected| rejected.digest != revision.bundle.digest);
+        self.make_current(revision);
+        (self.next, self.last_update_failed) = (None, false);
     }
 
     fn fail(&mut self, update: &Update, why: &str, now: Timestamp) -> Vec<Notice> {
@@ -393,7 +363,7 @@ impl Status {
         if self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
             failure.variables = None;
         }
-        if self.is_overdue() {
+        if self.is_overdue() && update.hooks.is_none() {
             return Vec::new();
         }
         self.failed.retain(|earlier| !earlier.concerns(revision));
@@ -405,10 +375,11 @@ impl Status {
         self.last_update_failed = true;
         self.take_available(revision);
         if self.fallback().is_none() && (update.step == Step::Verifying || self.is_repeat()) {
-            // There is nothing to go back to. The release stays, and may still get ready.
+            // There is nothing to go back to. The release stays, and may still get ready, unless a hook has failed.
             self.current = Some(revision.clone());
+            self.next.take_if(|next| next.hooks.is_some());
         } else if let Some(next) = &mut self.next {
-            (next.step, next.since) = (Step::RollingBack, now);
+            next.begin(Step::RollingBack, None, now);
         }
         Notice::warning("Failed", format!("{name} failed: {why}"))
     }

@@ -10,6 +10,8 @@ use super::{Status, Step};
 pub(crate) enum Progress {
     UnderWay(String),
     Ready,
+    /// It is installed, but a workload for which it is not to blame is not ready.
+    Unready(String),
     Failed(String),
 }
 
@@ -46,7 +48,8 @@ impl Status {
             .map(|rejected| format!("version {} was rejected: {}", rejected.version, rejected.message));
         // The URL usually still has the bundle that failed.
         let source = self.source_error.clone().filter(|_| failed.is_none() || !self.is_source_failed());
-        let rolled_back = if self.current.is_some() { "RolledBack" } else { "Failed" };
+        let has_stayed = |current| failure.is_some_and(|failure| failure.concerns(current));
+        let rolled_back = if self.current.as_ref().is_none_or(has_stayed) { "Failed" } else { "RolledBack" };
         let troubles = [
             ("Fetching", self.fetching.as_ref().map(|version| format!("downloading version {version}"))),
             ("VariablesError", self.variables_error.clone()),
@@ -55,12 +58,20 @@ impl Status {
             (rolled_back, failed),
         ];
         let trouble = troubles.into_iter().find_map(|(phase, message)| Some((phase, message?)));
-        let (phase, message) = trouble.unwrap_or_else(|| match (&self.available, &self.current) {
-            (Some(available), _) => ("Pending", format!("version {} is available", available.version)),
-            (None, Some(current)) => ("Ready", format!("version {} is ready", current.bundle.version)),
-            (None, None) => ("Pending", "there is no bundle yet".to_owned()),
+        let available =
+            self.available.as_ref().map(|available| format!("version {} is available", available.version));
+        let trouble = trouble.or(available.map(|message| ("Pending", message)));
+        let running = self.current.as_ref().map(|current| match &self.unready {
+            Some(why) => ("NotReady", format!("version {} is not ready: {why}", current.bundle.version)),
+            None => ("Ready", format!("version {} is ready", current.bundle.version)),
         });
-        (phase.to_owned(), message)
+        let (phase, message) = match (trouble, running) {
+            (Some((phase, trouble)), Some(("NotReady", unready))) => (phase, format!("{trouble}; {unready}")),
+            (Some(state), _) | (None, Some(state)) => state,
+            (None, None) => ("Pending", "there is no bundle yet".to_owned()),
+        };
+        let change = self.source_change.as_ref().map(|change| format!("; {change}"));
+        (phase.to_owned(), message + &change.unwrap_or_default())
     }
 
     /// Whether the URL's error is only that it has the release that failed last.
@@ -93,7 +104,7 @@ impl Status {
         } else if is_available {
             self.variables_error.clone().map_or_else(under_way, Progress::Failed)
         } else if self.current.as_ref().is_some_and(|current| current.bundle.digest == digest) {
-            Progress::Ready
+            self.unready.clone().map_or(Progress::Ready, Progress::Unready)
         } else {
             Progress::Failed("it was refused or replaced; see the events of the Release".to_owned())
         }

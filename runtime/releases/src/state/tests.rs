@@ -1,6 +1,9 @@
 //! Whole courses of updates. Between any two steps the status is written and read again, as after a crash.
 
+use tokio::time::Instant;
+
 use super::*;
+use crate::health::{Exit, Restarts, Sample};
 
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -27,10 +30,11 @@ fn run(status: &mut Status, variables: &str, fails_at: Option<Step>) -> (Vec<Ste
             return (steps, notices.iter().map(|notice| notice.reason).collect());
         };
         let report = match next.step {
+            Step::Preparing if next.has_leftovers => Report::Tidied,
             step if Some(step) == fails_at => Report::Failed("it broke".into()),
             Step::Preparing => Report::Prepared(Naming::Pinned, BTreeSet::new()),
             Step::Applying if status.is_direct(&next.revision.bundle) => Report::Replaced,
-            Step::Waiting => Report::Cleared("snapshot".into()),
+            Step::Waiting => Report::Cleared(Switch::default()),
             _ => Report::Done,
         };
         steps.push(next.step);
@@ -175,7 +179,7 @@ fn an_update_gives_way_only_before_the_switch() {
         status.plan(&wanted(""), NOW);
         assert_eq!(status.next.as_ref().unwrap().revision.bundle.version, after);
         // A report about an update that was replaced has no effect.
-        assert_eq!(status.advance(&seen, &Report::Cleared(String::new()), NOW), []);
+        assert_eq!(status.advance(&seen, &Report::Cleared(Switch::default()), NOW), []);
         offer(&mut withdrawn, "1").unwrap();
         withdrawn.plan(&wanted(""), NOW);
         assert_eq!(withdrawn.next.is_none(), step == Step::Waiting);
@@ -216,4 +220,108 @@ fn without_versions_and_a_spec_a_bundle_replaces_the_last_one_even_if_it_never_g
     assert!(!status.is_direct(&bundle("1", Origin::File)));
     status.plan(&Wanted { is_configured: true, ..wanted("") }, NOW);
     assert!(!status.is_direct(&file("c")));
+}
+
+/// Takes the available bundle to its switch.
+fn switch(status: &mut Status, occasion: Occasion) {
+    status.plan(&wanted(""), NOW);
+    let switch = Switch { occasion: Some(occasion), ..Switch::default() };
+    for report in [Report::Prepared(Naming::Pinned, BTreeSet::new()), Report::Done, Report::Cleared(switch)] {
+        advance(status, report);
+    }
+}
+
+/// Returns the next step, with the event of its hooks.
+fn advance(status: &mut Status, report: Report) -> Option<(Step, Option<String>)> {
+    status.advance(&status.next.clone().unwrap(), &report, NOW);
+    status.summarize(NOW);
+    status.next.as_ref().map(|next| (next.step, next.hooks.as_ref().map(|hooks| hooks.event.to_string())))
+}
+
+#[test]
+fn hooks_run_before_the_objects_and_after_readiness_and_their_failure_is_the_releases() {
+    for (mut status, occasion, name) in
+        [(Status::default(), Occasion::Install, "install"), (running("1"), Occasion::Upgrade, "upgrade")]
+    {
+        offer(&mut status, "2").unwrap();
+        switch(&mut status, occasion);
+        let hooks = status.next.clone().unwrap().hooks.unwrap();
+        assert_eq!(hooks.event.to_string(), format!("pre-{name}"));
+        assert_eq!(
+            advance(&mut status.clone(), Report::Failed("hook".into())),
+            Some((Step::RollingBack, None))
+        );
+        assert_eq!(advance(&mut status, Report::Hooks(None)), Some((Step::Applying, None)));
+        assert_eq!(advance(&mut status, Report::Done), Some((Step::Verifying, None)));
+        assert_eq!(advance(&mut status, Report::Done), Some((Step::Verifying, Some(format!("post-{name}")))));
+        assert_eq!(advance(&mut status.clone(), Report::Hooks(None)), Some((Step::Pruning, None)));
+        let after = advance(&mut status, Report::Failed("hook".into()));
+        match occasion {
+            Occasion::Upgrade => assert_eq!(after, Some((Step::RollingBack, None))),
+            Occasion::Install => {
+                assert_eq!((after, version(&status), &*status.phase), (None, Some("2"), "Failed"))
+            }
+        }
+    }
+}
+
+/// Supervises version 2 with a sample a second, for two hours; returns when its rollback begins.
+fn rolled_back_at(sample: impl Fn(u64) -> Sample) -> Option<u64> {
+    let mut status = running("1");
+    offer(&mut status, "2").unwrap();
+    run(&mut status, "", None);
+    let (start, seconds) = (Instant::now(), Duration::from_secs);
+    let (terms, mut stopwatch) =
+        (Terms { period: seconds(3600), ready_timeout: seconds(300) }, Stopwatch::new(start));
+    let at = (0..7200).find(|at| {
+        let sample = sample(*at);
+        status.supervise(&sample, stopwatch.lap(&sample, terms, start + seconds(*at)), terms, NOW);
+        status.has_switched()
+    });
+    assert_eq!(status.probation, None);
+    if at.is_some() {
+        assert_eq!(run(&mut status, "", None).0, [Step::RollingBack, Step::Restoring]);
+        assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "RolledBack"));
+        assert!(offer(&mut status, "2").is_err());
+    }
+    at
+}
+
+#[test]
+fn a_release_that_breaks_during_its_probation_is_rolled_back() {
+    let down = |is_down: bool| Sample { fault: is_down.then(|| "down".to_owned()), ..Sample::default() };
+    assert_eq!(rolled_back_at(|at| down(at >= 1000)), Some(1300));
+    assert_eq!(rolled_back_at(|at| down(at >= 3500)), Some(3800));
+    assert_eq!(rolled_back_at(|at| down(at >= 3700)), None);
+    // Short outages pass; a workload that is mostly down does not.
+    assert_eq!(rolled_back_at(|at| down(at % 1000 < 200)), None);
+    assert!(rolled_back_at(|at| down(at % 100 > 10)).is_some_and(|at| at < 500));
+    // The pod has restarted five times before the probation.
+    let every = |period: u64, last| {
+        move |at: u64| {
+            let restarts = Restarts { count: 5 + (at / period).cast_signed(), last };
+            Sample { restarts: [("p".to_owned(), restarts)].into(), ..Sample::default() }
+        }
+    };
+    assert_eq!(rolled_back_at(every(60, Exit::Crash)), Some(180));
+    assert_eq!(rolled_back_at(every(20, Exit::Reset)), Some(80));
+    assert_eq!(rolled_back_at(every(1000, Exit::Reset)), None);
+    assert_eq!(rolled_back_at(every(60, Exit::Clean)), None);
+}
+
+#[test]
+fn the_condition_follows_the_workloads_of_the_running_release() {
+    let mut status = running("1");
+    for (unready, reason, phase, condition) in [
+        (Some("web is down"), Some("NotReady"), "NotReady", "False"),
+        (Some("web is still down"), None, "NotReady", "False"),
+        (None, Some("Ready"), "Ready", "True"),
+    ] {
+        let notices = status.follow_readiness(unready.map(str::to_owned));
+        status.summarize(NOW);
+        assert_eq!((notices.first().map(|notice| notice.reason), status.phase.as_str()), (reason, phase));
+        assert_eq!(status.conditions[0]["status"], condition);
+        assert!(status.message.ends_with(unready.unwrap_or("is ready")));
+        assert_eq!(status.progress("digest of 1") == Progress::Ready, unready.is_none());
+    }
 }

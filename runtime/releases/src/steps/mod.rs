@@ -3,9 +3,12 @@
 
 mod dry_run;
 pub(crate) mod holds;
+mod hooks;
+mod monitor;
 mod nodes;
 mod objects;
 mod probe;
+mod switch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,20 +16,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use sampan_bundle::Variables;
 use sampan_manifests::Target;
 use sampan_util::backoff::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::monitor::Monitored;
 use self::nodes::Completed;
-use crate::Window;
 use crate::api::Release;
-use crate::health::{Limits, Trial};
+use crate::health::{Limits, Sample, Trial};
 use crate::installer::Task;
+use crate::package::Rendering;
 use crate::records;
-use crate::state::{Naming, Notice, REJECTION_TTL, Report, Revision, Status, Step, Update, Wanted, elapsed};
+use crate::spec::UndefinedVariables;
+use crate::state::{Naming, Notice, Report, Revision, Status, Step, Update, Wanted};
 
 /// Preparation and dry run are repeated before the switch if they are older than this.
 const FRESH: Duration = Duration::from_secs(60);
@@ -35,6 +39,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// The longest pause while a verdict on workloads is open.
 const TRIAL_PAUSE: Duration = Duration::from_secs(2);
+/// Changes that watches report begin turns at most this often.
+const MIN_TURN: Duration = Duration::from_millis(200);
 
 /// How long an update waits for a cluster's first node.
 const NODE_WAIT: Duration = Duration::from_secs(20);
@@ -43,6 +49,8 @@ const NODE_WAIT: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub(crate) struct Signals {
     pub(crate) changed: Notify,
+    /// The worker signals the end of each update.
+    pub(crate) update_ended: Notify,
     /// Whether a node has come, gone or changed since the nodes were last supplied.
     pub(crate) nodes_changed: AtomicBool,
 }
@@ -56,17 +64,13 @@ pub(crate) struct Worker<'a> {
     checked: Option<Instant>,
     /// The step that is being worked on, and since when.
     working: Option<(Option<(Step, Timestamp)>, Instant)>,
-    watched: Option<Watched>,
+    /// The workloads that the step waits for, and what was seen of them.
+    targets: Option<Vec<Target>>,
+    trial: Option<Trial>,
+    monitored: Option<Monitored>,
     completed: Completed,
     /// Whether the nodes that are online have what this step needs.
     is_supplied: bool,
-}
-
-/// The workloads that a step waits for.
-struct Watched {
-    targets: Vec<Target>,
-    nodes: Vec<String>,
-    trial: Trial,
 }
 
 impl<'a> Worker<'a> {
@@ -78,15 +82,18 @@ impl<'a> Worker<'a> {
             completed: Completed::new(),
             checked: None,
             working: None,
-            watched: None,
+            targets: None,
+            trial: None,
+            monitored: None,
             is_supplied: false,
         }
     }
 
-    /// Works for ever. Without an update it has no timer.
+    /// Works for ever.
     pub(crate) async fn run(mut self) {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         loop {
+            let begun = Instant::now();
             let pause = match Box::pin(self.turn()).await {
                 Ok(pause) => {
                     backoff.reset();
@@ -94,19 +101,18 @@ impl<'a> Worker<'a> {
                 }
                 Err(why) => {
                     tracing::warn!(release = self.release.name, why, "failed to update a release; retrying");
-                    Some(backoff.failed())
+                    backoff.failed()
                 }
             };
-            let changed = self.signals.changed.notified();
-            match pause {
-                Some(pause) => drop(tokio::time::timeout(pause, changed).await),
-                None => changed.await,
+            if !pause.is_zero() {
+                drop(tokio::time::timeout(pause, self.signals.changed.notified()).await);
+                tokio::time::sleep_until(begun + MIN_TURN).await;
             }
         }
     }
 
     /// Does the next piece of work; returns the pause before another one.
-    async fn turn(&mut self) -> Result<Option<Duration>, String> {
+    async fn turn(&mut self) -> Result<Duration, String> {
         let release = self.release;
         let variables = self.read_variables().await;
         let wanted = Wanted {
@@ -117,20 +123,51 @@ impl<'a> Worker<'a> {
         };
         let status = release.update(&mut |status, now| status.plan(&wanted, now)).await?;
         let age = self.begin(&status);
-        let mut pause = (age / 10).clamp(MIN_PAUSE, MAX_PAUSE);
-        let Some(next) = &status.next else {
-            if !Box::pin(self.settle(&status)).await? {
-                return Ok(Some((age / 2).clamp(MIN_PAUSE, REJECTION_TTL)));
+        let mut longest = MAX_PAUSE;
+        if status.has_switched() {
+            self.monitored = None;
+        } else {
+            longest = match Box::pin(self.monitor(&status)).await {
+                Ok(pause) => pause,
+                // Nothing is known of the running release, but that must not keep the next one away.
+                Err(why) => {
+                    release.update(&mut |status, _| status.follow_readiness(Some(why.clone()))).await?;
+                    MAX_PAUSE
+                }
+            };
+            if longest.is_zero() {
+                return Ok(longest);
             }
-            let is_waiting = !status.rejected.is_empty() || status.variables_error.is_some();
-            return Ok(is_waiting.then_some(REJECTION_TTL));
+        }
+        let Some(next) = &status.next else {
+            if !self.is_supplied && status.current.is_some() {
+                self.is_supplied = Box::pin(self.settle(&status)).await?;
+                return Ok(if self.is_supplied { longest } else { (age / 2).max(MIN_PAUSE).min(longest) });
+            }
+            return Ok(longest);
         };
-        if matches!(next.step, Step::Verifying | Step::Restoring) && !status.is_overdue() {
+        let mut pause = (age / 10).clamp(MIN_PAUSE, MAX_PAUSE);
+        let is_trial = matches!(next.step, Step::Verifying | Step::Restoring) && !status.is_overdue();
+        let is_timed = is_trial || next.hooks.is_some();
+        if is_timed {
             pause = pause.min(TRIAL_PAUSE);
         }
         let report = Box::pin(self.work(&status, next, &mut pause)).await.unwrap_or_else(|report| report);
-        let after = release.update(&mut |status, now| status.advance(next, &report, now)).await?;
-        Ok(Some(if after.next.is_some_and(|after| after.step == next.step) { pause } else { Duration::ZERO }))
+        let clock = self.trial.as_ref().filter(|_| is_timed).map(|trial| trial.clock(Instant::now()));
+        let mut record = |status: &mut Status, now| {
+            if let (Some(clock), Some(recorded)) =
+                (clock, status.next.as_mut().filter(|one| one.since == next.since))
+            {
+                recorded.clock = clock;
+            }
+            status.advance(next, &report, now)
+        };
+        let after = release.update(&mut record).await?.next;
+        if after.is_none() {
+            self.signals.update_ended.notify_one();
+        }
+        let is_same = after.is_some_and(|after| after.since == next.since && report != Report::Tidied);
+        Ok(if is_same { pause.min(longest) } else { Duration::ZERO })
     }
 
     /// Forgets what belongs to an earlier step; returns how long this one has been worked on.
@@ -142,7 +179,8 @@ impl<'a> Worker<'a> {
         match self.working {
             Some((known, since)) if known == step => since.elapsed(),
             _ => {
-                (self.working, self.watched, self.is_supplied) = (Some((step, Instant::now())), None, false);
+                self.working = Some((step, Instant::now()));
+                (self.targets, self.trial, self.is_supplied) = (None, None, false);
                 self.completed.clear();
                 Duration::ZERO
             }
@@ -151,13 +189,7 @@ impl<'a> Worker<'a> {
 
     /// Reads the site's variables; returns their key.
     async fn read_variables(&mut self) -> Result<String, String> {
-        let release = self.release;
-        let Some(post_build) = &release.spec.post_build else { return Ok(String::new()) };
-        let mut variables = Variables::new();
-        for reference in &post_build.substitute_from {
-            variables.extend(release.data(reference).await?);
-        }
-        variables.extend(post_build.substitute.clone());
+        let Some(variables) = self.release.variables().await? else { return Ok(String::new()) };
         Ok(records::key(self.variables.insert(json!(variables))))
     }
 
@@ -175,6 +207,14 @@ impl<'a> Worker<'a> {
             None => (BTreeSet::new(), BTreeSet::new()),
         };
         let rendering = release.render(&Revision { pinned: pinned.clone(), ..revision.clone() }).await?;
+        let policy = release.spec.post_build.as_ref().map(|post_build| post_build.undefined_variables);
+        if !rendering.undefined.is_empty() && policy != Some(UndefinedVariables::Empty) {
+            return Err(Report::Failed(format!(
+                "these variables have neither a value nor a default: {}; define them, write $${{ for a literal ${{, or set \
+                 postBuild.undefinedVariables to Empty",
+                rendering.undefined.join(", ")
+            )));
+        }
         // At a server's first start, its node registers a moment later.
         let needs_node = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
         let nodes = release.nodes().await.map_err(Report::Pending)?;
@@ -217,15 +257,19 @@ impl<'a> Worker<'a> {
     async fn work(&mut self, status: &Status, next: &Update, pause: &mut Duration) -> Result<Report, Report> {
         let (release, revision) = (self.release, &next.revision);
         match next.step {
+            Step::Preparing if next.has_leftovers => {
+                // A node that does not respond gets its turn after the update.
+                let is_over =
+                    Box::pin(self.settle(status)).await.map_err(Report::Pending)? || self.age() > NODE_WAIT;
+                let pending = || Report::Pending("removing the images of a displaced update".to_owned());
+                return Ok(if is_over { Report::Tidied } else { pending() });
+            }
             Step::Preparing => return Box::pin(self.prepare(status, revision)).await,
             Step::Checking => {
-                let rendering = release.render(revision).await?;
-                Box::pin(dry_run::check(
-                    &release.applier,
-                    &rendering.objects,
-                    status.is_direct(&revision.bundle),
-                ))
-                .await?;
+                let mut rendering = release.render(revision).await?;
+                rendering.objects.append(&mut rendering.hooks);
+                let is_patient = status.is_direct(&revision.bundle);
+                Box::pin(dry_run::check(&release.applier, &rendering.objects, is_patient)).await?;
                 if !rendering.undefined.is_empty() {
                     let message = format!(
                         "these variables have no value, and are empty: {}",
@@ -236,83 +280,102 @@ impl<'a> Worker<'a> {
                 self.checked = Some(Instant::now());
             }
             Step::Waiting => return Box::pin(self.wait(status, next, pause)).await,
-            Step::Applying => {
-                Box::pin(self.apply(status, next)).await?;
-                if status.is_direct(&revision.bundle) {
-                    Box::pin(release.prune(&release.render(revision).await?.objects)).await?;
-                    return Ok(Report::Replaced);
-                }
+            Step::Applying => return Box::pin(self.apply(status, next)).await,
+            Step::Verifying => {
+                return match &next.hooks {
+                    Some(hooks) => {
+                        Box::pin(self.run_hooks(next, hooks, &release.render(revision).await?)).await
+                    }
+                    None => Box::pin(self.watch(revision, next)).await,
+                };
             }
-            Step::Verifying => return Box::pin(self.watch(revision, next)).await,
-            Step::Pruning => Box::pin(release.prune(&release.render(revision).await?.objects)).await?,
+            Step::Pruning => {
+                let rendering = Box::pin(self.prune(status, revision)).await?;
+                let changes = release.source_changes(&rendering.objects).await.map_err(Report::Pending)?;
+                let change =
+                    (!changes.is_empty()).then(|| "a change of the source is being tried".to_owned());
+                Box::pin(self.conclude(Some(revision), change)).await?;
+            }
             Step::RollingBack => Box::pin(self.roll_back(status, next)).await?,
             Step::Restoring => {
-                let Some(previous) = status.fallback() else { return Ok(Report::Done) };
-                let report = Box::pin(self.watch(previous, next)).await?;
-                let Report::Failed(why) = report else { return Ok(report) };
-                let message = format!("version {} is restored, but {why}", previous.bundle.version);
-                release.record(Notice { is_warning: true, reason: "NotReady", message });
+                if let Some(previous) = status.fallback() {
+                    match Box::pin(self.watch(previous, next)).await? {
+                        Report::Done => {}
+                        Report::Failed(why) => {
+                            let message =
+                                format!("version {} is restored, but {why}", previous.bundle.version);
+                            release.record(Notice { is_warning: true, reason: "NotReady", message });
+                        }
+                        report => return Ok(report),
+                    }
+                }
+                Box::pin(self.conclude(status.fallback(), status.source_change.clone())).await?;
             }
         }
         Ok(Report::Done)
     }
 
-    /// Waits for the window and for holds, and then records what a rollback needs.
-    async fn wait(&self, status: &Status, next: &Update, pause: &mut Duration) -> Result<Report, Report> {
-        let (release, now) = (self.release, Timestamp::now());
-        let opening =
-            release.spec.window.next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
-        if let Some(opens) = opening {
-            *pause = Window::pause(now, opens);
-            return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
-        }
-        let holders = release.holders().await.map_err(Report::Pending)?;
-        let held_for = next.held_since.map(|since| elapsed(since, now)).unwrap_or_default();
-        let left = release.spec.hold_timeout().saturating_sub(held_for);
-        if let Some(holders) = holders.as_ref().filter(|_| !left.is_zero()) {
-            *pause = (*pause).min(left);
-            return Ok(Report::Held(format!("the update is held by {holders}")));
-        }
-        if self.checked.is_none_or(|checked| checked.elapsed() > FRESH) {
-            return Ok(Report::Stale);
-        }
-        if let Some(holders) = holders {
-            let message =
-                format!("the update begins although it is held by {holders}: holdTimeout has passed");
-            release.record(Notice { is_warning: true, reason: "HoldExpired", message });
-        }
-        let previous = match &status.current {
-            Some(current) => release.render(current).await?.objects,
-            None => Vec::new(),
-        };
-        let snapshot = release.snapshot(&release.render(&next.revision).await?.objects, &previous).await?;
-        Ok(Report::Cleared(release.put(&snapshot).await.map_err(Report::Pending)?))
-    }
-
-    async fn apply(&mut self, status: &Status, next: &Update) -> Result<(), Report> {
+    async fn apply(&mut self, status: &Status, next: &Update) -> Result<Report, Report> {
         let (release, rendering) = (self.release, self.release.render(&next.revision).await?);
+        let is_direct = status.is_direct(&next.revision.bundle);
         if next.revision.naming == Naming::Tags
             && let Err(report) = release.supply(&rendering, Task::Tag, &mut self.completed).await?.online()
-            && (self.age() < NODE_WAIT || !status.is_direct(&next.revision.bundle))
+            && (self.age() < NODE_WAIT || !is_direct)
         {
             return Err(report);
         }
-        if status.is_repeat() {
-            return release.restore(&rendering.objects).await;
+        if let Some(hooks) = &next.hooks {
+            return Box::pin(self.run_hooks(next, hooks, &rendering)).await;
         }
-        let is_late = self.age() > release.spec.ready_timeout();
-        match release.apply(&rendering.objects).await {
+        let applied = if status.is_repeat() {
+            Box::pin(release.restore(&rendering.objects, &[])).await
+        } else {
+            Box::pin(release.apply(&rendering.objects)).await
+        };
+        let is_late = self.age() > release.spec.ready_timeout() && !status.is_repeat();
+        match applied {
             // The release may have broken the webhook itself.
             Err(Report::Pending(why)) if is_late && why.contains("failed calling webhook") => {
                 Err(Report::Failed(why))
             }
-            applied => applied,
+            Ok(()) if is_direct => {
+                Box::pin(self.prune(status, &next.revision)).await.map(|_| Report::Replaced)
+            }
+            applied => applied.map(|()| Report::Done),
         }
+    }
+
+    /// Prunes what a revision does not have, and returns what it has.
+    async fn prune(&self, status: &Status, revision: &Revision) -> Result<Rendering, Report> {
+        let (release, mut earlier_hooks) = (self.release, Vec::new());
+        if let Some(previous) = status.fallback() {
+            earlier_hooks = release.render(previous).await?.hooks;
+        }
+        let rendering = release.render(revision).await?;
+        release.prune(&rendering, &earlier_hooks).await?;
+        Ok(rendering)
+    }
+
+    /// Records what is true of the revision that runs after an update, before the update ends and the status shows it.
+    async fn conclude(
+        &self,
+        revision: Option<&Revision>,
+        source_change: Option<String>,
+    ) -> Result<(), Report> {
+        let (release, targets) = (self.release, self.release.judged(revision).await?);
+        let sample = release.sample(&targets, &BTreeSet::new()).await.map_err(Report::Pending)?;
+        let kept = release.kept().await.map_err(Report::Pending)?;
+        let mut record = |status: &mut Status, _| {
+            (status.unready, status.kept) = (sample.unready.clone(), kept.clone());
+            status.source_change.clone_from(&source_change);
+            Vec::new()
+        };
+        release.update(&mut record).await.map(drop).map_err(Report::Pending)
     }
 
     async fn roll_back(&mut self, status: &Status, next: &Update) -> Result<(), Report> {
         let release = self.release;
-        let mut previous = Vec::new();
+        let mut previous = Rendering::default();
         if let Some(revision) = status.fallback() {
             let rendering = release.render(revision).await?;
             // A node that fails here gets its tags when the update is over.
@@ -323,46 +386,43 @@ impl<'a> Worker<'a> {
             {
                 return Err(report);
             }
-            previous = rendering.objects;
+            previous = rendering;
         }
-        let (failed, snapshot) = (release.render(&next.revision).await?, release.load(&next.snapshot).await?);
-        let snapshot = snapshot.as_array().map(Vec::as_slice).unwrap_or_default();
-        release.roll_back(&failed.objects, &previous, snapshot).await
+        let snapshot = release.load(&next.snapshot).await?;
+        release.roll_back(&previous, snapshot.as_array().map(Vec::as_slice).unwrap_or_default()).await
     }
 
     /// Takes another look at the workloads of a revision.
     async fn watch(&mut self, revision: &Revision, next: &Update) -> Result<Report, Report> {
         let release = self.release;
-        if self.watched.is_none() || !self.is_supplied {
-            let rendering = release.render(revision).await?;
-            let targets = objects::targets(&release.applier, &rendering.objects).await?.into_iter().collect();
-            let nodes = release.nodes_of(&rendering).await.map_err(Report::Pending)?;
+        if self.targets.is_none() {
+            self.targets = Some(release.judged(Some(revision)).await?);
+        }
+        if !self.is_supplied {
             // Nodes may have joined since the preparation.
+            let rendering = release.render(revision).await?;
             self.is_supplied =
                 release.supply(&rendering, Task::Stage, &mut self.completed).await?.online().is_ok();
-            let trial =
-                self.watched.take().map_or_else(|| Trial::new(Instant::now()), |watched| watched.trial);
-            self.watched = Some(Watched { targets, nodes, trial });
         }
-        let Some(watched) = &mut self.watched else { return Ok(Report::Pending(String::new())) };
+        let (targets, mut min_ready) =
+            (self.targets.as_deref().unwrap_or_default(), release.spec.min_ready());
         if next.step == Step::Restoring {
-            release.replace_stuck_pods(&watched.targets).await.map_err(Report::Pending)?;
+            release.replace_stuck_pods(targets).await.map_err(Report::Pending)?;
+            min_ready = Duration::ZERO;
         }
-        let mut sample = release.sample(&watched.targets).await.map_err(Report::Pending)?;
-        let mut limits =
-            Limits { timeout: release.spec.ready_timeout(), min_ready: release.spec.min_ready() };
-        if next.step == Step::Restoring {
-            limits.min_ready = Duration::ZERO;
-        } else if sample.unready.is_some() {
-            sample.disturbance = release.disturbance(&watched.nodes).await.map_err(Report::Pending)?;
-        }
-        Ok(watched.trial.observe(sample, limits, elapsed(next.since, Timestamp::now()), Instant::now()))
+        let sample = release.sample(targets, &next.exempt).await.map_err(Report::Pending)?;
+        Ok(self.judge(next, sample, min_ready))
     }
 
-    /// Between updates: gives nodes the running release's images, and removes what nothing needs. Returns whether that
-    /// is complete.
+    /// The verdict of the step's trial after another sample.
+    fn judge(&mut self, next: &Update, sample: Sample, min_ready: Duration) -> Report {
+        let (limits, now) =
+            (Limits { timeout: self.release.spec.ready_timeout(), min_ready }, Instant::now());
+        self.trial.get_or_insert_with(|| Trial::new(next.clock, now)).observe(sample, limits, now)
+    }
+
+    /// Gives nodes the running release's images, and removes what nothing needs. Returns whether that is complete.
     async fn settle(&mut self, status: &Status) -> Result<bool, String> {
-        let Some(current) = status.current.as_ref().filter(|_| !self.is_supplied) else { return Ok(true) };
         let (release, completed) = (self.release, &mut self.completed);
         release.collect_records(status).await?;
         let settled = async {
@@ -370,13 +430,16 @@ impl<'a> Worker<'a> {
             for bundle in status.bundles().chain(&status.previous).collect::<Vec<_>>() {
                 keep.extend(release.package(bundle).await?.image_names());
             }
-            release.supply(&release.render(current).await?, Task::Settle { keep }, completed).await?.online()
+            let running = match &status.current {
+                Some(current) => release.render(current).await?,
+                None => Rendering::default(),
+            };
+            release.supply(&running, Task::Settle { keep }, completed).await?.online()
         };
         let settled = Box::pin(settled).await;
         if let Err(report) = &settled {
             tracing::debug!(release = release.name, ?report, "nodes do not have the release's images yet");
         }
-        self.is_supplied = settled.is_ok();
-        Ok(self.is_supplied)
+        Ok(settled.is_ok())
     }
 }

@@ -11,7 +11,7 @@ use crate::node_call::{self, CallError};
 use crate::package::{Rendering, complete};
 use crate::records;
 use crate::state::Report;
-use crate::workloads::{images_for, is, items, text};
+use crate::workloads::{is, items, text};
 
 /// How many nodes are called at a time.
 pub(super) const CONCURRENT_CALLS: usize = 16;
@@ -115,26 +115,6 @@ impl Release {
             }
         }
         Ok(supply)
-    }
-
-    /// The names of the nodes on which the release's pods may run.
-    pub(super) async fn nodes_of(&self, rendering: &Rendering) -> Result<Vec<String>, String> {
-        let mut nodes = self.nodes().await?;
-        nodes.retain(|node| !images_for(&rendering.objects, node, &|_| true).is_empty());
-        Ok(nodes.iter().map(|node| text(node, "/metadata/name").to_owned()).collect())
-    }
-
-    /// A state of one of these nodes that keeps any release's pods from getting ready.
-    pub(super) async fn disturbance(&self, names: &[String]) -> Result<Option<String>, String> {
-        Ok(self.nodes().await?.iter().find_map(|node| {
-            let name = names.iter().find(|name| *name == text(node, "/metadata/name"))?;
-            let state = match (is(node, "Ready"), is(node, "DiskPressure")) {
-                (false, _) => "offline",
-                (true, true) => "short of disk space",
-                (true, false) => return None,
-            };
-            Some(format!("node {name} is {state}"))
-        }))
     }
 
     /// The complete names of the images of all pods.

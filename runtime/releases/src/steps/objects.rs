@@ -1,17 +1,21 @@
-//! Applies a release's objects, deletes those that it no longer has, and puts the previous ones back. Each function can be
+//! Applies a release's objects, prunes those that it no longer has, and puts the previous ones back. Each function can be
 //! repeated after a crash at any point.
 
 use std::collections::BTreeSet;
 
-use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Target, superfluous, union};
+use sampan_manifests::{
+    Applied, Applier, ApplyError, Inventory, LAST_APPLIED, Pruned, Target, superfluous, union,
+};
 use serde_json::{Map, Value, json};
 
+use super::probe::is_judged;
 use crate::api::Release;
-use crate::state::{Notice, Report};
+use crate::package::Rendering;
+use crate::state::{Notice, Report, Revision};
 use crate::workloads::text;
 
-/// The annotation with which a chart keeps an object that it no longer has.
-const RESOURCE_POLICY: &str = "/metadata/annotations/helm.sh~1resource-policy";
+/// Maximum number of kept objects in a status. All have a label.
+const MAX_KEPT: usize = 100;
 
 /// An object in messages.
 pub(super) fn describe(object: &Value) -> String {
@@ -24,7 +28,7 @@ pub(super) fn fault(object: &Value, error: &ApplyError) -> Report {
     if error.is_refusal() { Report::Failed(message) } else { Report::Pending(message) }
 }
 
-fn pending(error: ApplyError) -> Report {
+pub(super) fn pending(error: ApplyError) -> Report {
     Report::Pending(error.to_string())
 }
 
@@ -58,7 +62,7 @@ fn as_manifest(mut live: Value) -> Value {
 }
 
 impl Release {
-    fn inventory(&self) -> Inventory {
+    pub(super) fn inventory(&self) -> Inventory {
         Inventory::new(format!("release.{}", self.name))
     }
 
@@ -70,7 +74,7 @@ impl Release {
     }
 
     /// The objects that exist and that the new release takes over. A rollback restores them instead of deleting them.
-    pub(super) async fn snapshot(&self, new: &[Value], previous: &[Value]) -> Result<Value, Report> {
+    pub(super) async fn snapshot(&self, new: &[Value], previous: &[Value]) -> Result<Vec<Value>, Report> {
         let (new, previous) = (targets(&self.applier, new).await?, targets(&self.applier, previous).await?);
         let mut found = Vec::new();
         for target in superfluous(&applied(new), &applied(previous), &BTreeSet::new()).iter().rev() {
@@ -79,94 +83,113 @@ impl Release {
                 live.filter(|live| live.pointer("/metadata/deletionTimestamp").is_none()).map(as_manifest),
             );
         }
-        Ok(json!(found))
+        Ok(found)
     }
 
-    /// Applies the objects, and stops at the first error.
+    /// The objects of a revision that take part in its readiness.
+    pub(super) async fn judged(&self, revision: Option<&Revision>) -> Result<Vec<Target>, Report> {
+        let Some(revision) = revision else { return Ok(Vec::new()) };
+        let all = targets(&self.applier, &self.render(revision).await?.objects).await?;
+        Ok(all.into_iter().filter(is_judged).collect())
+    }
+
+    /// The objects that pruning has kept, and that nobody has deleted or taken over since.
+    pub(super) async fn kept(&self) -> Result<Vec<Target>, String> {
+        let mut kept = Vec::new();
+        let recorded = self.inventory().kept(&self.applier).await.map_err(|error| error.to_string())?;
+        for target in recorded.into_iter().take(MAX_KEPT) {
+            let live = self.applier.get(&target).await.map_err(|error| error.to_string())?;
+            kept.extend(live.is_some_and(|live| sampan_manifests::is_kept(&live)).then_some(target));
+        }
+        Ok(kept)
+    }
+
+    /// The objects without those that would change how a Release gets its bundles.
+    async fn without_source_changes<'a>(&self, objects: &'a [Value]) -> Result<Vec<&'a Value>, Report> {
+        let changes = self.source_changes(objects).await.map_err(Report::Pending)?;
+        Ok(objects
+            .iter()
+            .filter(|object| !changes.iter().any(|change| change.manifest == **object))
+            .collect())
+    }
+
+    /// Applies objects as part of the release, and stops at the first error.
     pub(super) async fn apply(&self, objects: &[Value]) -> Result<(), Report> {
         self.claim(objects).await?;
-        for object in objects {
-            let (target, _, warnings) =
-                self.applier.apply(object).await.map_err(|error| fault(object, &error))?;
-            warnings.iter().for_each(|warning| tracing::warn!(release = self.name, "{target}: {warning}"));
-        }
+        self.apply_each(objects).await?;
         // Now the kinds that the release defines are known too.
         self.claim(objects).await
     }
 
-    /// Applies all objects that the API accepts, and records an event for each of the others.
-    pub(super) async fn restore(&self, objects: &[Value]) -> Result<(), Report> {
-        for object in objects {
-            match self.applier.apply(object).await {
-                Ok(_) => {}
+    /// Applies objects without recording them in the inventory, and stops at the first error.
+    pub(super) async fn apply_each(&self, objects: &[Value]) -> Result<(), Report> {
+        for object in self.without_source_changes(objects).await? {
+            let (target, _, warnings) =
+                self.applier.apply(object).await.map_err(|error| fault(object, &error))?;
+            warnings.iter().for_each(|warning| tracing::warn!(release = self.name, "{target}: {warning}"));
+        }
+        Ok(())
+    }
+
+    /// Applies all objects of a release and of a snapshot that the API accepts, and records an event for each of the others.
+    pub(super) async fn restore(&self, objects: &[Value], snapshot: &[Value]) -> Result<(), Report> {
+        let mut all: Vec<Value> = snapshot.iter().chain(objects).cloned().collect();
+        all.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
+        for object in self.without_source_changes(&all).await? {
+            let restored = match self.applier.apply(object).await {
+                Ok((target, ..)) if snapshot.contains(object) => {
+                    self.applier.patch(&target, &own_marks(object)).await
+                }
+                applied => applied.map(drop),
+            };
+            match restored {
                 Err(error) if error.is_refusal() => {
                     self.skip(format!("failed to apply {}: {error}", describe(object)))
                 }
-                Err(error) => return Err(fault(object, &error)),
+                restored => restored.map_err(|error| fault(object, &error))?,
             }
         }
         self.claim(objects).await
     }
 
-    /// Deletes the objects of earlier releases that this one does not have.
-    pub(super) async fn prune(&self, objects: &[Value]) -> Result<(), Report> {
-        let wanted = applied(targets(&self.applier, objects).await?);
-        let (own, others) = self.inventory().read(&self.applier).await.map_err(pending)?;
-        for target in superfluous(&own, &wanted, &others) {
-            let live = self.applier.get(&target).await.map_err(pending)?;
-            if live.is_some_and(|live| text(&live, RESOURCE_POLICY) != "keep" && !is_needed(&live, objects)) {
-                self.delete(&target).await?;
+    /// Prunes the objects of other releases that `wanted` does not have, except the `spared` ones. As in Helm, hooks are
+    /// never pruned; the inventory has those that version 0.4 has applied.
+    pub(super) async fn prune(&self, wanted: &Rendering, spared: &[Value]) -> Result<(), Report> {
+        let mut untouched = targets(&self.applier, spared).await?;
+        untouched.append(&mut targets(&self.applier, &wanted.hooks).await?);
+        let wanted = applied(targets(&self.applier, &wanted.objects).await?);
+        let inventory = self.inventory();
+        for (target, fate) in
+            Box::pin(inventory.prune(&self.applier, &wanted, &untouched)).await.map_err(pending)?
+        {
+            match fate {
+                Pruned::Deleted => tracing::info!(release = self.name, %target, "deleted"),
+                Pruned::Kept(why) => {
+                    let message = format!("Kept {target}, which the release does not have: {why}");
+                    self.record(Notice { is_warning: false, reason: "Kept", message });
+                }
             }
-        }
-        self.inventory().write(&self.applier, &own, &wanted).await.map_err(pending)
-    }
-
-    /// Deletes what the failed release has added, and applies the snapshot and the previous release.
-    pub(super) async fn roll_back(
-        &self,
-        failed: &[Value],
-        previous: &[Value],
-        snapshot: &[Value],
-    ) -> Result<(), Report> {
-        let (failed, found) =
-            (targets(&self.applier, failed).await?, targets(&self.applier, snapshot).await?);
-        let (failed, kept) = (applied(failed), applied(targets(&self.applier, previous).await?));
-        // The additions go first: a webhook among them might refuse the rest.
-        for target in superfluous(&failed, &kept, &found) {
-            self.delete(&target).await?;
-        }
-        let mut objects: Vec<Value> = snapshot.iter().chain(previous).cloned().collect();
-        objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
-        self.restore(&objects).await?;
-        let (own, _) = self.inventory().read(&self.applier).await.map_err(pending)?;
-        self.inventory().write(&self.applier, &own, &kept).await.map_err(pending)
-    }
-
-    async fn delete(&self, target: &Target) -> Result<(), Report> {
-        if target.api_version == "sampan.dev/v1" && target.kind == "Release" && target.name == self.name {
-            return Ok(());
-        }
-        match self.applier.delete(target).await {
-            Ok(()) => tracing::info!(release = self.name, %target, "deleted"),
-            Err(error) if error.is_refusal() => self.skip(format!("failed to delete {target}: {error}")),
-            Err(error) => return Err(Report::Pending(format!("{target}: {error}"))),
         }
         Ok(())
     }
 
-    fn skip(&self, message: String) {
+    /// Prunes what the failed release has added, and applies the snapshot and the previous release.
+    pub(super) async fn roll_back(&self, previous: &Rendering, snapshot: &[Value]) -> Result<(), Report> {
+        // The additions go first: a webhook among them might refuse the rest.
+        self.prune(previous, snapshot).await?;
+        self.restore(&previous.objects, snapshot).await
+    }
+
+    pub(super) fn skip(&self, message: String) {
         self.record(Notice { is_warning: true, reason: "ObjectSkipped", message });
     }
 }
 
-/// Whether deleting a namespace or a definition would delete one of these objects with it.
-fn is_needed(live: &Value, objects: &[Value]) -> bool {
-    objects.iter().any(|object| match text(live, "/kind") {
-        "Namespace" => text(object, "/metadata/namespace") == text(live, "/metadata/name"),
-        "CustomResourceDefinition" => {
-            text(object, "/kind") == text(live, "/spec/names/kind")
-                && text(object, "/apiVersion").split('/').next() == Some(text(live, "/spec/group"))
-        }
-        _ => false,
-    })
+/// The patch that gives a restored object of a snapshot its own labels and annotations. Applying it has recorded all its
+/// fields as applied, so that the next apply would try to remove those that the cluster has set.
+fn own_marks(object: &Value) -> Value {
+    let of = |key: &str| object.get("metadata").and_then(|metadata| metadata.get(key)?.as_object()).cloned();
+    let mut annotations = of("annotations").unwrap_or_default();
+    annotations.entry(LAST_APPLIED).or_insert(Value::Null);
+    json!({"metadata": {"labels": of("labels").unwrap_or_default(), "annotations": annotations}})
 }

@@ -1,83 +1,158 @@
 //! Looks at a release's live workloads and their pods.
 
-use sampan_api::selector::LabelSelector;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use jiff::Timestamp;
 use sampan_manifests::Target;
+use sampan_readiness::{owns, pod_selector, readiness};
 use serde_json::Value;
 
 use crate::api::{Release, escape, optional};
-use crate::health::{self, Sample};
+use crate::health::{self, Blame, Exit, Restarts, Sample};
+use crate::state::elapsed;
 use crate::workloads::{is, text};
 
 /// Kinds that are always ready, and may be large.
 const PASSIVE: [&str; 3] = ["ConfigMap", "Secret", "CustomResourceDefinition"];
-/// Kinds whose pods must keep running.
-const WORKLOADS: [&str; 5] =
-    ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController"];
+/// A workload counts as broken for so long after a crash: between two crashes it may look ready.
+const AFTER_CRASH: Duration = Duration::from_secs(600);
+
+/// Whether an object takes part in the readiness of its release. A bundle may contain its own Release.
+pub(super) fn is_judged(target: &Target) -> bool {
+    !PASSIVE.contains(&target.kind.as_str()) && target.group() != "sampan.dev"
+}
+
+/// An object in the list of those that are exempt from a verdict.
+pub(super) fn exempt_name(target: &Target) -> String {
+    format!("{}/{target}", target.namespace.as_deref().unwrap_or_default())
+}
+
+/// A live object with its pods.
+struct Workload {
+    live: Value,
+    pods: Vec<Value>,
+}
 
 impl Release {
-    /// The readiness of these objects, and the restarts of their pods.
-    pub(super) async fn sample(&self, targets: &[Target]) -> Result<Sample, String> {
-        let mut sample = Sample::default();
+    /// The readiness of these objects, and the restarts of their pods. The release is not to blame for those in `exempt`.
+    pub(super) async fn sample(
+        &self,
+        targets: &[Target],
+        exempt: &BTreeSet<String>,
+    ) -> Result<Sample, String> {
+        let (mut sample, mut nodes) = (Sample::default(), None);
         for target in targets {
-            if PASSIVE.contains(&target.kind.as_str()) {
-                continue;
-            }
-            let Some(live) = self.applier.get(target).await.map_err(|error| error.to_string())? else {
+            let counts = !exempt.contains(&exempt_name(target));
+            let Workload { live, pods } = match self.workload(target).await {
+                Ok(Some(workload)) => workload,
                 // A Job may delete itself when it is complete.
-                if target.kind != "Job" {
-                    sample.unready.get_or_insert_with(|| format!("{target} does not exist"));
+                Ok(None) if target.kind == "Job" => continue,
+                // The release may have broken the webhook that converts it.
+                missing => {
+                    let why = match missing {
+                        Err(error) => format!("{target} cannot be read: {error}"),
+                        Ok(_) => format!("{target} does not exist"),
+                    };
+                    sample.fault = sample.fault.or_else(|| counts.then(|| why.clone()));
+                    sample.unready.get_or_insert(why);
+                    continue;
                 }
+            };
+            // A Job's own limits say how often its pods may fail.
+            if counts && target.kind != "Job" {
+                let name =
+                    |pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
+                sample.restarts.extend(pods.iter().map(|pod| (name(pod), Restarts::of(pod))));
+            }
+            let Some(why) = readiness(&live, &pods).cause().map(|cause| format!("{target}: {cause}")) else {
                 continue;
             };
-            let unready = health::unready(&live);
-            let pods = if target.kind == "Pod" { vec![live] } else { self.pods_of(target, &live).await? };
-            for pod in &pods {
-                let name = format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
-                sample.restarts.insert(name, health::restarts(pod));
+            if counts && sample.fault.is_none() {
+                let nodes = match &nodes {
+                    Some(nodes) => nodes,
+                    None => nodes.insert(self.nodes().await?),
+                };
+                match health::blame(
+                    &live,
+                    &pods,
+                    nodes,
+                    self.newest_revision(target, &live).await?.as_deref(),
+                ) {
+                    Blame::Release => sample.fault = Some(why.clone()),
+                    Blame::Node(state) => drop(sample.delay.get_or_insert_with(|| format!("{why}; {state}"))),
+                    Blame::Nobody => {}
+                }
             }
-            if let Some(why) = unready {
-                let cause = pods.iter().find_map(health::pod_trouble).filter(|cause| *cause != why);
-                let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-                sample.unready.get_or_insert_with(|| format!("{target}: {why}{cause}"));
-            }
+            sample.unready.get_or_insert(why);
         }
         Ok(sample)
     }
 
-    /// The pods of a workload that are not being deleted.
-    async fn pods_of(&self, target: &Target, live: &Value) -> Result<Vec<Value>, String> {
-        let is_built_in = ["apps/v1", "v1"].contains(&target.api_version.as_str());
-        if !is_built_in || !WORKLOADS.contains(&target.kind.as_str()) {
-            return Ok(Vec::new());
+    /// Whether an object is not ready, or one of its containers has crashed lately.
+    pub(super) async fn is_broken(&self, target: &Target) -> Result<bool, String> {
+        let Some(Workload { live, pods }) = self.workload(target).await? else { return Ok(false) };
+        let has_crashed = |pod: &Value| {
+            let ended =
+                health::last_exit(pod).and_then(|exit| sampan_api::time::parse(text(exit, "/finishedAt")));
+            Restarts::of(pod).last == Exit::Crash
+                && ended.is_some_and(|ended| elapsed(ended, Timestamp::now()) < AFTER_CRASH)
+        };
+        Ok(!readiness(&live, &pods).is_ready() || pods.iter().any(has_crashed))
+    }
+
+    /// A live object with those of its pods that are not being deleted. A Pod is its own.
+    async fn workload(&self, target: &Target) -> Result<Option<Workload>, String> {
+        let Some(live) = self.applier.get(target).await.map_err(|error| error.to_string())? else {
+            return Ok(None);
+        };
+        if target.is("", "Pod") {
+            return Ok(Some(Workload { pods: vec![live.clone()], live }));
         }
-        let selector = live.pointer("/spec/selector");
-        let set = serde_json::json!({"matchLabels": selector});
-        let selector =
-            LabelSelector::from_json(if target.api_version == "v1" { Some(&set) } else { selector })?;
-        let namespace = target.namespace.as_deref().unwrap_or_default();
-        let path =
-            format!("/api/v1/namespaces/{namespace}/pods?labelSelector={}", escape(&selector.to_string()));
-        let mut pods = self.list(&path).await?;
-        pods.retain(|pod| pod.pointer("/metadata/deletionTimestamp").is_none());
-        Ok(pods)
+        let mut pods = self.selected("/api/v1", "pods", target, &live).await?;
+        pods.retain(|pod| owns(&live, pod) && pod.pointer("/metadata/deletionTimestamp").is_none());
+        Ok(Some(Workload { live, pods }))
+    }
+
+    /// The objects of a resource that a workload's selector matches.
+    async fn selected(
+        &self,
+        root: &str,
+        plural: &str,
+        target: &Target,
+        live: &Value,
+    ) -> Result<Vec<Value>, String> {
+        let Some(selector) = pod_selector(live) else { return Ok(Vec::new()) };
+        let namespace = escape(target.namespace.as_deref().unwrap_or_default());
+        self.list(&format!("{root}/namespaces/{namespace}/{plural}?labelSelector={}", escape(&selector)))
+            .await
+    }
+
+    /// The hash of the revision that a DaemonSet rolls out, once its controller has seen it.
+    async fn newest_revision(&self, target: &Target, live: &Value) -> Result<Option<String>, String> {
+        if !target.is("apps", "DaemonSet") || !is_observed(live) {
+            return Ok(None);
+        }
+        let revisions = self.selected("/apis/apps/v1", "controllerrevisions", target, live).await?;
+        let own = revisions.iter().filter(|revision| owns(live, revision));
+        let newest = own.max_by_key(|revision| revision.get("revision").and_then(Value::as_i64));
+        Ok(newest.map(|revision| text(revision, "/metadata/labels/controller-revision-hash").to_owned()))
     }
 
     /// Deletes the pods of a failed revision of StatefulSets: their controller waits for ever for such a pod to get ready.
     pub(super) async fn replace_stuck_pods(&self, targets: &[Target]) -> Result<(), String> {
         for target in targets {
-            if target.kind != "StatefulSet" {
+            if !target.is("apps", "StatefulSet") {
                 continue;
             }
-            let Some(set) = self.applier.get(target).await.map_err(|error| error.to_string())? else {
-                continue;
-            };
-            if set.pointer("/status/observedGeneration") != set.pointer("/metadata/generation") {
+            let Some(Workload { live, pods }) = self.workload(target).await? else { continue };
+            if !is_observed(&live) {
                 continue;
             }
-            for pod in self.pods_of(target, &set).await? {
-                let revision = text(&pod, "/metadata/labels/controller-revision-hash");
-                if !is(&pod, "Ready") && revision != text(&set, "/status/updateRevision") {
-                    let (namespace, name) = (text(&pod, "/metadata/namespace"), text(&pod, "/metadata/name"));
+            for pod in &pods {
+                let revision = text(pod, "/metadata/labels/controller-revision-hash");
+                if !is(pod, "Ready") && revision != text(&live, "/status/updateRevision") {
+                    let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
                     let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
                     optional(self.applier.request(http::Method::DELETE, &path, None).await)?;
                 }
@@ -85,4 +160,8 @@ impl Release {
         }
         Ok(())
     }
+}
+
+fn is_observed(live: &Value) -> bool {
+    live.pointer("/status/observedGeneration") == live.pointer("/metadata/generation")
 }

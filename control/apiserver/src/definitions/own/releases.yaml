@@ -104,6 +104,10 @@ spec:
                           name: {type: string}
                           namespace: {type: string, description: The default is kube-system.}
                           optional: {type: boolean}
+                    undefinedVariables:
+                      type: string
+                      enum: [Reject, Empty]
+                      description: Whether a variable with neither a value nor a default rejects the release, which is the default, or is empty.
                 window:
                   type: object
                   description: When an update may begin. The default is any time.
@@ -124,11 +128,15 @@ spec:
                   type: string
                   pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
                   description: How long workloads may take to get ready before the update is rolled back. The default is 5m.
+                probation:
+                  type: string
+                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  description: How long after its update a release that breaks is still rolled back. The default is 1h.
                 minReady:
                   type: string
                   pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
                   description: How long all workloads must stay ready without a restart. The default is 15s.
             status:
               type: object
-              description: The running release (current), the update in progress (next), and failed releases, the latest first (failed).
+              description: The running release (current), the update in progress (next), failed releases, the latest first (failed), and the objects that were not pruned (kept).
               x-kubernetes-preserve-unknown-fields: true

@@ -1,0 +1,187 @@
+//! Random sequences of releases, failures, kills and restores. After each step, all bytes that were written to a claim are
+//! still there, and the Release is ready only while its workloads answer.
+//!
+//! `RELEASE_SEEDS=FROM..TO` selects the seeds. A seed decides the steps, but not the moments at which kills strike.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::cluster::TEST_TIMEOUT;
+use crate::machine::{Machine, first};
+use crate::releases::{RELEASE, Site, Vendor};
+use crate::releases_charts::{CORE, claim, directory, object, template};
+use crate::request::Request;
+
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Release,
+    /// A release with a pod that never gets ready.
+    BadRelease,
+    /// The server is killed during a release.
+    Kill,
+    /// Somebody breaks a running workload.
+    Break,
+    /// The server goes back to the snapshot from before the last release.
+    Restore,
+}
+
+struct Game {
+    state: u64,
+    version: u32,
+    vendor: Vendor,
+    server: Machine,
+    site: Site,
+    /// The bytes that were written to each claim.
+    written: BTreeMap<String, Vec<u8>>,
+}
+
+impl Game {
+    /// A number below `limit`, by Knuth's linear congruential generator.
+    fn below(&mut self, limit: usize) -> usize {
+        self.state =
+            self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.state >> 33) as usize % limit
+    }
+
+    /// A bundle with one or two Deployments, whose claims come and go.
+    fn bundle(&mut self, step: Step) -> String {
+        self.version += 1;
+        let mut objects = Vec::new();
+        for app in ["a", "b"].into_iter().take(1 + self.below(2)) {
+            let name = format!("{app}-{}", self.below(2));
+            let port = if step == Step::BadRelease { 9 } else { 8080 };
+            let probe = json!({"tcpSocket": {"port": port}, "periodSeconds": 1});
+            let template =
+                template(app, &name, json!({"image": "sampan/hello-http", "readinessProbe": probe}));
+            let spec = json!({"selector": {"matchLabels": {"app": app}}, "strategy": {"type": "Recreate"}, "template": template});
+            objects.extend([claim(&name), object("apps/v1", "Deployment", app, json!({"spec": spec}))]);
+        }
+        self.vendor.pack(&self.version.to_string(), &objects)
+    }
+
+    async fn start(&mut self) {
+        self.server.start().await;
+        self.site = Site(self.server.client().await);
+    }
+
+    async fn play(&mut self, step: Step) {
+        let snapshot = self.vendor.path("snapshot").display().to_string();
+        match step {
+            Step::Break => {
+                let nowhere = json!({"spec": {"template": {"spec": {"nodeSelector": {"no": "node"}}}}});
+                self.site.send("PATCH", &format!("{DEPLOYMENTS}/a"), &nowhere).await.unwrap();
+                self.site
+                    .until(RELEASE, &|release| release["status"]["conditions"][0]["status"] == "False")
+                    .await;
+                let anywhere = json!({"spec": {"template": {"spec": {"nodeSelector": null}}}});
+                self.site.send("PATCH", &format!("{DEPLOYMENTS}/a"), &anywhere).await.unwrap();
+            }
+            Step::Restore => {
+                self.server.stop();
+                self.server.ok(&["snapshot", "restore", &snapshot]);
+                self.start().await;
+            }
+            Step::Release | Step::BadRelease | Step::Kill => {
+                self.site.configure(json!({"minReady": "0s", "readyTimeout": "5m"})).await;
+                self.server.ok(&["snapshot", "save", "--force", &snapshot]);
+                self.release(step).await;
+            }
+        }
+    }
+
+    async fn release(&mut self, step: Step) {
+        let (bundle, data) = (self.bundle(step), self.server.data_dir());
+        let flags: &[&str] = if step == Step::Release { &["--wait"] } else { &[] };
+        assert_eq!(self.vendor.apply(&bundle, &data, flags), None);
+        let version = self.version.to_string();
+        match step {
+            Step::BadRelease => {
+                self.site.reaches("Verifying", "").await;
+                self.site.configure(json!({"readyTimeout": "1s"})).await;
+                self.site
+                    .until(RELEASE, &|release| release["status"]["failed"][0]["version"] == version)
+                    .await;
+                self.site.configure(json!({"readyTimeout": "5m"})).await;
+            }
+            Step::Kill => {
+                tokio::time::sleep(Duration::from_millis(self.below(1500) as u64)).await;
+                self.server.kill();
+                self.start().await;
+                self.site.until(RELEASE, &|release| release["status"]["current"]["version"] == version).await;
+            }
+            _ => assert!(self.answers().await, "bundle apply --wait has succeeded too early"),
+        }
+    }
+
+    /// Whether a pod of each Deployment answers.
+    async fn answers(&self) -> bool {
+        let (deployments, pods) =
+            (self.site.get(DEPLOYMENTS).await, self.site.get(&format!("{CORE}/pods")).await);
+        for deployment in deployments["items"].as_array().unwrap() {
+            let is_own = |pod: &&Value| pod["metadata"]["labels"]["app"] == deployment["metadata"]["name"];
+            let pod = pods["items"].as_array().unwrap().iter().find(is_own);
+            let Some(address) = pod.and_then(|pod| pod["status"]["podIP"].as_str()) else { return false };
+            if !matches!(Request::get(&format!("http://{address}:8080/")).send().await, Ok((200, _))) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Waits until the application answers again, checks all claims, and writes to those in use.
+    async fn check(&mut self) {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        loop {
+            let status = self.site.get(RELEASE).await["status"].take();
+            if status["next"].is_null() && status["unready"].is_null() && self.answers().await {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{status:#}\n{}", self.server.errors());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        // No object may name the directory of a claim that is younger than a restored snapshot.
+        let volumes = std::fs::read_dir(self.server.data_dir().join("storage")).unwrap();
+        let files: Vec<_> =
+            volumes.filter_map(|volume| std::fs::read(volume.unwrap().path().join("file")).ok()).collect();
+        for (claim, bytes) in &self.written {
+            assert!(files.contains(bytes), "the data of {claim} is lost");
+        }
+        for deployment in self.site.get(DEPLOYMENTS).await["items"].as_array().unwrap() {
+            let volume = &deployment["spec"]["template"]["spec"]["volumes"][0];
+            let claim = volume["persistentVolumeClaim"]["claimName"].as_str().unwrap();
+            let (file, line) =
+                (directory(&self.site, claim).await.join("file"), format!("{claim} {}\n", self.below(1000)));
+            let bytes = self.written.entry(claim.to_owned()).or_default();
+            assert_eq!(std::fs::read(&file).unwrap_or_default(), *bytes, "{claim} has other data");
+            bytes.extend(line.bytes());
+            std::fs::write(file, bytes).unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_sequence_of_releases_loses_data_or_shows_a_broken_application_as_ready() {
+    use Step::*;
+    let seeds = std::env::var("RELEASE_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
+    let (from, to) = seeds.split_once("..").unwrap();
+    for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
+        let server = first(&[]).await;
+        let site = Site(server.client().await);
+        let mut game =
+            Game { state: seed, version: 0, vendor: Vendor::new(), server, site, written: BTreeMap::new() };
+        // Each seed has every kind of step.
+        let mut steps = vec![Release, Release, BadRelease, Kill, Break, Restore];
+        for index in 1..steps.len() {
+            steps.swap(index, game.below(index + 1));
+        }
+        for step in [Release, Release].into_iter().chain(steps).chain([Release]) {
+            eprintln!("seed {seed}: {step:?}");
+            Box::pin(game.play(step)).await;
+            Box::pin(game.check()).await;
+        }
+    }
+}

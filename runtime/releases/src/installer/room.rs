@@ -1,0 +1,90 @@
+//! Keeps a release's files from bringing their node under disk pressure, under which no pod starts.
+
+use std::path::{Path, PathBuf};
+
+use sampan_kubelet::eviction::Eviction;
+use sampan_kubelet::eviction::thresholds::Signal;
+
+use super::Outcome;
+
+/// An image is expected to take so many times its size: with its download, and compiled or unpacked.
+const EXPANSION: u64 = 4;
+
+/// The file in which a node tells `sampan bundle apply` and the store of bundles how many bytes must stay free.
+fn reserve_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("runtime/releases/disk-reserve")
+}
+
+/// The bytes that must stay free on the data directory's disk, by what its node has last recorded.
+pub(crate) fn recorded_reserve(data_dir: &Path) -> u64 {
+    std::fs::read_to_string(reserve_file(data_dir))
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
+}
+
+/// The disk of a data directory, in bytes.
+struct Disk {
+    free: u64,
+    /// The node reports disk pressure if less than this is free.
+    reserve: u64,
+}
+
+impl Disk {
+    fn measure(data_dir: &Path, eviction: &Eviction) -> Option<Self> {
+        let disk = rustix::fs::statvfs(data_dir).ok()?;
+        let thresholds = (eviction.thresholds.iter()).filter(|threshold| {
+            matches!(threshold.signal, Signal::NodefsAvailable | Signal::ImagefsAvailable)
+        });
+        let reserve = thresholds.map(|one| one.limit.of(disk.f_blocks.saturating_mul(disk.f_frsize))).max();
+        Some(Self { free: disk.f_bavail.saturating_mul(disk.f_frsize), reserve: reserve.unwrap_or_default() })
+    }
+}
+
+/// Records the node's reserve if it has changed.
+pub(super) fn record_reserve(data_dir: &Path, eviction: &Eviction) {
+    let Some(Disk { reserve, .. }) = Disk::measure(data_dir, eviction) else { return };
+    if reserve != recorded_reserve(data_dir)
+        && let Err(error) = crate::inbox::write(&reserve_file(data_dir), reserve.to_string().as_bytes())
+    {
+        tracing::warn!(%error, "failed to record the disk space that bundles must leave free");
+    }
+}
+
+/// Fails unless the reserve stays free after images of so many more bytes are stored.
+pub(super) fn check(data_dir: &Path, eviction: &Eviction, image_bytes: u64) -> Result<(), Outcome> {
+    let Some(Disk { free, reserve }) = Disk::measure(data_dir, eviction) else { return Ok(()) };
+    let needed = image_bytes.saturating_mul(EXPANSION);
+    if free >= needed.saturating_add(reserve) {
+        return Ok(());
+    }
+    let [needed, reserve] = [needed, reserve].map(|bytes| bytes.div_ceil(1 << 20));
+    Err(Outcome::Failed(format!(
+        "not enough disk space: {} MB are free, the images need about {needed} MB more, and pods need {reserve} MB to start",
+        free >> 20
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use sampan_kubelet::eviction::thresholds::{Flags, parse};
+
+    use super::*;
+
+    #[test]
+    fn images_must_leave_the_eviction_threshold_free() {
+        let directory = tempfile::tempdir().unwrap();
+        let keeps = |amount: &str| {
+            let hard = format!("nodefs.available<{amount},memory.available<1Ei");
+            Eviction {
+                thresholds: parse(Flags { hard: Some(&hard), ..Flags::default() }).unwrap(),
+                ..Eviction::never()
+            }
+        };
+        for (amount, image_bytes, fits) in [("1Ki", 1024, true), ("1Pi", 0, false), ("1Ki", 1 << 50, false)] {
+            assert_eq!(check(directory.path(), &keeps(amount), image_bytes).is_ok(), fits, "{amount}");
+        }
+        record_reserve(directory.path(), &keeps("2Ki"));
+        assert_eq!(recorded_reserve(directory.path()), 2048);
+    }
+}

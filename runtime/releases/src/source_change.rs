@@ -1,0 +1,200 @@
+//! Keeps a bundle from cutting the line by which the next one comes.
+//!
+//! A bundle may contain a Release, and the Secrets with its keys and credentials. If they would change how a Release with a
+//! URL gets its bundles, updates and rollbacks leave them out. They are applied here, after the update has succeeded, as
+//! soon as a bundle can be found and verified with them.
+
+use std::sync::Arc;
+
+use sampan_manifests::Target;
+use serde_json::Value;
+
+use crate::api::{COLLECTION, Release};
+use crate::machine::Machine;
+use crate::spec::Spec;
+use crate::state::{Notice, Report, Status};
+use crate::steps::Signals;
+use crate::workloads::text;
+
+/// The fields of a Release with which a wrong value ends all updates.
+const FIELDS: [&str; 9] = [
+    "/spec/url",
+    "/spec/ref",
+    "/spec/secretRef",
+    "/spec/certSecretRef",
+    "/spec/insecure",
+    "/spec/verify",
+    "/spec/suspend",
+    "/spec/window",
+    "/spec/postBuild/substituteFrom",
+];
+
+/// An object of a bundle that would change how a Release gets its bundles.
+pub(crate) struct Change {
+    pub(crate) manifest: Value,
+    /// The object as it would be stored.
+    preview: Value,
+    /// The live Releases that it concerns.
+    releases: Vec<Value>,
+}
+
+fn is_release(object: &Value) -> bool {
+    (text(object, "/apiVersion"), text(object, "/kind")) == ("sampan.dev/v1", "Release")
+}
+
+/// Whether a live Release follows a URL, and needs this object for that.
+fn needs(release: &Value, target: &Target) -> bool {
+    let spec = release.get("spec").and_then(|spec| sampan_client::from_json::<Spec>(spec).ok());
+    let Some(spec) = spec.filter(|spec| spec.url.is_some()) else { return false };
+    let mut secrets =
+        [&spec.verify.secret_ref, &spec.secret_ref, &spec.cert_secret_ref].into_iter().flatten();
+    if target.is("", "Secret") {
+        secrets.any(|one| one.name == target.name && target.namespace.as_deref() == Some(one.namespace()))
+    } else {
+        target.is("sampan.dev", "Release") && target.name == text(release, "/metadata/name")
+    }
+}
+
+/// Why a changed spec would never bring another bundle, whatever its URL has.
+fn dead_end(live: &Value, changed: &Value) -> Option<&'static str> {
+    let gains = |field: &str| {
+        let is_set = |object: &Value| object.pointer(field).is_some_and(|value| value != false);
+        is_set(changed) && !is_set(live)
+    };
+    match text(changed, "/spec/url") {
+        "" => Some("it has no url"),
+        _ if gains("/spec/suspend") => Some("it is suspended"),
+        _ if gains("/spec/ref/digest") => Some("it follows a digest"),
+        _ => None,
+    }
+}
+
+impl Release {
+    /// Whether a Release needs this object to get or verify its bundles.
+    pub(crate) async fn is_source(&self, target: &Target) -> Result<bool, Report> {
+        Ok(self.list(COLLECTION).await.map_err(Report::Pending)?.iter().any(|release| needs(release, target)))
+    }
+
+    /// Those of the objects that would change how a Release gets its bundles.
+    pub(crate) async fn source_changes(&self, objects: &[Value]) -> Result<Vec<Change>, String> {
+        let (all, mut changes) = (self.list(COLLECTION).await?, Vec::new());
+        for manifest in objects {
+            if !is_release(manifest)
+                && (text(manifest, "/apiVersion"), text(manifest, "/kind")) != ("v1", "Secret")
+            {
+                continue;
+            }
+            let target = self.applier.target(manifest).await.map_err(|error| error.to_string())?;
+            let releases: Vec<Value> =
+                all.iter().filter(|release| needs(release, &target)).cloned().collect();
+            if releases.is_empty() {
+                continue;
+            }
+            let Some(live) = self.applier.get(&target).await.map_err(|error| error.to_string())? else {
+                continue;
+            };
+            let preview = match self.applier.dry_run(manifest).await {
+                Ok(preview) => preview,
+                // Whoever applies it reports the refusal.
+                Err(error) if error.is_refusal() => continue,
+                Err(error) => return Err(error.to_string()),
+            };
+            if FIELDS.iter().chain(&["/data"]).any(|field| preview.pointer(field) != live.pointer(field)) {
+                changes.push(Change { manifest: manifest.clone(), preview, releases });
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Checks that each Release would still get bundles after all the changes.
+    async fn try_changes(&self, changes: &[Change], machine: &Arc<Machine>) -> Result<(), String> {
+        let mut concerned: Vec<&Value> = changes.iter().flat_map(|change| &change.releases).collect();
+        concerned.sort_by_key(|live| text(live, "/metadata/name"));
+        concerned.dedup();
+        let previews: Vec<Value> = changes.iter().map(|change| change.preview.clone()).collect();
+        for live in concerned {
+            let name = text(live, "/metadata/name");
+            let changed = previews.iter().find(|one| is_release(one) && text(one, "/metadata/name") == name);
+            let changed = changed.unwrap_or(live);
+            let tried = match dead_end(live, changed) {
+                Some(why) => Err(why.to_owned()),
+                None => {
+                    let trial = Self::of(&self.client, changed, previews.clone())?;
+                    Box::pin(crate::follow::probe(&trial, machine)).await
+                }
+            };
+            tried.map_err(|why| format!("the Release {name} would get no updates: {why}"))?;
+        }
+        Ok(())
+    }
+
+    /// Applies the running release's changes if they work; returns whether they still wait.
+    async fn change_source(&self, machine: &Arc<Machine>) -> Result<bool, String> {
+        let before = self.update(&mut |_, _| Vec::new()).await?;
+        let is_due = before.source_change.is_some() && !before.has_switched();
+        let Some(current) = before.current.as_ref().filter(|_| is_due) else {
+            return Ok(before.source_change.is_some());
+        };
+        let objects = self.render(current).await.map_err(Report::into_message)?.objects;
+        let changes = self.source_changes(&objects).await?;
+        let refusal = self.try_changes(&changes, machine).await.err();
+        if refusal.is_none() {
+            for Change { manifest, .. } in &changes {
+                let (target, ..) = self.applier.apply(manifest).await.map_err(|error| error.to_string())?;
+                let message = format!("Applied {target}: updates arrive with it");
+                self.record(Notice { is_warning: false, reason: "SourceChanged", message });
+            }
+        }
+        let message = refusal.map(|why| format!("a change of the source is not applied, because {why}"));
+        let mut record = |status: &mut Status, _| {
+            if status.current != before.current || status.has_switched() {
+                return Vec::new();
+            }
+            let is_new = std::mem::replace(&mut status.source_change, message.clone()) != message;
+            let notice = |message| Notice { is_warning: true, reason: "SourceChangeHeld", message };
+            Vec::from_iter(message.clone().filter(|_| is_new).map(notice))
+        };
+        Ok(self.update(&mut record).await?.source_change.is_some())
+    }
+}
+
+/// Tries the changes of each new release, and again at the Release's interval until they work.
+pub(crate) async fn run(release: &Release, machine: &Arc<Machine>, signals: Arc<Signals>) {
+    loop {
+        let is_waiting = Box::pin(release.change_source(machine)).await.unwrap_or_else(|why| {
+            tracing::warn!(release = release.name, why, "failed to change the source of a release; retrying");
+            true
+        });
+        let ended = signals.update_ended.notified();
+        if is_waiting {
+            drop(tokio::time::timeout(release.spec.interval(), ended).await);
+        } else {
+            ended.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_spec_that_follows_nothing_is_never_seen_to_work() {
+        let url = "oci://registry.invalid/shop";
+        for (live, changed, is_dead) in [
+            (json!({"url": url}), json!({"url": "oci://other.invalid/shop", "suspend": false}), false),
+            (json!({"url": url}), json!({}), true),
+            (json!({"url": url}), json!({"url": url, "suspend": true}), true),
+            (json!({"url": url, "suspend": true}), json!({"url": url, "suspend": true}), false),
+            (json!({"url": url}), json!({"url": url, "ref": {"digest": "sha256:0"}}), true),
+        ] {
+            assert_eq!(
+                dead_end(&json!({"spec": live}), &json!({"spec": changed})).is_some(),
+                is_dead,
+                "{changed}"
+            );
+        }
+    }
+}

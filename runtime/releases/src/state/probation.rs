@@ -1,0 +1,175 @@
+//! The period after a successful update in which a release that breaks is still rolled back. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{Notice, Revision, Status, Step, Update};
+use crate::health::{Exit, Sample};
+
+/// So many crashes of one pod break a release.
+const MAX_CRASHES: i64 = 3;
+/// So many resets of a pod's node do. Fewer may be power cuts.
+const MAX_RESETS: i64 = 4;
+/// Maximum number of pods whose restarts are counted.
+const MAX_PODS: usize = 100;
+/// How often the time is recorded while the workloads are ready, and while they are not.
+const READY_STEP: Duration = Duration::from_secs(60);
+const UNREADY_STEP: Duration = Duration::from_secs(5);
+
+/// The probation of the running release. Only time during which a leader watches counts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Probation {
+    /// The release to go back to.
+    pub(crate) fallback: Revision,
+    /// As in the update that began it.
+    pub(crate) snapshot: String,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) exempt: BTreeSet<String>,
+    #[serde(default)]
+    seconds: u64,
+    /// By how much the time without readiness exceeds the time with it that has followed.
+    #[serde(default)]
+    unready_seconds: u64,
+    /// The pods that have restarted; `None` before the first sample.
+    #[serde(default)]
+    pub(super) pods: Option<BTreeMap<String, Tally>>,
+}
+
+/// The restarts of one pod.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Tally {
+    /// Its count in the last sample.
+    seen: i64,
+    crashes: i64,
+    resets: i64,
+}
+
+/// The fields of the spec that limit a probation.
+#[derive(Clone, Copy)]
+pub(crate) struct Terms {
+    pub(crate) period: Duration,
+    pub(crate) ready_timeout: Duration,
+}
+
+/// Time that has passed with workloads that were ready, or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lap {
+    seconds: u64,
+    was_faulty: bool,
+}
+
+/// Hands out the passing time in steps, so that the status is seldom written.
+pub(crate) struct Stopwatch {
+    since: Instant,
+    is_faulty: bool,
+}
+
+impl Stopwatch {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { since: now, is_faulty: false }
+    }
+
+    /// The time to record with this sample.
+    pub(crate) fn lap(&mut self, sample: &Sample, terms: Terms, now: Instant) -> Lap {
+        let was_faulty = std::mem::replace(&mut self.is_faulty, sample.fault.is_some());
+        let step = if was_faulty { UNREADY_STEP } else { READY_STEP.min(terms.period / 10) };
+        let passed = now - self.since;
+        let seconds = if passed >= step || was_faulty != self.is_faulty { passed.as_secs() } else { 0 };
+        self.since += Duration::from_secs(seconds);
+        Lap { seconds, was_faulty }
+    }
+}
+
+impl Probation {
+    pub(super) fn new(fallback: Revision, update: &Update) -> Self {
+        let (snapshot, exempt) = (update.snapshot.clone(), update.exempt.clone());
+        Self { fallback, snapshot, exempt, seconds: 0, unready_seconds: 0, pods: None }
+    }
+
+    /// Takes in a sample; returns why the release is broken, if it is.
+    fn observe(&mut self, sample: &Sample, lap: Lap, terms: Terms) -> Option<String> {
+        self.seconds += lap.seconds;
+        self.unready_seconds = if lap.was_faulty {
+            self.unready_seconds + lap.seconds
+        } else {
+            self.unready_seconds.saturating_sub(lap.seconds)
+        };
+        let before = self.pods.take();
+        let known = |pod: &String| before.as_ref().and_then(|before| before.get(pod)).copied();
+        let mut restarted: Vec<_> =
+            sample.restarts.iter().filter(|(_, restarts)| restarts.count > 0).collect();
+        restarted.sort_by_key(|(pod, _)| known(pod).is_none());
+        // In a full table, a pod that is missing may have restarted before the probation.
+        let is_complete = before.as_ref().is_some_and(|before| before.len() < MAX_PODS);
+        let tallies = restarted.into_iter().take(MAX_PODS).map(|(pod, restarts)| {
+            let unseen = Tally { seen: if is_complete { 0 } else { restarts.count }, ..Tally::default() };
+            let mut tally = known(pod).unwrap_or(unseen);
+            let new = (restarts.count - std::mem::replace(&mut tally.seen, restarts.count)).max(0);
+            match restarts.last {
+                Exit::Crash => tally.crashes += new,
+                // A reset restarts all containers of the pod at once.
+                Exit::Reset => tally.resets += new.min(1),
+                Exit::Clean => {}
+            }
+            (pod.clone(), tally)
+        });
+        let restless = self.pods.insert(tallies.collect()).iter().find_map(|(pod, tally)| match *tally {
+            Tally { crashes: count @ MAX_CRASHES.., .. } => {
+                Some(format!("pod {pod} has crashed {count} times"))
+            }
+            Tally { resets: count @ MAX_RESETS.., .. } => {
+                Some(format!("the node of pod {pod} was reset {count} times"))
+            }
+            _ => None,
+        });
+        let late = sample.fault.as_ref().filter(|_| self.unready_seconds >= terms.ready_timeout.as_secs());
+        restless.or_else(|| late.map(|fault| format!("not ready for {}s: {fault}", self.unready_seconds)))
+    }
+}
+
+impl Status {
+    /// Records whether the running release's workloads are ready.
+    pub(crate) fn follow_readiness(&mut self, unready: Option<String>) -> Vec<Notice> {
+        let was_ready = std::mem::replace(&mut self.unready, unready).is_none();
+        let version = self.current.as_ref().map_or("", |current| &current.bundle.version);
+        match &self.unready {
+            Some(why) if was_ready => {
+                Notice::warning("NotReady", format!("version {version} is not ready: {why}"))
+            }
+            None if !was_ready => Notice::normal("Ready", format!("version {version} is ready again")),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Goes on with the probation of the running release, and begins a rollback if it has broken.
+    pub(crate) fn supervise(
+        &mut self,
+        sample: &Sample,
+        lap: Lap,
+        terms: Terms,
+        now: Timestamp,
+    ) -> Vec<Notice> {
+        let Some(mut probation) = self.probation.take().filter(|_| !terms.period.is_zero()) else {
+            return Vec::new();
+        };
+        let (Some(why), Some(broken)) = (probation.observe(sample, lap, terms), self.current.clone()) else {
+            // A fault that has begun in time gets its verdict.
+            let is_open = probation.seconds < terms.period.as_secs() || sample.fault.is_some();
+            self.probation = is_open.then_some(probation);
+            return Vec::new();
+        };
+        let Probation { mut fallback, snapshot, exempt, .. } = probation;
+        // The plain names of these images have the broken release's content by now.
+        fallback.pinned.extend(broken.pinned.iter().cloned());
+        self.previous.take_if(|previous| previous.digest == fallback.bundle.digest);
+        let update = Update { snapshot, exempt, ..Update::new(broken, Step::Verifying, now) };
+        (self.current, self.next, self.source_change) = (Some(fallback), Some(update.clone()), None);
+        self.fail(&update, &format!("it broke during its probation: {why}"), now)
+    }
+}

@@ -1,0 +1,177 @@
+//! An update in progress, as the status records it, and what the work of its steps reports.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use sampan_bundle::HookEvent;
+use serde::{Deserialize, Serialize};
+
+use super::{Naming, Revision};
+use crate::health::Clock;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Update {
+    #[serde(flatten)]
+    pub(crate) revision: Revision,
+    pub(crate) step: Step,
+    /// When the step began.
+    pub(crate) since: Timestamp,
+    /// What the step waits for.
+    #[serde(default)]
+    pub(crate) message: String,
+    /// When a pod first held the update.
+    #[serde(default)]
+    pub(crate) held_since: Option<Timestamp>,
+    /// The key of the record with the objects that existed before, and were not part of the previous release.
+    #[serde(default)]
+    pub(crate) snapshot: String,
+    /// Which hooks it runs; `None` if it applies the running release again.
+    #[serde(default)]
+    pub(crate) occasion: Option<Occasion>,
+    /// The hooks in progress: in [`Step::Applying`] before the objects, in [`Step::Verifying`] after they got ready. They
+    /// are no steps of their own, because servers of version 0.4 could not read such a status.
+    #[serde(default)]
+    pub(crate) hooks: Option<Hooks>,
+    /// The objects that were broken before the switch, and that it does not touch.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) exempt: BTreeSet<String>,
+    /// How long the workloads or the hook of this step have been watched.
+    #[serde(default)]
+    pub(crate) clock: Clock,
+    /// Whether nodes may still have the images of an update that this one has displaced.
+    #[serde(default)]
+    pub(crate) has_leftovers: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Nodes fetch and compile the images.
+    Preparing,
+    /// The manifests go through a dry run.
+    Checking,
+    /// The window is closed, or pods hold the update.
+    Waiting,
+    Applying,
+    /// The workloads must get ready.
+    Verifying,
+    /// Objects that the release no longer has are pruned.
+    Pruning,
+    /// The previous release's objects are put back.
+    RollingBack,
+    /// Its workloads get ready again.
+    Restoring,
+}
+
+/// What an update is to Helm's hooks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Occasion {
+    Install,
+    Upgrade,
+}
+
+/// How far the hooks of one event have come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hooks {
+    pub(crate) event: HookEvent,
+    pub(crate) since: Timestamp,
+    /// How many have succeeded.
+    pub(crate) done: usize,
+    /// Why the next one has failed.
+    #[serde(default)]
+    pub(crate) failure: Option<String>,
+}
+
+/// What is known at the moment of the switch. The fields are those of [`Update`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Switch {
+    pub(crate) snapshot: String,
+    pub(crate) occasion: Option<Occasion>,
+    pub(crate) exempt: BTreeSet<String>,
+}
+
+/// What the work of a step has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Report {
+    /// The step is not complete, for a reason that may pass.
+    Pending(String),
+    /// Pods hold the update.
+    Held(String),
+    /// The nodes have the images; with the plain names of those that are to be pinned.
+    Prepared(Naming, BTreeSet<String>),
+    /// A direct update has applied its objects, and deleted the old ones.
+    Replaced,
+    /// Nodes and cluster may have changed during the wait.
+    Stale,
+    /// The images of displaced updates are removed.
+    Tidied,
+    /// Nothing delays the switch.
+    Cleared(Switch),
+    /// A hook has ended; `None` if all have succeeded and are cleaned up.
+    Hooks(Option<Hooks>),
+    /// Any other step is complete.
+    Done,
+    /// The release is at fault.
+    Failed(String),
+}
+
+impl Report {
+    /// The text of a report that stands for an error.
+    pub(crate) fn into_message(self) -> String {
+        match self {
+            Self::Pending(why) | Self::Held(why) | Self::Failed(why) => why,
+            other => format!("{other:?}"),
+        }
+    }
+}
+
+impl Update {
+    pub(super) fn new(revision: Revision, step: Step, since: Timestamp) -> Self {
+        Self {
+            revision,
+            step,
+            since,
+            message: String::new(),
+            held_since: None,
+            snapshot: String::new(),
+            occasion: None,
+            hooks: None,
+            exempt: BTreeSet::new(),
+            clock: Clock::default(),
+            has_leftovers: false,
+        }
+    }
+
+    pub(super) fn has_switched(&self) -> bool {
+        self.step >= Step::Applying
+    }
+
+    /// Whether its hooks are those that run before the objects are applied.
+    pub(crate) fn is_before_objects(&self) -> bool {
+        self.step == Step::Applying
+    }
+
+    /// Begins a step, or the next part of one.
+    pub(super) fn begin(&mut self, step: Step, hooks: Option<Hooks>, now: Timestamp) {
+        (self.step, self.hooks, self.since) = (step, hooks, now);
+        (self.message, self.clock) = (String::new(), Clock::default());
+    }
+
+    /// The hooks that belong to a step, before the first of them has run.
+    pub(super) fn hooks_of(&self, step: Step, now: Timestamp) -> Option<Hooks> {
+        let event = match (self.occasion?, step) {
+            (Occasion::Install, Step::Applying) => HookEvent::PreInstall,
+            (Occasion::Install, _) => HookEvent::PostInstall,
+            (Occasion::Upgrade, Step::Applying) => HookEvent::PreUpgrade,
+            (Occasion::Upgrade, _) => HookEvent::PostUpgrade,
+        };
+        Some(Hooks { event, since: now, done: 0, failure: None })
+    }
+}
+
+impl Hooks {
+    /// The ID of this run.
+    pub(crate) fn run(&self) -> String {
+        format!("{} at {}", self.event, self.since)
+    }
+}

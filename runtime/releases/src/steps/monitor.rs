@@ -1,0 +1,92 @@
+//! Follows the running release between updates: its readiness, its probation, and the objects that pruning has kept.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use kube::api::DynamicObject;
+use sampan_client::list_watch::{Event, list_watch};
+use sampan_manifests::Target;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Signals, TRIAL_PAUSE, Worker};
+use crate::api::{self, Release};
+use crate::health::Sample;
+use crate::state::{Report, Revision, Status, Stopwatch, Terms};
+
+/// The pause between two looks at objects that no watch reports on.
+const POLL_PAUSE: Duration = Duration::from_secs(60);
+/// The pause during a probation, which also counts restarts that no status of a workload shows.
+const PROBATION_PAUSE: Duration = Duration::from_secs(10);
+
+/// The objects of the running release.
+pub(super) struct Monitored {
+    revision: Option<Revision>,
+    targets: Vec<Target>,
+    stopwatch: Stopwatch,
+    _watches: AbortOnDropHandle<()>,
+}
+
+impl Worker<'_> {
+    /// Takes another look at the running release, and records it. Returns the pause before the next look; zero if a
+    /// rollback has begun.
+    pub(super) async fn monitor(&mut self, status: &Status) -> Result<Duration, String> {
+        let release = self.release;
+        let mut monitored = match self.monitored.take().filter(|known| known.revision == status.current) {
+            Some(monitored) => monitored,
+            None => {
+                let targets = release.judged(status.current.as_ref()).await.map_err(Report::into_message)?;
+                Monitored {
+                    revision: status.current.clone(),
+                    stopwatch: Stopwatch::new(Instant::now()),
+                    _watches: watch(release, &targets, &self.signals),
+                    targets,
+                }
+            }
+        };
+        let exempt = status.probation.as_ref().map(|probation| probation.exempt.clone()).unwrap_or_default();
+        let (sample, kept) = (release.sample(&monitored.targets, &exempt).await?, release.kept().await?);
+        let terms = Terms { period: release.spec.probation(), ready_timeout: release.spec.ready_timeout() };
+        let lap = monitored.stopwatch.lap(&sample, terms, Instant::now());
+        self.monitored = Some(monitored);
+        let mut record = |status: &mut Status, now| {
+            status.kept.clone_from(&kept);
+            [status.follow_readiness(sample.unready.clone()), status.supervise(&sample, lap, terms, now)]
+                .concat()
+        };
+        Ok(pause(&release.update(&mut record).await?, &sample, terms))
+    }
+}
+
+fn pause(status: &Status, sample: &Sample, terms: Terms) -> Duration {
+    match (&status.probation, &sample.fault) {
+        _ if status.has_switched() => Duration::ZERO,
+        (Some(_), Some(_)) => TRIAL_PAUSE,
+        (Some(_), None) => (terms.period / 10).clamp(TRIAL_PAUSE / 2, PROBATION_PAUSE),
+        (None, _) => POLL_PAUSE,
+    }
+}
+
+/// Signals changes of the workloads' kinds in their namespaces.
+fn watch(release: &Release, targets: &[Target], signals: &Arc<Signals>) -> AbortOnDropHandle<()> {
+    let workloads = targets.iter().filter(|target| {
+        target.group() == "apps" || target.runs_once() || target.is("", "ReplicationController")
+    });
+    let lists: BTreeSet<_> =
+        workloads.map(|one| ((one.group(), &*one.kind, &*one.plural), one.namespace.as_deref())).collect();
+    let watches = lists.into_iter().map(|(resource, namespace)| {
+        let signals = Arc::clone(signals);
+        list_watch(
+            api::resource(&release.client, resource, namespace),
+            "",
+            move |event: Event<DynamicObject>| {
+                if matches!(event, Event::ListEnded | Event::Put(_) | Event::Deleted(_)) {
+                    signals.changed.notify_one();
+                }
+            },
+        )
+    });
+    AbortOnDropHandle::new(sampan_util::spawn(futures::future::join_all(watches).map(drop).boxed()))
+}

@@ -1,0 +1,166 @@
+//! The last step before the switch: waits for the window, for holds and for disk space, and then records what the hooks,
+//! the verdict and a rollback need to know about the time before.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::objects::{pending, targets};
+use super::probe::{exempt_name, is_judged};
+use super::{FRESH, Worker};
+use crate::Window;
+use crate::api::Release;
+use crate::package::Rendering;
+use crate::state::{Notice, Occasion, Report, Status, Switch, Update, elapsed};
+use crate::workloads::{is, text};
+
+impl Worker<'_> {
+    pub(super) async fn wait(
+        &self,
+        status: &Status,
+        next: &Update,
+        pause: &mut Duration,
+    ) -> Result<Report, Report> {
+        let (release, now) = (self.release, Timestamp::now());
+        let opening =
+            release.spec.window.next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
+        if let Some(opens) = opening {
+            *pause = Window::pause(now, opens);
+            return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
+        }
+        let holders = release.holders().await.map_err(Report::Pending)?;
+        let held_for = next.held_since.map(|since| elapsed(since, now)).unwrap_or_default();
+        let left = release.spec.hold_timeout().saturating_sub(held_for);
+        if let Some(holders) = holders.as_ref().filter(|_| !left.is_zero()) {
+            *pause = (*pause).min(left);
+            return Ok(Report::Held(format!("the update is held by {holders}")));
+        }
+        let rendering = release.render(&next.revision).await?;
+        if !status.is_direct(&next.revision.bundle) {
+            release.check_pressure(&rendering).await?;
+        }
+        if self.checked.is_none_or(|checked| checked.elapsed() > FRESH) {
+            return Ok(Report::Stale);
+        }
+        if let Some(holders) = holders {
+            let message =
+                format!("the update begins although it is held by {holders}: holdTimeout has passed");
+            release.record(Notice { is_warning: true, reason: "HoldExpired", message });
+        }
+        Box::pin(release.switch(status, &rendering.objects)).await.map(Report::Cleared)
+    }
+}
+
+impl Release {
+    /// Waits while a node of the release's pods admits none: the switch would end the old ones and start no others.
+    async fn check_pressure(&self, rendering: &Rendering) -> Result<(), Report> {
+        let nodes = self.nodes().await.map_err(Report::Pending)?;
+        let is_short = |node: &&Value| {
+            is(node, "Ready") && is(node, "DiskPressure") && !rendering.images_for(node, &|_| true).is_empty()
+        };
+        match nodes.iter().find(is_short).map(|node| text(node, "/metadata/name")) {
+            Some(node) => Err(Report::Pending(format!("node {node} is short of disk space"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn switch(&self, status: &Status, objects: &[Value]) -> Result<Switch, Report> {
+        let previous = match &status.current {
+            Some(current) => self.render(current).await?.objects,
+            None => Vec::new(),
+        };
+        let found = self.snapshot(objects, &previous).await?;
+        let (recorded, _) = self.inventory().read(&self.applier).await.map_err(pending)?;
+        // The application may be older than its Release: that was deleted and created again, or Helm has installed it.
+        let has_run = recorded.values().any(|targets| !targets.is_empty())
+            || found.iter().any(|object| sampan_readiness::pod_selector(object).is_some());
+        let occasion = match &status.current {
+            _ if status.is_repeat() => None,
+            None if !has_run => Some(Occasion::Install),
+            _ => Some(Occasion::Upgrade),
+        };
+        let mut exempt = BTreeSet::new();
+        for target in targets(&self.applier, &untouched(objects, &previous)).await? {
+            if is_judged(&target) && self.is_broken(&target).await.map_err(Report::Pending)? {
+                exempt.insert(exempt_name(&target));
+            }
+        }
+        let snapshot = self.put(&found.into()).await.map_err(Report::Pending)?;
+        Ok(Switch { snapshot, occasion, exempt })
+    }
+}
+
+/// The objects that a release leaves as they are, with the ConfigMaps, Secrets and claims that they name. Labels and
+/// annotations do not count: charts put their version there.
+fn untouched(objects: &[Value], previous: &[Value]) -> Vec<Value> {
+    let is_same = |one: &Value, other: &Value| {
+        let is_content = |(key, _): &(&String, &Value)| *key != "metadata";
+        let (Some(members), Some(others)) = (one.as_object(), other.as_object()) else { return false };
+        ["/metadata/name", "/metadata/namespace"].iter().all(|at| text(one, at) == text(other, at))
+            && members.iter().filter(is_content).count() == others.iter().filter(is_content).count()
+            && members.iter().filter(is_content).all(|(key, value)| others.get(key) == Some(value))
+    };
+    let (same, changed): (Vec<&Value>, Vec<&Value>) =
+        objects.iter().partition(|object| previous.iter().any(|before| is_same(object, before)));
+    let is_input =
+        |object: &&Value| ["ConfigMap", "Secret", "PersistentVolumeClaim"].contains(&text(object, "/kind"));
+    let inputs: Vec<&Value> = changed.into_iter().filter(is_input).collect();
+    let is_untouched = |object: &&Value| {
+        !inputs.iter().any(|input| {
+            text(input, "/metadata/namespace") == text(object, "/metadata/namespace")
+                && object.get("spec").is_some_and(|spec| refers_to(spec, text(input, "/metadata/name")))
+        })
+    };
+    same.into_iter().filter(is_untouched).cloned().collect()
+}
+
+/// Whether a spec names a ConfigMap, a Secret or a claim with this name.
+fn refers_to(spec: &Value, name: &str) -> bool {
+    const REFERENCES: [&str; 7] = [
+        "configMap",
+        "configMapRef",
+        "configMapKeyRef",
+        "secret",
+        "secretRef",
+        "secretKeyRef",
+        "persistentVolumeClaim",
+    ];
+    match spec {
+        Value::Object(members) => members.iter().any(|(key, member)| {
+            let is_named =
+                || ["/name", "/secretName", "/claimName"].iter().any(|at| text(member, at) == name);
+            (REFERENCES.contains(&key.as_str()) && is_named()) || refers_to(member, name)
+        }),
+        Value::Array(items) => items.iter().any(|item| refers_to(item, name)),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_object_is_touched_by_a_change_of_its_content_or_of_what_it_reads() {
+        let release = |chart: &str, image: &str, setting: &str| {
+            let pod = |name: &str, image: &str, map: &str| {
+                let spec = json!({"containers": [{"name": "settings", "image": image}], "volumes": [{"configMap": {"name": map}}]});
+                json!({"kind": "Pod", "metadata": {"name": name, "labels": {"chart": chart}}, "spec": spec})
+            };
+            let map = json!({"kind": "ConfigMap", "metadata": {"name": "settings"}, "data": {"a": setting}});
+            vec![map, pod("web", image, "settings"), pod("meter", "meter:1", "other")]
+        };
+        for (new, expected) in [
+            (release("2", "web:1", "a"), vec!["settings", "web", "meter"]),
+            (release("2", "web:2", "a"), vec!["settings", "meter"]),
+            (release("2", "web:1", "b"), vec!["meter"]),
+        ] {
+            let found = untouched(&new, &release("1", "web:1", "a"));
+            assert_eq!(Vec::from_iter(found.iter().map(|one| text(one, "/metadata/name"))), expected);
+        }
+    }
+}
