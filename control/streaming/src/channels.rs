@@ -2,22 +2,20 @@
 //! sides know from the request how many channels there are, and their purposes.
 
 use std::io;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::{SinkExt, Stream, StreamExt};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
+use crate::LINGER;
 use crate::substream::{Feed, Inbound, Inlet, Outbound, PIECE, Substream, outlet};
 use crate::websocket::{ClosesInOrder, accept, broken};
 
 /// In the place of a channel's number: closes the channel whose number follows.
 const CLOSE: u8 = 255;
-/// How long the client may take to close after us. A connection that is closed while something is unread
-/// loses what is on its way to the client, which may read slowly.
-const LINGER: Duration = Duration::from_secs(3600);
 
 /// How messages are made, by the name of the subprotocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +61,9 @@ impl Framing {
     }
 }
 
-/// The server's side of a connection with `count` channels, and the future that carries them. The future
-/// ends when the client closes the connection, and some time after all channels have ended on this side.
+/// The server's side of a connection with `count` channels, and the future that carries them. When all
+/// channels have ended on this side, the connection is shut down for writing. The future ends when the client closes
+/// the connection, or some time after that.
 pub fn serve<C>(
     connection: C,
     framing: Framing,
@@ -78,16 +77,17 @@ where
         (0..count).map(|channel| Substream::new(channel.into(), outlet.clone())).unzip();
     drop(outlet);
     let running = async move {
-        let (write, read) = accept(connection).await.split();
-        let saying = async {
-            say(ClosesInOrder::new(write), framing, inlet, usize::from(count)).await?;
-            tokio::time::sleep(LINGER).await;
-            Ok(())
-        };
+        let (mut write, mut read) = accept(connection).await.split();
         tokio::select! {
-            ended = listen(read, framing, hear) => ended,
-            ended = saying => ended,
+            ended = listen(&mut read, framing, hear) => return ended,
+            ended = say(ClosesInOrder::new(&mut write), framing, inlet, usize::from(count)) => ended?,
         }
+        let mut messages = read.reunite(write).map_err(|error| io::Error::other(error.to_string()))?;
+        // A client that polls its socket before each frame does not see frames that its TLS library has buffered, until
+        // the end of the connection makes the socket readable.
+        messages.get_mut().shutdown().await?;
+        let _ = timeout(LINGER, async { while let Some(Ok(_)) = messages.next().await {} }).await;
+        Ok(())
     };
     (streams, running)
 }

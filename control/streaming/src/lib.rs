@@ -19,3 +19,7 @@ pub mod upgrade;
 pub mod websocket;
 
 pub use substream::Substream;
+
+/// How long a client may take to close its connection after this side has sent everything. A connection that is closed
+/// while something is unread loses what is on its way to the client, which may read slowly.
+const LINGER: std::time::Duration = std::time::Duration::from_secs(3600);

@@ -7,10 +7,13 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::future::try_join;
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink, split,
 };
 use tokio::time::timeout;
+
+use crate::LINGER;
 
 /// The size of the buffer in each direction, in bytes.
 const BUFFER: usize = 64 << 10;
@@ -35,22 +38,19 @@ pub async fn run(client: impl AsyncRead + AsyncWrite, node: impl AsyncRead + Asy
             () = &mut input => timeout(DRAIN, output).await.unwrap_or(Output::Broken),
         }
     };
-    let rest = async {
-        match output {
-            Output::Ended => input.await,
-            // A command whose output is not read would stop reading its input.
-            Output::Unwanted => {
-                let mut nowhere = sink();
-                let input = async {
-                    input.await;
-                    Ok::<(), io::Error>(())
-                };
-                drop(tokio::try_join!(input, copy_buf(&mut from_node, &mut nowhere)));
-            }
-            Output::Broken => {}
+    match output {
+        Output::Ended => drop(timeout(LINGER, input).await),
+        // A command whose output is not read would stop reading its input.
+        Output::Unwanted => {
+            let mut nowhere = sink();
+            let input = async {
+                input.await;
+                Ok::<(), io::Error>(())
+            };
+            drop(timeout(DRAIN, try_join(input, copy_buf(&mut from_node, &mut nowhere))).await);
         }
-    };
-    let _ = timeout(DRAIN, rest).await;
+        Output::Broken => {}
+    }
 }
 
 /// How the direction from the node to the client ended.

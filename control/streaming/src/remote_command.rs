@@ -13,7 +13,9 @@ use futures::future::maybe_done;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
+use crate::LINGER;
 use crate::channels::{self, Framing};
 use crate::spdy::{self, Opened};
 use crate::substream::Substream;
@@ -31,8 +33,6 @@ const V1: &str = "channel.k8s.io";
 
 /// How long the client may take to open its streams.
 const OPENING: Duration = Duration::from_secs(30);
-/// How long the client may take to read the last of them.
-const READING: Duration = Duration::from_secs(3600);
 /// How long a command that was sent input may go on after its client has left. Its program may still have to be
 /// compiled.
 const GRACE: Duration = Duration::from_secs(300);
@@ -112,7 +112,7 @@ impl Kind {
 type Streams = [Option<Substream>; CHANNELS as usize];
 
 /// Runs `command` on a connection that goes on as agreed. What it returns is sent to the client as the command's
-/// end, after all output.
+/// end, after all output; then the connection is shut down for writing.
 ///
 /// Before version 5, a WebSocket client can end the input only by leaving. So a command that was sent input goes on
 /// for a limited time without its client: it reads all that was sent, and its writes fail. Any other command is
@@ -127,14 +127,15 @@ where
     R: Future<Output = Vec<u8>>,
 {
     let grace = if wanted.tty { TERMINAL_GRACE } else { GRACE };
+    let finished = CancellationToken::new();
     match agreed.transport {
         Transport::Spdy => {
-            let (mut opened, running) = spdy::serve(connection);
+            let (mut opened, running) = spdy::serve_until(connection, finished.clone());
             let streams = async {
                 let collected = timeout(OPENING, collect(&mut opened, wanted, agreed)).await;
                 collected.map_err(io::Error::from).flatten()
             };
-            run(running, streams, command, grace).await
+            run(running, streams, command, grace, finished).await
         }
         Transport::WebSocket => {
             let (channels, running) = channels::serve(connection, Framing::of(agreed.protocol), CHANNELS);
@@ -142,7 +143,7 @@ where
             for ((place, kind), channel) in streams.iter_mut().zip(Kind::ALL).zip(channels) {
                 *place = Some(channel).filter(|_| kind.is_wanted(wanted, agreed));
             }
-            run(running, async { Ok(streams) }, command, grace).await
+            run(running, async { Ok(streams) }, command, grace, finished).await
         }
     }
 }
@@ -170,12 +171,13 @@ async fn collect(
     Ok(streams)
 }
 
-/// Runs the connection and the command side by side.
+/// Runs the connection and the command side by side. Cancels `finished` when the command's exit status is written.
 async fn run<F, R>(
     running: impl Future<Output = io::Result<()>>,
     streams: impl Future<Output = io::Result<Streams>>,
     command: F,
     grace: Duration,
+    finished: CancellationToken,
 ) -> io::Result<()>
 where
     F: FnOnce(Session) -> R,
@@ -194,7 +196,8 @@ where
     tokio::select! {
         ended = &mut command => {
             ended?;
-            let _ = timeout(READING, &mut running).await;
+            finished.cancel();
+            let _ = timeout(LINGER, &mut running).await;
         }
         () = &mut running => {
             if has_input.is_some_and(|has_input| has_input.load(Relaxed)) {

@@ -11,6 +11,7 @@ use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_util::codec::{FramedRead, FramedWrite};
+use tokio_util::sync::CancellationToken;
 
 use crate::substream::{Feed, Inbound, Inlet, Outbound, Outlet, Substream, outlet};
 use frame::{Decoder, Encoder, Frame, Reset};
@@ -38,6 +39,18 @@ pub fn serve<C>(connection: C) -> (mpsc::Receiver<Opened>, impl Future<Output = 
 where
     C: AsyncRead + AsyncWrite,
 {
+    serve_until(connection, CancellationToken::new())
+}
+
+/// The same as [`serve`], and when `finished` is cancelled, what the streams have written is sent and the connection is
+/// shut down for writing.
+pub(crate) fn serve_until<C>(
+    connection: C,
+    finished: CancellationToken,
+) -> (mpsc::Receiver<Opened>, impl Future<Output = io::Result<()>>)
+where
+    C: AsyncRead + AsyncWrite,
+{
     let (open, opened) = mpsc::channel(UNTAKEN);
     let (read, write) = tokio::io::split(connection);
     let (outlet, inlet) = outlet();
@@ -46,7 +59,7 @@ where
         let reader = Reader { streams: HashMap::new(), last: 0, outlet, open, answer };
         tokio::select! {
             ended = reader.run(FramedRead::new(read, Decoder::new())) => ended,
-            ended = write_all(FramedWrite::new(write, Encoder::new()), inlet, answers) => ended,
+            ended = write_all(FramedWrite::new(write, Encoder::new()), inlet, answers, finished) => ended,
         }
     };
     (opened, running)
@@ -124,22 +137,34 @@ async fn write_all<W: AsyncWrite + Unpin>(
     mut frames: FramedWrite<W, Encoder>,
     mut inlet: Inlet,
     mut answers: mpsc::Receiver<Frame>,
+    finished: CancellationToken,
 ) -> io::Result<()> {
     loop {
         let next = tokio::select! {
             biased;
             Some(answer) = answers.recv() => answer,
-            Some(said) = inlet.said.recv() => match said {
-                Outbound::Bytes(stream, bytes) => Frame::Data { stream, bytes, end: false },
-                Outbound::End(stream) => Frame::Data { stream, bytes: bytes::Bytes::new(), end: true },
+            said = inlet.said.recv() => match said {
+                Some(Outbound::Bytes(stream, bytes)) => Frame::Data { stream, bytes, end: false },
+                Some(Outbound::End(stream)) => Frame::Data { stream, bytes: bytes::Bytes::new(), end: true },
+                None => break,
             },
             // After all data of the stream.
             Some(stream) = inlet.dropped.recv() => Frame::Reset { stream, why: Reset::Cancel },
-            else => return Ok(()),
+            () = finished.cancelled(), if !inlet.said.is_closed() => {
+                inlet.said.close();
+                continue;
+            }
         };
         frames.feed(next).await?;
         if answers.is_empty() && inlet.said.is_empty() {
             frames.flush().await?;
         }
     }
+    while let Ok(stream) = inlet.dropped.try_recv() {
+        frames.feed(Frame::Reset { stream, why: Reset::Cancel }).await?;
+    }
+    frames.close().await?;
+    // The client may send pings until it has read everything.
+    while answers.recv().await.is_some() {}
+    Ok(())
 }

@@ -76,6 +76,20 @@ async fn channels_carry_a_command_until_its_exit_status() {
     }
 }
 
+#[tokio::test]
+async fn a_websocket_client_that_sends_no_close_frame_sees_the_end_of_the_connection() {
+    let (mut near, far) = duplex(64 << 10);
+    let agreed = websocket("v4.channel.k8s.io");
+    let served = tokio::spawn(async move { serve(far, &agreed, PLAIN, |_| async { b"end".to_vec() }).await });
+    let mut received = Vec::new();
+    timeout(LIMIT, near.read_to_end(&mut received)).await.expect("the end of the connection").unwrap();
+    // The status on channel 3, and a close frame with the code 1000.
+    assert_eq!(received, b"\x82\x04\x03end\x88\x02\x03\xe8");
+    near.write_all(b"\x89\x80\0\0\0\0").await.expect("a client that reads slowly may still send pings");
+    drop(near);
+    timeout(LIMIT, served).await.expect("it ends with the client").unwrap().unwrap();
+}
+
 async fn open(write: &mut FramedWrite<tokio::io::WriteHalf<DuplexStream>, Encoder>, kinds: &[&str]) {
     for (number, kind) in (0_u32..).zip(kinds) {
         let headers: Headers = [("streamType", *kind)].into_iter().collect();
@@ -112,6 +126,8 @@ async fn streams_of_spdy_are_distinguished_by_their_names() {
         }
     }
     assert_eq!(heard, [&b"the end"[..], b"", b"(1, 2)ABC", b""]);
+    assert!(timeout(LIMIT, frames.next()).await.expect("the end of the connection").is_none());
+    write.send(Frame::Ping(1)).await.expect("a client that reads slowly may still send");
     drop((frames, write));
     timeout(LIMIT, served).await.expect("it ends with the client").unwrap().unwrap();
 }

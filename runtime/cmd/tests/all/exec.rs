@@ -96,6 +96,7 @@ async fn by_spdy(cluster: &Cluster) -> Told {
             ended += usize::from(end);
         }
     }
+    assert!(frames.next().await.is_none(), "the connection ends after the command");
     (String::from_utf8(heard[2].clone()).unwrap(), serde_json::from_slice(&heard[0]).unwrap())
 }
 
