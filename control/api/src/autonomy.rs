@@ -3,8 +3,6 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use jiff::{Span, SpanRelativeTo};
-
 /// The annotation of a Node whose value is an [`Autonomy`].
 pub const ANNOTATION: &str = "sampan.dev/autonomous";
 
@@ -29,12 +27,7 @@ impl FromStr for Autonomy {
         match text {
             "true" => Ok(Self::Always),
             "false" => Ok(Self::For(Duration::ZERO)),
-            _ => {
-                let span = text.parse::<Span>().map_err(|_| InvalidAutonomy)?;
-                let time =
-                    span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| InvalidAutonomy)?;
-                Duration::try_from(time).map(Self::For).map_err(|_| InvalidAutonomy)
-            }
+            _ => crate::duration::parse(text).map(Self::For).map_err(|_| InvalidAutonomy),
         }
     }
 }

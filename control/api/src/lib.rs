@@ -9,6 +9,7 @@ pub mod codec;
 pub mod cron;
 pub mod custom;
 pub mod defaults;
+pub mod duration;
 pub mod field;
 pub mod from_zero;
 pub mod gateway;

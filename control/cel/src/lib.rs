@@ -22,7 +22,6 @@ use parse::Expr;
 pub use authorization::{AccessCache, AccessCheck, AccessDecision};
 pub use cost::Size;
 pub use eval::EvalError;
-pub use functions::duration;
 pub use types::Ty;
 pub use value::{Fields, Items, Val};
 

@@ -197,7 +197,7 @@ fn text_of<'a>(text: &'a str, schema: Option<&'a Schema>) -> Val<'a> {
     let typed = match format {
         Some("date-time") => time::parse(text).map(Val::Time),
         Some("date") => time::parse(&format!("{text}T00:00:00Z")).map(Val::Time),
-        Some("duration") => super::functions::duration(text).map(Val::Duration),
+        Some("duration") => sampan_api::duration::parse_go(text).map(Val::Duration),
         _ => None,
     };
     typed.unwrap_or(Val::String(Cow::Borrowed(text)))

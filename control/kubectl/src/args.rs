@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgAction, Args, ValueEnum};
+use sampan_api::duration::{self, InvalidDuration};
 
 /// The namespace of a command.
 #[derive(Args, Debug, Clone)]
@@ -143,7 +144,7 @@ pub struct DeleteArgs {
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) wait: bool,
     /// How long a pod may take to stop; negative for the pod's own setting
-    #[arg(long, value_name = "SECONDS", default_value_t = -1, allow_negative_numbers = true)]
+    #[arg(long, value_name = "DURATION", default_value_t = -1, value_parser = grace_period, allow_negative_numbers = true)]
     pub(crate) grace_period: i64,
     /// Remove pods from the API at once, without waiting for their containers to stop
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = false)]
@@ -152,13 +153,13 @@ pub struct DeleteArgs {
 }
 
 /// Parses a duration in Go's notation, and rounds it up to seconds.
-fn seconds(text: &str) -> Result<u64, String> {
-    if text == "0" {
-        return Ok(0);
-    }
-    let duration = text.parse::<jiff::SignedDuration>().ok().filter(|duration| !duration.is_negative());
-    let duration = duration.ok_or("expected a duration such as 30s, 5m or 1h30m")?;
-    Ok(duration.as_secs().unsigned_abs() + u64::from(duration.subsec_nanos() > 0))
+fn seconds(text: &str) -> Result<u64, InvalidDuration> {
+    duration::parse(text).map(duration::ceil_seconds)
+}
+
+/// Parses a number of seconds, which may be negative, or a duration.
+fn grace_period(text: &str) -> Result<i64, InvalidDuration> {
+    text.parse().or_else(|_| i64::try_from(seconds(text)?).map_err(|_| InvalidDuration))
 }
 
 #[cfg(test)]
@@ -173,5 +174,6 @@ mod tests {
         for text in ["", "5", "-5s", "soon"] {
             assert!(seconds(text).is_err(), "{text}");
         }
+        assert_eq!(["-1", "30", "1m30s"].map(grace_period), [Ok(-1), Ok(30), Ok(90)]);
     }
 }

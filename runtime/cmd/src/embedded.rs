@@ -217,7 +217,7 @@ impl Cluster {
     pub async fn agent_token(&self, lifetime: Duration) -> Result<String, Error> {
         let wanted = NewToken {
             role: TokenRole::Agent,
-            ttl_seconds: Some(lifetime.as_secs()),
+            ttl_seconds: Some(sampan_api::duration::ceil_seconds(lifetime)),
             description: Default::default(),
         };
         let token = async {

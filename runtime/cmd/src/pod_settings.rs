@@ -70,7 +70,7 @@ impl PodSettings {
             eviction: Eviction {
                 thresholds: thresholds.map_err(CommandError::new)?,
                 transition: args.eviction_pressure_transition_period,
-                pod_grace: Duration::from_secs(args.eviction_max_pod_grace_period.into()),
+                pod_grace: args.eviction_max_pod_grace_period,
             },
             logs: Rotation {
                 max_bytes: args.container_log_max_size.unwrap_or(logs.max_bytes),

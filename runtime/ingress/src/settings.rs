@@ -188,13 +188,9 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// Parses a duration such as `60` or `60s`. It is capped at 136 years, so that adding it to the clock cannot overflow.
+/// Parses a duration such as `60` or `1m30s`. It is capped at 136 years, so that adding it to the clock cannot overflow.
 fn seconds(text: &str) -> Option<Duration> {
-    text.strip_suffix('s')
-        .unwrap_or(text)
-        .parse()
-        .ok()
-        .map(|count: u64| Duration::from_secs(count.min(u32::MAX.into())))
+    Some(sampan_api::duration::parse_or_seconds(text).ok()?.min(Duration::from_secs(u32::MAX.into())))
 }
 
 /// Parses a size such as `8m`, `512k` or `0`.
@@ -243,6 +239,7 @@ mod tests {
                 &u64::MAX.to_string(),
                 Settings { read: Duration::from_secs(u32::MAX.into()), ..usual.clone() },
             ),
+            ("proxy-read-timeout", "1m30s", Settings { read: Duration::from_secs(90), ..usual.clone() }),
             ("proxy-connect-timeout", "2s", Settings { connect: Duration::from_secs(2), ..usual.clone() }),
             ("backend-protocol", "GRPC", Settings { speaks: BackendProtocol::Http2, ..usual.clone() }),
             ("auth-url", "http://a", Settings { closed: true, ..usual.clone() }),

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::SignedDuration;
 use serde::Deserialize;
 
 use crate::Window;
@@ -110,17 +109,8 @@ impl Spec {
 pub fn duration(text: Option<&str>, default_seconds: u64) -> Duration {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     let Some(text) = text else { return Duration::from_secs(default_seconds) };
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    // Go allows the units in any order, and a fraction in each.
-    while !rest.is_empty() {
-        let unit = rest.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(rest.len());
-        let end = rest.char_indices().find(|(at, c)| *at > unit && c.is_ascii_digit());
-        let (part, later) = rest.split_at(end.map_or(rest.len(), |(at, _)| at));
-        total = total.saturating_add(part.parse().map_or(YEAR, SignedDuration::unsigned_abs));
-        rest = later;
-    }
-    total.min(YEAR)
+    // The schema's pattern leaves only one error: a duration that is too long.
+    sampan_api::duration::parse(text).map_or(YEAR, |given| given.min(YEAR))
 }
 
 #[cfg(test)]

@@ -172,8 +172,7 @@ fn begin(date: Date, zone: &TimeZone) -> Option<Timestamp> {
 
 fn descriptor(text: &str) -> Result<Schedule, ScheduleError> {
     if let Some(pause) = text.strip_prefix("@every ") {
-        let known = pause.bytes().all(|byte| byte.is_ascii_digit() || b".hmsnu".contains(&byte));
-        let Some(pause) = pause.parse::<SignedDuration>().ok().filter(|_| known) else {
+        let Some(pause) = crate::duration::parse_go(pause) else {
             return refuse(format!(
                 "failed to parse duration {text}: time: invalid duration {}",
                 crate::field::go_quote(pause)

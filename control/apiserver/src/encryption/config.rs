@@ -112,7 +112,9 @@ fn kms(settings: &Value, earlier: &mut Vec<String>) -> Result<Key, String> {
         return Err("name: must be a string without ':' that is unique among kms providers".to_owned());
     }
     let timeout = settings.get("timeout").map_or(Some(KMS_TIMEOUT), |given| {
-        Duration::try_from(sampan_cel::duration(given.as_str()?)?).ok().filter(|time| !time.is_zero())
+        Duration::try_from(sampan_api::duration::parse_go(given.as_str()?)?)
+            .ok()
+            .filter(|time| !time.is_zero())
     });
     let kms = Kms::new(
         text(settings, "endpoint"),

@@ -41,7 +41,8 @@ pub(super) async fn within_deadline<T>(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))
     };
-    let asked = timeout.map(|text| sampan_cel::duration(text).ok_or_else(|| invalid(text))).transpose()?;
+    let asked =
+        timeout.map(|text| sampan_api::duration::parse_go(text).ok_or_else(|| invalid(text))).transpose()?;
     let limit = asked
         .filter(|asked| asked.is_positive())
         .map_or(DEADLINE, |asked| asked.unsigned_abs().min(DEADLINE));

@@ -17,7 +17,6 @@ use super::parse::Expr;
 use super::value::Val;
 
 pub(super) use numbers::string;
-pub use times::duration;
 
 /// A topic: its function names, and its dispatcher, which returns `None` if no overload matches.
 type Topic =

@@ -1,11 +1,11 @@
 //! Functions on timestamps and durations.
 
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp};
 
 use crate::eval::EvalError;
 use crate::value::Val;
-use sampan_api::time;
+use sampan_api::{duration, time};
 
 pub(super) const NAMES: &[&str] = &[
     "duration",
@@ -22,10 +22,6 @@ pub(super) const NAMES: &[&str] = &[
     "timestamp",
 ];
 
-/// Units of Go's durations, longer names first, in nanoseconds.
-const UNITS: [(&str, f64); 7] =
-    [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
-
 pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(match (name, arguments) {
         ("timestamp", [Val::String(text)]) => {
@@ -40,7 +36,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
         }
         ("timestamp", [Val::Time(at)]) => Some(Val::Time(*at)),
         ("duration", [Val::String(text)]) => {
-            let parsed = duration(text);
+            let parsed = duration::parse_go(text);
             Some(Val::Duration(
                 parsed.ok_or_else(|| EvalError::new("type conversion error from 'string' to 'duration'"))?,
             ))
@@ -82,31 +78,4 @@ fn part(name: &str, at: Timestamp, zone: TimeZone) -> Option<i64> {
         "getMilliseconds" => at.millisecond().into(),
         _ => return None,
     })
-}
-
-/// Parses a duration in Go's syntax: `1h30m`, `-1.5s`.
-pub fn duration(text: &str) -> Option<SignedDuration> {
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(SignedDuration::ZERO);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut nanos = 0.0;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (digits, unit) = rest.split_at_checked(end)?;
-        let (name, factor) = UNITS.into_iter().find(|(name, _)| {
-            // `m` is a prefix of `ms`.
-            unit.strip_prefix(name).is_some_and(|after| !after.starts_with(|c: char| c.is_alphabetic()))
-        })?;
-        nanos += digits.parse::<f64>().ok()? * factor;
-        rest = unit.strip_prefix(name)?;
-    }
-    let length = SignedDuration::try_from_secs_f64(nanos / 1e9).ok()?;
-    Some(if negative { -length } else { length })
 }

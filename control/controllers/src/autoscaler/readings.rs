@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     CrossVersionObjectReference, MetricIdentifier, MetricSpec, ObjectMetricSource,
 };
@@ -188,7 +188,11 @@ fn resource_sample(pod: &Value, resource: &str, container: Option<&str>) -> Opti
         let amount = Quantity::from_json(one.get("usage")?.get(resource)?).ok()?;
         milli = Some(milli.unwrap_or_default().saturating_add(amount.milli_value()));
     }
-    let window = pod.get("window")?.as_str().and_then(go_seconds).unwrap_or_default();
+    let window = pod
+        .get("window")?
+        .as_str()
+        .and_then(|text| sampan_api::duration::parse(text).ok())
+        .unwrap_or_default();
     Some(Sample { milli: milli?, at: time(pod, "timestamp")?, window })
 }
 
@@ -206,12 +210,6 @@ fn value_of(item: &Value) -> Option<i64> {
 
 fn time(at: &Value, name: &str) -> Option<Timestamp> {
     sampan_api::time::parse(at.get(name)?.as_str()?)
-}
-
-/// A duration as Go writes it.
-fn go_seconds(text: &str) -> Option<Duration> {
-    let duration: SignedDuration = text.parse().ok()?;
-    Duration::try_from(duration).ok()
 }
 
 #[cfg(test)]

@@ -187,21 +187,7 @@ fn backend(spec: &Value, own: &str, observed: &Observed<'_>) -> Result<Backend, 
 
 /// Parses a duration: `10s`, `1m30s`, `500ms`. `None` if there is none.
 fn milliseconds(text: &str) -> Option<u64> {
-    let (mut total, mut rest) = (0_u64, text);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, unit) = rest.split_at(digits);
-        let end = unit.find(|c: char| c.is_ascii_digit()).unwrap_or(unit.len());
-        let (unit, after) = unit.split_at(end);
-        let factor = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            _ => return None,
-        };
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?;
-        rest = after;
-    }
-    (!text.is_empty()).then_some(if total == 0 { NO_TIMEOUT } else { total })
+    let timeout = sampan_api::duration::parse(text).ok()?;
+    let millis = u64::try_from(timeout.as_nanos().div_ceil(1_000_000)).ok()?;
+    Some(if millis == 0 { NO_TIMEOUT } else { millis })
 }

@@ -10,7 +10,7 @@ use sampan_controllers::Addresses;
 use sampan_network::{Cidrs, ProxyMode};
 use sampan_store::Level;
 
-use super::values::{interval, milliseconds, octal};
+use super::values::{interval, lease_period, milliseconds, octal};
 use super::{DataDirArgs, OidcArgs, PodArgs, SnapshotTargetArgs};
 
 /// Options for this machine's node.
@@ -72,7 +72,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 250)]
     pub(crate) max_pods: u32,
     /// How often this node renews its lease
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval, hide = true)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = lease_period, hide = true)]
     pub(crate) node_status_update_frequency: Duration,
     /// Log level: error, warn, info, debug, or a filter in RUST_LOG syntax
     /// [default: warn for dev, else info]
@@ -141,7 +141,7 @@ pub(crate) struct ClusterArgs {
     pub(crate) disable_agent: bool,
     /// A node that does not renew its lease for this time counts as lost: its pods get no more requests, and after
     /// their tolerations (five minutes) they are replaced on other nodes
-    #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = interval)]
+    #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = lease_period)]
     pub(crate) node_monitor_grace_period: Duration,
     /// A KubeSchedulerConfiguration: profiles with their plugins and weights
     #[arg(long, value_name = "FILE")]
@@ -217,13 +217,13 @@ pub(crate) struct ReplicationArgs {
     /// Continue alone with this server's copy of the database, after the other servers are lost permanently
     #[arg(long, conflicts_with_all = ["server", "cluster_init"])]
     pub(crate) force_new_cluster: bool,
-    /// Interval of the leader's heartbeats to the other servers, in milliseconds; twice as long while the cluster is
-    /// idle
-    #[arg(long, value_name = "MS", default_value = "100", value_parser = milliseconds)]
+    /// Interval of the leader's heartbeats to the other servers (a number alone: milliseconds); twice as long while
+    /// the cluster is idle
+    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = milliseconds)]
     pub(crate) heartbeat_interval: Duration,
-    /// How long the other servers wait without a heartbeat before they elect a new leader, in milliseconds: from this to
-    /// twice this
-    #[arg(long, value_name = "MS", default_value = "150", value_parser = milliseconds)]
+    /// How long the other servers wait without a heartbeat before they elect a new leader (a number alone:
+    /// milliseconds): from this to twice this
+    #[arg(long, value_name = "DURATION", default_value = "150ms", value_parser = milliseconds)]
     pub(crate) election_timeout: Duration,
     /// Prefix length of each node's pod CIDR [default: 24, or what --max-pods needs]
     #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u8).range(8..=30))]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::values::interval;
+use super::values::{duration, interval};
 
 /// Options for how long a development cluster lives, and how it is found.
 #[derive(Args, Debug, Clone)]
@@ -72,7 +72,7 @@ fn name(text: &str) -> Result<String, &'static str> {
 }
 
 fn wait(text: &str) -> Result<Duration, String> {
-    if ["0", "0s"].contains(&text) { Ok(Duration::ZERO) } else { interval(text) }
+    if duration(text)?.is_zero() { Ok(Duration::ZERO) } else { interval(text) }
 }
 
 #[cfg(test)]

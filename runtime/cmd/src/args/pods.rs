@@ -8,6 +8,8 @@ use sampan_api::autonomy::{Autonomy, InvalidAutonomy};
 use sampan_kubelet::Reserved;
 use sampan_kubelet::devices::Grant;
 
+use super::values::duration;
+
 /// Options about the pods of this machine's node.
 #[derive(Args, Debug, Clone)]
 #[command(next_help_heading = "Pods of this node")]
@@ -40,14 +42,14 @@ pub(crate) struct PodArgs {
     /// Grace period of each soft eviction threshold, by signal: memory.available=1m30s
     #[arg(long, value_name = "SIGNAL=TIME,...", default_value = "", hide_default_value = true)]
     pub(crate) eviction_soft_grace_period: String,
-    /// Maximum termination grace period of pods in a soft eviction, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
-    pub(crate) eviction_max_pod_grace_period: u32,
+    /// Maximum termination grace period of pods in a soft eviction
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration)]
+    pub(crate) eviction_max_pod_grace_period: Duration,
     /// Minimum reclaim: evict pods until this much more than the threshold is available
     #[arg(long, value_name = "SIGNAL=AMOUNT,...", default_value = "", hide_default_value = true)]
     pub(crate) eviction_minimum_reclaim: String,
     /// How long the node reports pressure after its cause has ended
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub(crate) eviction_pressure_transition_period: Duration,
     /// Keep this node's pods while it is offline: always, or for a time such as 72h or 30d; false ends that
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "true", value_parser = autonomy)]
@@ -62,13 +64,13 @@ pub(crate) struct PodArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..))]
     pub(crate) container_log_max_files: Option<u16>,
     /// How long the lines of a WebAssembly container that logs steadily are buffered before they go to the disk
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = time)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pub(crate) container_log_flush_interval: Duration,
     /// How long all pods together may take to terminate when the node stops
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = time)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub(crate) shutdown_grace_period: Duration,
     /// Part of --shutdown-grace-period reserved for pods of the priority classes system-*-critical, which end last
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub(crate) shutdown_grace_period_critical_pods: Duration,
 }
 
@@ -77,12 +79,6 @@ pub(crate) struct PodArgs {
 pub(crate) enum LogStorageArg {
     Disk,
     Memory,
-}
-
-/// A duration as Kubernetes writes it: `5m0s`, `90s`.
-fn time(text: &str) -> Result<Duration, String> {
-    let time = text.parse::<jiff::SignedDuration>().ok().and_then(|time| Duration::try_from(time).ok());
-    time.ok_or_else(|| format!("{text:?} is not a duration such as 90s or 5m0s"))
 }
 
 /// The value of the annotation for autonomous nodes.
@@ -102,11 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_are_read_as_kubernetes_writes_them() {
-        for (text, seconds) in [("5m0s", 300), ("90s", 90), ("1h", 3600), ("0s", 0)] {
-            assert_eq!(time(text), Ok(Duration::from_secs(seconds)), "{text}");
-        }
-        assert!(time("soon").is_err() && time("-5s").is_err());
+    fn sizes_are_read_as_kubernetes_writes_them() {
         assert_eq!(size("10Mi"), Ok(10 << 20));
         assert!(size("0").is_err() && size("x").is_err());
     }

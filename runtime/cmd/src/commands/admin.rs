@@ -57,7 +57,8 @@ pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
                 crate::args::TokenRole::Agent => TokenRole::Agent,
                 crate::args::TokenRole::Server => TokenRole::Server,
             };
-            let wanted = NewToken { role, ttl_seconds: Some(ttl.as_secs()), description };
+            let wanted =
+                NewToken { role, ttl_seconds: Some(sampan_api::duration::ceil_seconds(ttl)), description };
             let labels = node_label.iter().map(|text| text.split_once('=').unwrap_or((text.as_str(), "")));
             let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
             let options =

@@ -187,7 +187,7 @@ pub fn parse(flags: Flags<'_>) -> Result<Vec<Threshold>, String> {
         let wait = grace_period.get(&signal).ok_or_else(|| {
             format!("--eviction-soft: {} needs a duration in --eviction-soft-grace-period", name(signal))
         })?;
-        let wait = wait.parse::<jiff::SignedDuration>().ok().and_then(|wait| Duration::try_from(wait).ok());
+        let wait = sampan_api::duration::parse_or_seconds(wait).ok();
         let grace_period = wait.filter(|wait| !wait.is_zero()).ok_or_else(|| {
             format!("--eviction-soft-grace-period: {} must be a duration such as 1m30s", name(signal))
         })?;

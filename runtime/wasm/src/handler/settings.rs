@@ -17,7 +17,7 @@ const REUSE_ANNOTATION: &str = "sampan.dev/reuse-instances";
 #[derive(Clone, Debug)]
 pub struct HandlerSettings {
     /// The time limit for a guest's response headers; the annotation
-    /// `sampan.dev/request-timeout` (seconds) overrides it.
+    /// `sampan.dev/request-timeout` overrides it.
     pub request_timeout: Duration,
     /// How long an idle instance is kept warm.
     pub idle_timeout: Duration,
@@ -48,17 +48,19 @@ impl HandlerSettings {
     /// The settings of a container, which its annotations may change.
     ///
     /// # Errors
-    /// When the timeout annotation is not a number of seconds.
+    /// When the timeout annotation is not a positive duration.
     pub(crate) fn of_container(&self, container: &Container) -> Result<Self, String> {
         let Some(text) = container.config.annotations.get(TIMEOUT_ANNOTATION) else {
             return Ok(self.clone());
         };
-        match text.parse::<u32>() {
-            Ok(seconds) if seconds > 0 => {
-                Ok(Self { request_timeout: Duration::from_secs(seconds.into()), ..self.clone() })
+        // The upper limit keeps the sum with the clock from overflowing.
+        let allowed = Duration::from_nanos(1)..=Duration::from_secs(u32::MAX.into());
+        match sampan_api::duration::parse_or_seconds(text) {
+            Ok(request_timeout) if allowed.contains(&request_timeout) => {
+                Ok(Self { request_timeout, ..self.clone() })
             }
             _ => Err(format!(
-                "annotation {TIMEOUT_ANNOTATION}: invalid value {text:?}: expected a positive number of seconds"
+                "annotation {TIMEOUT_ANNOTATION}: invalid value {text:?}: expected a positive duration such as 1m30s"
             )),
         }
     }

@@ -116,7 +116,7 @@ impl Callee {
     }
 
     async fn attempt(&self, input: &Input) -> Result<(), Failure> {
-        let seconds = self.timeout.as_secs();
+        let seconds = self.timeout.as_secs_f64();
         let (mut store, instance) = timeout(self.timeout, Box::pin(self.component.instantiate()))
             .await
             .map_err(|_| (Outcome::NoRoom, format!("no instance could be started within {seconds} s")))?

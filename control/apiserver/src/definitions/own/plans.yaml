@@ -79,15 +79,15 @@ spec:
                     timeZone: {type: string}
                 holdTimeout:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long pods may hold the restart of their machine. The default is 1h.
                 readyTimeout:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long the new version may take for its self-test, and to become healthy. The default is 5m.
                 minReady:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long the new version must stay healthy to be confirmed. The default is 30s.
                 cordon:
                   type: boolean

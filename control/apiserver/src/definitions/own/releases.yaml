@@ -47,11 +47,11 @@ spec:
                     digest: {type: string, pattern: "^sha256:[0-9a-f]{64}$"}
                 interval:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How often the URL is checked. The default is 10m.
                 timeout:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long the URL's server may be silent. The default is 60s.
                 secretRef:
                   type: object
@@ -118,15 +118,15 @@ spec:
                     timeZone: {type: string}
                 holdTimeout:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long pods may hold an update. The default is 1h.
                 readyTimeout:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long workloads may take to get ready before the update is rolled back. The default is 5m.
                 minReady:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long all workloads must stay ready without a restart. The default is 15s.
             status:
               type: object
