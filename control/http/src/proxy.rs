@@ -134,7 +134,9 @@ impl Origin {
 }
 
 impl Proxy {
-    fn parse(text: &str) -> Option<Self> {
+    /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`, or the same with `https` or without a scheme.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
         let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let (scheme, rest) =
             text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)).unwrap_or(("http", text));

@@ -19,13 +19,16 @@ const MANAGER: &str = "kubectl-client-side-apply";
 const RETRIES: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) async fn run(session: &Session, args: &ApplyArgs) -> Result<(), Error> {
+pub(crate) async fn run(session: &Session, args: &ApplyArgs, announce: &dyn Fn()) -> Result<(), Error> {
     if args.files.filename.is_empty() {
         return Err(Error::input("must specify -f"));
     }
     let manifests = files::read(session, &args.files)?;
     if manifests.is_empty() && !session.has_failed() {
         return Err(Error::input("no objects passed to apply"));
+    }
+    if args.dry_run == DryRunArg::None {
+        announce();
     }
     let (dry_run, suffix) = match args.dry_run {
         DryRunArg::None => (DryRun::None, ""),

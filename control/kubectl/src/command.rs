@@ -22,7 +22,8 @@ pub enum Command {
 
 impl Command {
     /// Runs the command on the process's standard streams. `server` is the client's address, for error messages.
-    pub async fn run(&self, client: kube::Client, server: String) -> ExitCode {
+    /// `announce` is called before the command changes the cluster.
+    pub async fn run(&self, client: kube::Client, server: String, announce: &dyn Fn()) -> ExitCode {
         let namespace = match self {
             Self::Get(args) => &args.scope,
             Self::Logs(args) => &args.scope,
@@ -33,8 +34,8 @@ impl Command {
         let result = match self {
             Self::Get(args) => Box::pin(get::run(&session, args)).await,
             Self::Logs(args) => Box::pin(logs::run(&session, args)).await,
-            Self::Apply(args) => Box::pin(apply::run(&session, args)).await,
-            Self::Delete(args) => Box::pin(delete::run(&session, args)).await,
+            Self::Apply(args) => Box::pin(apply::run(&session, args, announce)).await,
+            Self::Delete(args) => Box::pin(delete::run(&session, args, announce)).await,
         };
         match result {
             Ok(()) | Err(Error::OutputClosed) if !session.has_failed() => ExitCode::SUCCESS,

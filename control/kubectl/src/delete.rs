@@ -14,9 +14,10 @@ use crate::session::{JSON, Session};
 /// The media type of lists that have only the objects' metadata.
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json";
 
-pub(crate) async fn run(session: &Session, args: &DeleteArgs) -> Result<(), Error> {
+pub(crate) async fn run(session: &Session, args: &DeleteArgs, announce: &dyn Fn()) -> Result<(), Error> {
     let grace_period = grace_period(args)?;
     let targets = targets(session, args).await?;
+    announce();
     if args.force {
         session.warn(
             "Immediate deletion does not wait for confirmation that the running resource has been terminated. The \

@@ -19,6 +19,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::cluster_keys;
+use crate::clusters::select::Need;
+use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
 
@@ -57,27 +59,39 @@ pub(crate) fn choose(mode: Mode, given: Option<PathBuf>) -> Result<PathBuf, Comm
     std::path::absolute(&path).doing(|| format!("data directory {}", path.display()))
 }
 
-/// The given directory, or the first default one that exists: for commands that only read.
+/// The data directory of the selected cluster, which must exist. `given` is the value of `--data-dir`.
 pub(crate) fn existing(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
-    let candidates = match given {
-        Some(path) => vec![path],
-        None => vec![choose(Mode::Server, None)?, choose(Mode::Dev, None)?],
+    readable(target::data_dir(Need::DataDir, given)?)
+}
+
+/// The same for commands about this machine rather than a cluster: see [`Need::Machine`].
+pub(crate) fn of_machine(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
+    readable(target::data_dir(Need::Machine, given)?)
+}
+
+/// The data directory of the selected cluster, or the user's default one if there is no cluster. It is created if it is
+/// missing.
+pub(crate) fn existing_or_new(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
+    let path = choose(crate::system::default_mode(), target::data_dir(Need::DataDir, given)?)?;
+    prepare(&path)?;
+    Ok(path)
+}
+
+fn readable(selected: Option<PathBuf>) -> Result<PathBuf, CommandError> {
+    let missing = |place: String| {
+        CommandError::new(format!("no readable data directory at {place}; name one with --data-dir"))
     };
-    let readable = |path: &&PathBuf| std::fs::read_dir(path).is_ok();
-    candidates.iter().find(readable).cloned().ok_or_else(|| {
-        for path in &candidates {
-            if let Err(error) = std::fs::read_dir(path)
-                && error.kind() == std::io::ErrorKind::PermissionDenied
-            {
-                return unusable(path, "read", error);
-            }
+    let Some(path) = selected else {
+        let usual = [Mode::Server, Mode::Dev].into_iter().filter_map(|mode| choose(mode, None).ok());
+        return Err(missing(usual.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" or ")));
+    };
+    match std::fs::read_dir(&path) {
+        Ok(_) => Ok(path),
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Err(unusable(&path, "read", error))
         }
-        let tried: Vec<String> = candidates.iter().map(|p| p.display().to_string()).collect();
-        CommandError::new(format!(
-            "no readable data directory at {}; name one with --data-dir",
-            tried.join(" or ")
-        ))
-    })
+        Err(_) => Err(missing(path.display().to_string())),
+    }
 }
 
 fn user_data_home() -> Result<PathBuf, CommandError> {

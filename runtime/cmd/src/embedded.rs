@@ -7,11 +7,11 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use sampan_join::{NewToken, TokenRole};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::api_client::{self, Kubeconfig, Retry, Route};
 use crate::args::{self, Command};
 use crate::commands::{admin, agent};
 use crate::error::{CommandError, Doing};
@@ -202,12 +202,9 @@ impl Cluster {
     /// # Errors
     /// [`Error::Request`] if the kubeconfig was removed or changed.
     pub async fn client(&self) -> Result<kube::Client, Error> {
-        let client = async {
-            let file = Kubeconfig::read_from(&self.kubeconfig)?;
-            let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
-            Ok(kube::Client::try_from(config)?)
-        };
-        client.await.map_err(Error::Request)
+        let context = Kubeconfig::read(&self.kubeconfig).and_then(|file| file.context(None));
+        let client = context.and_then(|context| api_client::connect(&context, Route::Local, Retry::WhenBusy));
+        client.map_err(|error| Error::Request(error.into()))
     }
 
     /// Creates a token with which agents can join this server's cluster for the time `lifetime`.

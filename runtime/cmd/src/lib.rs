@@ -2,6 +2,7 @@
 //!
 //! [`Cluster`] runs a server or an agent inside another program; [`main`] is the `sampan` command.
 
+mod api_client;
 mod args;
 mod auto_restore;
 mod bring_up;

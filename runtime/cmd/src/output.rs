@@ -8,3 +8,9 @@ pub(crate) fn print(text: &str) {
     // If this fails, there is no way left to report it.
     drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
 }
+
+/// Writes a line to standard error, which keeps it out of what scripts read.
+pub(crate) fn note(text: &str) {
+    // If this fails, there is no way left to report it.
+    drop(writeln!(std::io::stderr(), "sampan: {text}"));
+}

@@ -11,7 +11,7 @@ use sampan_network::{Cidrs, ProxyMode};
 use sampan_store::Level;
 
 use super::values::{interval, lease_period, milliseconds, octal};
-use super::{DataDirArgs, OidcArgs, PodArgs, SnapshotTargetArgs};
+use super::{NodeDataDirArgs, OidcArgs, PodArgs, SnapshotTargetArgs};
 
 /// Options for this machine's node.
 #[derive(Args, Debug, Clone)]
@@ -20,7 +20,7 @@ pub(crate) struct NodeArgs {
     #[arg(short = 'c', long, env = "SAMPAN_CONFIG_FILE", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) data: DataDirArgs,
+    pub(crate) data: NodeDataDirArgs,
     /// Name of this node [default: the host name at the first start]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_name: Option<String>,

@@ -16,7 +16,8 @@ pub(crate) struct KubectlArgs<T: Args> {
 /// Which cluster a command uses.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct ConnectionArgs {
-    /// The kubeconfig to use [default: $KUBECONFIG, else the cluster on this machine, else ~/.kube/config]
+    /// The kubeconfig to use [default: $KUBECONFIG, else the only cluster on this machine; without any,
+    /// ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// The context of the kubeconfig to use [default: the current one]

@@ -123,9 +123,18 @@ pub(crate) enum Command {
     },
 }
 
-/// The option for the data directory.
+/// The option by which a command selects a cluster on this machine; pass it to [`crate::data_dir::existing`].
 #[derive(Args, Debug, Clone)]
 pub(crate) struct DataDirArgs {
+    /// Data directory of the cluster [default: $SAMPAN_DATA_DIR, that of $KUBECONFIG's cluster, or that of the only
+    /// cluster on this machine]
+    #[arg(short = 'd', long, value_name = "DIR", global = true)]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+/// The option for the data directory in which a server or an agent runs.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct NodeDataDirArgs {
     /// Data directory, which holds all state [default: ~/.local/share/sampan for dev, else /var/lib/sampan]
     #[arg(short = 'd', long, env = "SAMPAN_DATA_DIR", value_name = "DIR", global = true)]
     pub(crate) data_dir: Option<PathBuf>,
@@ -195,7 +204,7 @@ pub(crate) enum ImageCommand {
 #[derive(Args, Debug, Clone)]
 pub(crate) struct CheckArgs {
     #[command(flatten)]
-    pub(crate) data: DataDirArgs,
+    pub(crate) data: NodeDataDirArgs,
     /// Port on which the API would listen
     #[arg(long, value_name = "PORT", default_value_t = 6443)]
     pub(crate) https_listen_port: u16,

@@ -12,7 +12,6 @@ use sampan_wasm::artifact::{Compiler, Processor};
 
 use super::note;
 use crate::args::MakeArgs;
-use crate::data_dir;
 use crate::error::{CommandError, Doing};
 use crate::sources::Content;
 
@@ -54,7 +53,7 @@ pub(super) async fn gather(
     for module in &content.modules {
         given.entry(module.image.clone()).or_insert_with(|| module.file.clone());
     }
-    let own = data_dir::existing(args.data.data_dir.clone()).ok().map(|path| path.join("images"));
+    let own = super::own_data_dir(&args.data).map(|path| path.join("images"));
     let scratch = tempfile::tempdir().doing(cannot)?;
     let packer = Packer {
         given,

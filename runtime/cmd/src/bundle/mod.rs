@@ -7,15 +7,18 @@ mod manifests;
 
 use std::fs::File;
 use std::io::BufWriter;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use sampan_bundle::{Contents, PrivateKey};
 use serde_json::{Value, json};
 
 pub(crate) use self::docker_config::access;
 use crate::args::{DataDirArgs, MakeArgs};
-use crate::data_dir;
+use crate::clusters::select::Need;
+use crate::clusters::target;
 use crate::error::{CommandError, Doing};
+use crate::output::note;
 use crate::registries::RegistriesFile;
 
 /// Writes a bundle.
@@ -54,16 +57,22 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
 
 /// The `registries.yaml` of a machine that may have no data directory.
 pub(crate) fn registries(named: Option<&Path>, data: &DataDirArgs) -> RegistriesFile {
-    let data_dir = data_dir::existing(data.data_dir.clone()).ok();
+    let data_dir = own_data_dir(data);
     RegistriesFile::new(named.map(Path::to_owned), data_dir.as_deref().unwrap_or(Path::new("/etc/sampan")))
+}
+
+/// The data directory whose images and `registries.yaml` count, if there is one. Bundles need no cluster, so a doubt
+/// about it is no error.
+fn own_data_dir(data: &DataDirArgs) -> Option<PathBuf> {
+    static WARNED: Once = Once::new();
+    let selected = target::data_dir(Need::Machine, data.data_dir.clone()).unwrap_or_else(|doubt| {
+        WARNED.call_once(|| note(&format!("no cluster's images and registries.yaml are used: {doubt}")));
+        None
+    });
+    selected.filter(|path| std::fs::read_dir(path).is_ok())
 }
 
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.doing(|| "failed to start the async runtime".to_owned())
-}
-
-#[allow(clippy::print_stderr, reason = "the command line's own voice")]
-fn note(text: &str) {
-    eprintln!("sampan: {text}");
 }

@@ -89,6 +89,11 @@ pub(crate) fn is_in_use(data_dir: &Path) -> bool {
     control::is_running(&Directory::new(data_dir))
 }
 
+/// The name of a cluster's context in the user's kubeconfig.
+pub(super) fn context_of(name: &str) -> String {
+    format!("sampan-{name}")
+}
+
 impl Entry {
     /// The entry of a valid name.
     pub(crate) fn new(name: &str) -> Result<Self, CommandError> {
@@ -100,9 +105,9 @@ impl Entry {
         serde_json::from_slice(&std::fs::read(self.directory.join(RECORD)).ok()?).ok()
     }
 
-    /// The name of the cluster's context in the user's kubeconfig.
+    /// See [`context_of`].
     pub(crate) fn context(&self) -> String {
-        format!("sampan-{}", self.name)
+        context_of(&self.name)
     }
 
     /// The lock of the process that runs the cluster, if one does.

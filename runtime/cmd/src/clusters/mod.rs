@@ -2,12 +2,16 @@
 //!
 //! [`session`] is the part in the cluster's process. For `--detach` and `-- COMMAND`, `sampan dev` starts itself again as
 //! that process ([`process`]), and [`detached`] or [`throwaway`] waits for it. A plain `sampan dev` uses none of this.
+//!
+//! Other commands find their cluster, of these or any other, with [`target`], by the rule in [`select`].
 
 pub(crate) mod catalog;
 pub(crate) mod detached;
 mod process;
+pub(crate) mod select;
 mod session;
 mod slot;
+pub(crate) mod target;
 pub(crate) mod throwaway;
 mod user_kubeconfig;
 

@@ -1,14 +1,15 @@
 //! Adds a cluster's context to the user's kubeconfig, and removes it again. Everything else in the file stays, except
 //! comments and the order of keys, as with `kubectl config`.
 
-use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::{File, Metadata};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
+use crate::api_client;
 use crate::error::{CommandError, Doing};
 
 /// The lists of a kubeconfig, each with the field that has the content of an entry.
@@ -18,21 +19,27 @@ const CURRENT: &str = "current-context";
 const PREVIOUS: &str = "/context/extensions/0/extension/previous-context";
 /// The longest chain of symbolic links that is followed.
 const MAX_LINKS: usize = 40;
+/// How long another program may hold the file's lock, and how often that is checked.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_POLL: Duration = Duration::from_millis(10);
+/// The errors of replacing a file that may still be written in place.
+const CANNOT_REPLACE: [ErrorKind; 3] =
+    [ErrorKind::PermissionDenied, ErrorKind::ResourceBusy, ErrorKind::ReadOnlyFilesystem];
 
 type Config = Map<String, Value>;
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The file to which the context is added. `own` is the cluster's own kubeconfig.
 pub(super) fn find(own: &Path) -> Result<PathBuf, CommandError> {
-    let listed = choose(&std::env::var_os("KUBECONFIG").unwrap_or_default(), own);
-    let file = listed.or_else(|| Some(std::env::home_dir()?.join(".kube/config")));
+    let listed = choose(&api_client::listed_files().unwrap_or_default(), own);
+    let file = listed.or_else(api_client::user_file);
     file.ok_or_else(|| CommandError::new("--merge-kubeconfig needs KUBECONFIG or HOME"))
 }
 
 /// The first file of a `KUBECONFIG` list that exists, else the last, as kubectl chooses.
-fn choose(list: &OsStr, own: &Path) -> Option<PathBuf> {
+fn choose(list: &[PathBuf], own: &Path) -> Option<PathBuf> {
     let own = std::path::absolute(own).ok();
-    let files = std::env::split_paths(list).filter_map(|file| std::path::absolute(file).ok());
+    let files = list.iter().filter_map(|file| std::path::absolute(file).ok());
     let files: Vec<_> = files.filter(|file| Some(file) != own.as_ref()).collect();
     files.iter().find(|file| file.exists()).or(files.last()).cloned()
 }
@@ -95,14 +102,49 @@ fn take_out(config: &mut Config, name: &str) {
     }
 }
 
-/// Changes the file atomically, and keeps its mode, its owner and the symbolic links to it.
-fn edit(file: &Path, change: &dyn Fn(&mut Config)) -> Result<(), Failure> {
-    let file = resolve(file);
+/// `FILE.lock`, by which client-go's programs keep each other from writing a kubeconfig. Dropping it removes the file.
+struct LockFile(PathBuf);
+
+impl LockFile {
+    /// `None` in a directory in which no program of this user can create the lock.
+    fn acquire(file: &Path, timeout: Duration) -> Result<Option<Self>, Failure> {
+        let (path, deadline) = (file.with_added_extension("lock"), Instant::now() + timeout);
+        loop {
+            let Err(error) = File::options().write(true).create_new(true).mode(0o600).open(&path) else {
+                return Ok(Some(Self(path)));
+            };
+            match error.kind() {
+                ErrorKind::AlreadyExists if Instant::now() < deadline => std::thread::sleep(LOCK_POLL),
+                ErrorKind::AlreadyExists => {
+                    return Err(format!(
+                        "it is locked; remove {} if no program is writing it",
+                        path.display()
+                    )
+                    .into());
+                }
+                ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => return Ok(None),
+                _ => return Err(error.into()),
+            }
+        }
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        // The next writer names a lock that stays.
+        drop(std::fs::remove_file(&self.0));
+    }
+}
+
+/// Changes the file under its lock, and keeps its mode, its owner and the links to it.
+fn edit(named: &Path, change: &dyn Fn(&mut Config)) -> Result<(), Failure> {
+    let file = resolve(named);
     let directory = file.parent().unwrap_or(Path::new("/"));
     sampan_util::file::make_private_dir(directory)?;
     // Other clusters may start or stop at the same time. Some network file systems cannot lock a directory.
     let lock = File::open(directory)?;
     drop(lock.lock());
+    let _lock_file = LockFile::acquire(named, LOCK_TIMEOUT)?;
     let before = match file.metadata() {
         Ok(metadata) if !metadata.is_file() => return Err("it is not a regular file".into()),
         Ok(metadata) => Some(metadata),
@@ -117,13 +159,33 @@ fn edit(file: &Path, change: &dyn Fn(&mut Config)) -> Result<(), Failure> {
     }
     let text =
         serde_saphyr::to_string(&Value::Object(new)).map_err(|error| io::Error::other(error.to_string()))?;
-    let mode = before.as_ref().map_or(0o600, |before| before.mode() & 0o777);
-    sampan_util::file::replace(&file, text.as_bytes(), mode)?;
-    if let Some(before) = before {
-        // Only root can write the file of another user, and only root may do this.
-        drop(std::os::unix::fs::chown(&file, Some(before.uid()), Some(before.gid())));
+    let Some(before) = before else { return Ok(replace(&file, &text, None)?) };
+    // A file that the user has made read-only is not replaced either.
+    let mut opened = File::options().write(true).open(&file)?;
+    match (before.nlink() == 1).then(|| replace(&file, &text, Some(&before))) {
+        Some(Err(error)) if !CANNOT_REPLACE.contains(&error.kind()) => return Err(error.into()),
+        Some(Ok(())) => {}
+        // A file with hard links, one that is mounted, or one in a read-only directory.
+        Some(Err(_)) | None => {
+            opened.write_all(text.as_bytes())?;
+            opened.set_len(u64::try_from(text.len())?)?;
+            opened.sync_all()?;
+        }
     }
     Ok(())
+}
+
+/// Replaces the file atomically. The temporary file has a random name, because `config.new` may be one of the user's.
+fn replace(file: &Path, text: &str, before: Option<&Metadata>) -> io::Result<()> {
+    let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(Path::new("/")))?;
+    new.write_all(text.as_bytes())?;
+    if let Some(before) = before {
+        std::os::unix::fs::fchown(new.as_file(), Some(before.uid()), Some(before.gid()))?;
+        new.as_file().set_permissions(before.permissions())?;
+    }
+    new.as_file().sync_all()?;
+    new.persist(file)?;
+    sampan_util::file::sync_parent(file)
 }
 
 /// Follows symbolic links, also to a file that does not exist yet.
@@ -205,6 +267,25 @@ mod tests {
     }
 
     #[test]
+    fn hard_links_and_neighbours_stay_and_the_lock_of_kubectl_is_respected() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, twin, own, new, lock] =
+            ["config", "twin", "own", "config.new", "config.lock"].map(|name| directory.path().join(name));
+        for (path, text) in [(&file, USERS), (&own, OWN), (&new, USERS)] {
+            fs::write(path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+        }
+        add(&file, "a", &own).unwrap();
+        fs::hard_link(&file, &twin).unwrap();
+        remove(&file, "a").unwrap();
+        assert_eq!(read(&twin), read(&new));
+        edit(&file, &|_| assert!(lock.exists())).unwrap();
+        assert!(!lock.exists());
+        fs::write(&lock, "").unwrap();
+        let error = LockFile::acquire(&file, Duration::ZERO).err().unwrap().to_string();
+        assert!(error.contains("config.lock") && lock.exists(), "{error}");
+    }
+
+    #[test]
     fn the_first_file_of_a_list_that_exists_is_chosen() {
         for (list, expected) in [
             ("", None),
@@ -212,7 +293,8 @@ mod tests {
             ("/no/a::/:/no/b", Some("/")),
             ("/no/a:/no/b:/no/own", Some("/no/b")),
         ] {
-            assert_eq!(choose(OsStr::new(list), Path::new("/no/own")), expected.map(PathBuf::from), "{list}");
+            let files: Vec<_> = std::env::split_paths(list).collect();
+            assert_eq!(choose(&files, Path::new("/no/own")), expected.map(PathBuf::from), "{list}");
         }
     }
 }

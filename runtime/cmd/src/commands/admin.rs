@@ -15,6 +15,7 @@ use crate::args::{
     CertificateArgs, CertificateCommand, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand, TokenArgs,
     TokenCommand,
 };
+use crate::clusters::target;
 use crate::data_dir;
 use crate::data_dir::SERVER_FILE;
 use crate::error::{CommandError, Doing};
@@ -42,7 +43,10 @@ fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, Comma
 }
 
 pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
-    let (client, _) = client(args.data.data_dir)?;
+    let (client, data_dir) = client(args.data.data_dir)?;
+    if !matches!(args.command, TokenCommand::List) {
+        target::announce(&data_dir);
+    }
     let text = match args.command {
         TokenCommand::Create {
             ttl,
@@ -133,7 +137,10 @@ fn option_list(options: &TokenOptions) -> String {
 }
 
 pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
-    let (client, _) = client(args.data.data_dir)?;
+    let (client, data_dir) = client(args.data.data_dir)?;
+    if !matches!(args.command, MemberCommand::List) {
+        target::announce(&data_dir);
+    }
     let text = match args.command {
         MemberCommand::List => members(&block(client.members())?),
         MemberCommand::Remove { member } => {
@@ -150,7 +157,10 @@ pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
 }
 
 pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
-    let (client, _) = client(args.data.data_dir)?;
+    let (client, data_dir) = client(args.data.data_dir)?;
+    if !matches!(args.command, NodeCommand::Pending) {
+        target::announce(&data_dir);
+    }
     match args.command {
         NodeCommand::Pending => super::print(&pending(&block(client.join_requests())?)),
         NodeCommand::Approve { all: true, .. } => {
@@ -283,7 +293,10 @@ fn group_level(members: &[MemberState]) -> String {
 }
 
 pub(super) fn certificate(args: CertificateArgs) -> Result<ExitCode, CommandError> {
-    let (client, _) = client(args.data.data_dir)?;
+    let (client, data_dir) = client(args.data.data_dir)?;
+    if matches!(args.command, CertificateCommand::RotateCa) {
+        target::announce(&data_dir);
+    }
     let status = match args.command {
         CertificateCommand::RotateCa => block(client.rotate_authorities())?,
         CertificateCommand::Status => block(client.authorities())?,

@@ -23,8 +23,9 @@ use sampan_util::hex;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::connection::{self, Source};
+use crate::api_client::Retry;
 use crate::args::DashboardArgs;
+use crate::clusters::target::Target;
 use crate::error::{CommandError, Doing};
 use crate::features::DASHBOARD;
 use crate::server;
@@ -50,7 +51,8 @@ pub(super) fn run(args: DashboardArgs) -> Result<ExitCode, CommandError> {
 
 async fn serve(args: DashboardArgs) -> Result<ExitCode, CommandError> {
     let mut stop = Stop::new()?;
-    let client = client(args.kubeconfig, args.context).await?;
+    let target = Target::select(args.connection)?;
+    let client = target.client(Retry::WhenBusy)?;
     let mut token = [0; 24];
     getrandom::fill(&mut token)
         .map_err(std::io::Error::other)
@@ -61,6 +63,7 @@ async fn serve(args: DashboardArgs) -> Result<ExitCode, CommandError> {
     let listener = TcpListener::bind(wanted).await.doing(cannot)?;
     let address = listener.local_addr().doing(cannot)?;
     let url = format!("http://{address}{}#token={}", ui::PATH, dashboard.token);
+    crate::output::note(&format!("the dashboard shows {}", target.description));
     super::print(&format!("The dashboard is at\n\n  {url}\n\nCtrl-C ends it.\n"));
     let opened = if args.no_browser { None } else { open(&url) };
     tokio::select! {
@@ -94,16 +97,6 @@ async fn serve_connection(stream: TcpStream, dashboard: Arc<Dashboard>) {
     if let Err(error) = server.serve(Box::new(stream), service, Box::pin(std::future::pending())).await {
         tracing::debug!(%error, "dashboard connection failed");
     }
-}
-
-/// The API server and the credentials of the kubeconfig.
-async fn client(file: Option<PathBuf>, context: Option<String>) -> Result<kube::Client, CommandError> {
-    let source = match file {
-        Some(file) => Source::File(file),
-        None if connection::has_variable() || connection::has_user_file() => Source::Kubectl,
-        None => Source::of_this_machine().unwrap_or(Source::Kubectl),
-    };
-    connection::client(source.config(context).await?)
 }
 
 /// Opens the page in the user's browser, if there is one, and returns the temporary file that redirects the browser

@@ -8,6 +8,8 @@ use sampan_upgrade::Directory;
 use sampan_upgrade::control::{self, PodState, Request, Status};
 
 use crate::args::HealthArgs;
+use crate::clusters::select::Need;
+use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
 use crate::{auto_restore, data_dir};
@@ -24,8 +26,8 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
     let deadline = Instant::now() + args.wait.unwrap_or_default();
     loop {
         // At the first boot, the service may not have created its directory yet.
-        let given = || args.data.data_dir.clone();
-        let data_dir = data_dir::existing(given()).or_else(|_| data_dir::choose(Mode::Server, given()))?;
+        let data_dir =
+            data_dir::choose(Mode::Server, target::data_dir(Need::Machine, args.data.data_dir.clone())?)?;
         let directory = Directory::new(&data_dir);
         let (code, text) = match runtime.block_on(control::call(&directory, Request::Status)) {
             Ok(status) => evaluate(&status, args),

@@ -3,13 +3,13 @@
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sampan_cri::{ImageInfo, ImageService as _, Progress};
-use sampan_images::{Library, LibraryError, VolumeLibrary};
+use sampan_images::{Library, LibraryError, Reference, VolumeLibrary};
 use sampan_join::MachineRole;
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
@@ -18,8 +18,10 @@ use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::{Engines, Tier};
 
 use crate::args::{ImageArgs, ImageCommand};
+use crate::clusters::target;
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
+use crate::output::note;
 use crate::registries::RegistriesFile;
 
 /// How often the progress bar is redrawn.
@@ -28,18 +30,30 @@ const REDRAW: Duration = Duration::from_millis(100);
 const BAR: u64 = 30;
 
 pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
-    let data_dir = find(args.data.data_dir)?;
+    // Images may be imported before the cluster's first start.
+    let data_dir = data_dir::existing_or_new(args.data.data_dir)?;
+    let is_change = !matches!(args.command, ImageCommand::Ls);
+    let text = execute(args.command, &data_dir).doing(|| target::describe(&data_dir))?;
+    if is_change {
+        target::announce(&data_dir);
+    }
+    super::print(&text);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the command's output.
+fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandError> {
     let path = data_dir.join("images");
     let unusable = || format!("the images in {} cannot be used", path.display());
     let library = Arc::new(Library::open(&path).doing(unusable)?);
     let volumes = VolumeLibrary::open(library.clone()).doing(unusable)?;
-    let text = match args.command {
+    Ok(match command {
         ImageCommand::Import { name, file, volume: true } => import_volume(&volumes, &name, &file)?,
         ImageCommand::Import { name, file, volume: false } => {
-            import(&library, &path, &name, &file, is_agent(&data_dir))?
+            import(&library, &path, &name, &file, is_agent(data_dir))?
         }
         ImageCommand::Pull { names, private_registry } => {
-            pull(&path, &names, &RegistriesFile::new(private_registry, &data_dir), is_agent(&data_dir))?
+            pull(&path, &names, &RegistriesFile::new(private_registry, data_dir), is_agent(data_dir))?
         }
         ImageCommand::Ls => {
             let runs = library.list().doing(cannot_read)?.into_iter().map(|held| held.info);
@@ -48,24 +62,11 @@ pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
         ImageCommand::Rm { names } => {
             remove(&library, (&volumes, &Paths::new(&data_dir.join("kubelet"))), &names)?
         }
-    };
-    super::print(&text);
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 fn cannot_read() -> String {
     "the images cannot be read".to_owned()
-}
-
-/// The given data directory, or the first default one that exists.
-pub(super) fn find(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
-    let data_dir = match data_dir::existing(given.clone()) {
-        Ok(found) => found,
-        // Images may be imported before the cluster's first start.
-        Err(_) => data_dir::choose(crate::system::default_mode(), given)?,
-    };
-    data_dir::prepare(&data_dir)?;
-    Ok(data_dir)
 }
 
 /// Whether the machine has joined a cluster as an agent, so that a server can compile for it.
@@ -83,10 +84,10 @@ fn import(
 ) -> Result<String, CommandError> {
     let held =
         library.import(name, file).map_err(|error| CommandError::new(sampan_util::error::chain(&error)))?;
-    let name = held.info.names.first().map_or(name, String::as_str);
+    let name = &full_name(name);
     match store(images) {
         Ok(store) => runtime()?.block_on(compile(&store, name, &held.info.id, is_agent))?,
-        Err(error) => warn(&format!("{name} is not compiled yet: {error}")),
+        Err(error) => note(&format!("{name} is not compiled yet: {error}")),
     }
     Ok(format!("{name} {}\n", short(&held.info.id)))
 }
@@ -94,7 +95,7 @@ fn import(
 fn import_volume(volumes: &VolumeLibrary, name: &str, file: &Path) -> Result<String, CommandError> {
     let info =
         volumes.import(name, file).map_err(|error| CommandError::new(sampan_util::error::chain(&error)))?;
-    Ok(format!("{} {}\n", info.names.first().map_or(name, String::as_str), short(&info.id)))
+    Ok(format!("{} {}\n", full_name(name), short(&info.id)))
 }
 
 fn pull(
@@ -111,10 +112,15 @@ fn pull(
             let info = info.map_err(|error| CommandError::new(error.to_string()))?;
             compile(&store, name, &info.id, is_agent).await?;
             // Writing to a String cannot fail.
-            let _ = writeln!(text, "{} {}", info.names.first().unwrap_or(name), short(&info.id));
+            let _ = writeln!(text, "{} {}", full_name(name), short(&info.id));
         }
         Ok(text)
     })
+}
+
+/// A name as it is stored: `docker.io/library/app:latest` for `app`. The same image may have other names too.
+fn full_name(name: &str) -> String {
+    name.parse::<Reference>().map_or_else(|_| name.to_owned(), |reference| reference.to_string())
 }
 
 /// The image store with the compiler.
@@ -137,14 +143,14 @@ async fn compile(store: &ImageStore, name: &str, id: &str, is_agent: bool) -> Re
     if let Err(error @ ArtifactError::OutOfMemory { .. }) = compiled {
         compiled = follow(store, name, id, store.load(id)).await;
         if compiled.as_ref().is_ok_and(|image| image.tier() == Tier::Baseline) {
-            warn(&format!("{name} is not optimised, and runs slower: {error}"));
+            note(&format!("{name} is not optimised, and runs slower: {error}"));
         }
     }
     match compiled {
         Ok(image) => {
-            sampan_wasm::image_warnings(&image).iter().for_each(|text| warn(&format!("{name}: {text}")))
+            sampan_wasm::image_warnings(&image).iter().for_each(|text| note(&format!("{name}: {text}")))
         }
-        Err(ArtifactError::OutOfMemory { needed, spare }) if is_agent => warn(&format!(
+        Err(ArtifactError::OutOfMemory { needed, spare }) if is_agent => note(&format!(
             "{name} is not compiled yet: that needs about {} MiB of memory, and this node can spare {} MiB; a server will compile it when the first pod starts",
             needed.div_ceil(1 << 20),
             spare >> 20
@@ -152,14 +158,9 @@ async fn compile(store: &ImageStore, name: &str, id: &str, is_agent: bool) -> Re
         Err(error @ ArtifactError::OutOfMemory { .. }) => {
             return Err(CommandError::new(format!("{name} is stored, but cannot run here: {error}")));
         }
-        Err(error) => warn(&format!("{name} is not compiled yet: {error}")),
+        Err(error) => note(&format!("{name} is not compiled yet: {error}")),
     }
     Ok(())
-}
-
-#[allow(clippy::print_stderr, reason = "the command line's own voice")]
-fn warn(text: &str) {
-    eprintln!("sampan: {text}");
 }
 
 /// Waits for work on `key`; shows its progress if there is a terminal.

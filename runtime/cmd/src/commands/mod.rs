@@ -7,7 +7,6 @@ mod bundle_apply;
 mod check;
 mod cluster;
 mod completions;
-mod connection;
 mod dashboard;
 mod dev;
 mod enrollment;

@@ -9,6 +9,8 @@ use sampan_store::Revision;
 
 use super::etcd_snapshot;
 use crate::args::{OnOtherKeys, S3Args, SnapshotArgs, SnapshotCommand};
+use crate::clusters::select::Need;
+use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
 use crate::{cluster_keys, data_dir, snapshot_text, store};
@@ -35,7 +37,10 @@ pub(super) fn run(args: SnapshotArgs) -> Result<ExitCode, CommandError> {
             }
             SnapshotCommand::Restore { source, passphrase_file, on_other_keys, s3, data } => {
                 let one = One::new(&source, &s3, passphrase_file)?;
-                restore(&one, on_other_keys, data.data_dir).await
+                let selected = target::data_dir(Need::DataDir, data.data_dir)?;
+                let text = restore(&one, on_other_keys, selected.clone()).await?;
+                selected.as_deref().into_iter().for_each(target::announce);
+                Ok(text)
             }
         }
     })?;

@@ -12,7 +12,7 @@ use crate::error::{CommandError, Doing};
 use crate::{data_dir, store};
 
 pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
-    let data_dir = data_dir::existing(args.data.data_dir)?;
+    let data_dir = data_dir::of_machine(args.data.data_dir)?;
     let default = || {
         PathBuf::from(format!("sampan-support-{}.tar.gz", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S")))
     };
@@ -38,7 +38,7 @@ pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
     let host = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
     let request = Request {
         store: store::config(&data_dir),
-        kubeconfig: super::connection::kubeconfig(&data_dir)
+        kubeconfig: crate::clusters::target::stored_kubeconfig(&data_dir)
             .map_err(|error| sampan_util::error::chain(&error)),
         node: joined.map_or_else(host, |joined| joined.name),
         data_dir,

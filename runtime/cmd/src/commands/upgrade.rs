@@ -26,7 +26,7 @@ const ROLLED_BACK: u8 = 2;
 const PENDING: u8 = 3;
 
 pub(super) fn run(args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
-    let directory = || data_dir::existing(args.data.data_dir.clone()).map(|path| Directory::new(&path));
+    let directory = || data_dir::of_machine(args.data.data_dir.clone()).map(|path| Directory::new(&path));
     // After an option, the parser takes the subcommand for a file's name.
     match (&args.command, args.binary.as_deref().filter(|binary| *binary != "status")) {
         (Some(UpgradeCommand::Sign { file, key }), _) => sign(file, key),
@@ -79,6 +79,9 @@ fn upgrade(args: &UpgradeArgs, binary: &str, directory: &Directory) -> Result<Ex
     };
     let place = args.signature.clone().unwrap_or_else(|| signature_of(binary));
     let local = if is_url(&place) { None } else { Some(read_signature(&place)?) };
+    if !args.dry_run {
+        crate::clusters::target::announce(directory.data_dir());
+    }
     become_owner(directory.data_dir())?;
     let upgraded = runtime()?.block_on(async {
         let signature = match local {

@@ -106,6 +106,51 @@ fn named_clusters_run_side_by_side_until_they_are_stopped_or_deleted() {
 }
 
 #[test]
+fn commands_act_on_the_cluster_that_is_meant_and_name_it_or_refuse() {
+    let user = User::new();
+    let run = |line: &str, kubeconfig: &str| {
+        let (command, arguments) = line.split_once(' ').unwrap();
+        let mut sampan = user.sampan(command);
+        sampan.env_remove("SAMPAN_DATA_DIR").env("KUBECONFIG", kubeconfig).args(arguments.split(' '));
+        let output = sampan.output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (output.status.success(), text(output.stdout), text(output.stderr))
+    };
+    let work = "{current-context: work, contexts: [{name: work, context: {cluster: work}}], \
+        clusters: [{name: work, cluster: {server: 'https://127.0.0.1:0'}}]}";
+    fs::create_dir(user.path(".kube")).unwrap();
+    fs::write(user.path(".kube/config"), work).unwrap();
+    fs::write(user.path("map"), MAP).unwrap();
+    let changes = ["apply -f map", "delete -f map", "image import --volume files:v1 map"];
+
+    user.ok("dev", &["--name", "a", "--detach"]);
+    for line in changes {
+        let (is_done, output, errors) = run(line, "");
+        assert!(is_done && errors.contains("this changes cluster a in"), "{line}: {errors}");
+        assert_eq!(output.lines().count(), 1, "{line}: {output}");
+    }
+    assert!(run("image import --volume other:v2 map", "").1.starts_with("docker.io/library/other:v2 "));
+    assert_eq!(run("get cm", "").2, "");
+    assert!(run("image ls", ".kube/config").2.contains("none is known for context work"));
+
+    user.ok("dev", &["--name", "b", "--detach"]);
+    for line in
+        changes.into_iter().chain(["get cm", "dashboard --no-browser", "token create", "snapshot save s"])
+    {
+        let (is_done, _, errors) = run(line, "");
+        assert!(!is_done && errors.contains("(cluster a, running) or --data-dir"), "{line}: {errors}");
+    }
+    fs::copy(user.path(".local/share/sampan-clusters/b/data/kubeconfig.yaml"), user.path("copy")).unwrap();
+    assert!(!run("image ls", "missing:copy").1.contains("files:v1"));
+    assert!(run(changes[2], "missing:copy").2.contains("this changes cluster b in"));
+
+    user.ok("cluster", &["delete", "b"]);
+    user.ok("cluster", &["stop", "a"]);
+    let (_, _, errors) = run("delete -f map", "");
+    assert!(errors.contains("(cluster a, stopped) or --context work"), "{errors}");
+}
+
+#[test]
 fn a_command_gets_a_fresh_cluster_and_the_standard_streams_and_returns_its_exit_code() {
     let user = User::new();
     fs::write(user.path("a.yaml"), MAP).unwrap();

@@ -3,6 +3,9 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+
 use crate::cluster::{Cluster, sampan};
 
 const MAP: &str =
@@ -78,6 +81,19 @@ async fn objects_are_applied_printed_and_deleted_as_by_kubectl() {
     ] {
         assert_eq!(ok(&cluster, line, input).trim_end(), expected, "{line}");
     }
+    for (duration, is_valid) in
+        [("1m30s", true), ("1.5h", true), (".5s1us", true), ("0", true), ("90", false)]
+    {
+        for (kind, spec) in
+            [("Release", ""), ("Plan", "version: 1.0.0, binary: {url: 'https://a.invalid/b'}, ")]
+        {
+            let object = format!(
+                "{{apiVersion: sampan.dev/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}minReady: '{duration}'}}}}"
+            );
+            let (code, _, errors) = run(&cluster, "apply -f - --dry-run=server", &object);
+            assert_eq!(code == 0, is_valid, "{object}: {errors}");
+        }
+    }
     let table = ok(&cluster, "get cm -A -l app=x --show-labels", "");
     assert!(table.starts_with("NAMESPACE   NAME   DATA   AGE") && table.ends_with(" app=x\n"), "{table}");
     for (line, expected) in [
@@ -125,4 +141,46 @@ async fn logs_are_those_of_the_chosen_containers_and_apply_never_replaces_a_pod(
     assert_eq!(ok(&cluster, "delete po p", ""), "pod \"p\" deleted from default namespace\n");
     let expected = (0, String::new(), "No resources found in default namespace.\n".to_owned());
     assert_eq!(run(&cluster, "get pods", ""), expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_behind_a_proxy_is_reached_by_the_variable_or_by_the_kubeconfig() {
+    let cluster = Cluster::start().await;
+    let url = std::fs::read_to_string(cluster.data_dir().join("server")).unwrap();
+    let server = url.trim_start_matches("https://").to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(client.read_u8().await.unwrap());
+            }
+            assert!(head.starts_with(b"CONNECT api.invalid:443 "));
+            let mut server = TcpStream::connect(&server).await.unwrap();
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    let direct = std::fs::read_to_string(cluster.data_dir().join("kubeconfig.yaml")).unwrap();
+    let remote = |more: &str| {
+        direct.replace(
+            &format!("\"{url}\""),
+            &format!("https://api.invalid\n    tls-server-name: localhost{more}"),
+        )
+    };
+    let (file, closed) = (tempfile::NamedTempFile::new().unwrap(), "http://127.0.0.1:0");
+    for (text, variable) in [
+        (remote(""), proxy.as_str()),
+        (remote(&format!("\n    proxy-url: {proxy}")), closed),
+        (direct.clone(), closed),
+    ] {
+        std::fs::write(file.path(), text).unwrap();
+        let mut get = sampan();
+        get.args(["get", "ns", "default", "-o", "name"])
+            .env("KUBECONFIG", file.path())
+            .env("HTTPS_PROXY", variable);
+        let output = get.env_remove("NO_PROXY").env_remove("no_proxy").output().unwrap();
+        assert_eq!(output.stdout, b"namespace/default\n", "{output:?}");
+    }
 }

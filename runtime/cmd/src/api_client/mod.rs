@@ -1,0 +1,72 @@
+//! Clients of the Kubernetes API from kubeconfigs, with client-go's rules for files and proxies. Which kubeconfig a
+//! command uses is decided in [`crate::clusters::select`].
+
+mod kubeconfig;
+mod proxy;
+
+use std::io;
+
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use kube::client::ConfigExt as _;
+use sampan_http::connect::Origin;
+use tower::{BoxError, ServiceBuilder};
+
+use self::proxy::Proxy;
+use crate::error::{CommandError, Doing};
+pub(crate) use kubeconfig::{Context, Kubeconfig, certificates, listed_files, user_file};
+
+/// Whether a client repeats requests that the server has refused for the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retry {
+    Never,
+    /// With kube's policy, on direct connections.
+    WhenBusy,
+}
+
+/// How a client reaches its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// The server runs on this machine, so no proxy applies, whichever address it has.
+    Local,
+    /// As the context's `proxy-url` or the proxy variables say.
+    Configured,
+}
+
+/// A client for a context. Must be called inside a tokio runtime.
+pub(crate) fn connect(context: &Context, route: Route, retry: Retry) -> Result<kube::Client, CommandError> {
+    // Fails if a default provider is installed already, which is no error.
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let unusable = || format!("{context} cannot be used");
+    let mut config = context.config().doing(unusable)?;
+    // Watches and followed logs may send nothing for a long time.
+    (config.read_timeout, config.write_timeout) = (None, None);
+    config.default_retry = retry == Retry::WhenBusy;
+    let proxy = match route {
+        Route::Local => None,
+        Route::Configured => {
+            Proxy::choose(&context.origin, context.proxy_url(), &|name| std::env::var(name).ok())
+                .doing(unusable)?
+        }
+    };
+    match proxy {
+        None => kube::Client::try_from(config).doing(unusable),
+        Some(proxy) => through(proxy, context.origin.clone(), &config).doing(unusable),
+    }
+}
+
+/// A client whose connections are tunnels. kube's own proxy support applies `NO_PROXY` to the wrong host.
+fn through(proxy: Proxy, server: Origin, config: &kube::Config) -> Result<kube::Client, BoxError> {
+    let tunnels = tower::service_fn(move |_: http::Uri| {
+        let (proxy, server) = (proxy.clone(), server.clone());
+        Box::pin(async move { Ok::<_, io::Error>(TokioIo::new(proxy.connect(&server).await?)) })
+    });
+    let connector = config.rustls_https_connector_with_connector(tunnels)?;
+    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .map_err(BoxError::from)
+        .service(client.build::<_, kube::client::Body>(connector));
+    Ok(kube::Client::new(service, config.default_namespace.clone()))
+}

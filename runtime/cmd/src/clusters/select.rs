@@ -1,0 +1,328 @@
+//! The one rule by which commands select their cluster: a flag, then the environment, then the cluster on this machine
+//! if there is just one to mean. It does no I/O; [`super::target`] gathers the facts.
+
+use std::path::PathBuf;
+
+/// The kubeconfig that a server writes by default, which other users than root may be allowed to read.
+pub(super) const SERVER_KUBECONFIG: &str = "/etc/sampan/sampan.yaml";
+
+/// What a command needs of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Its API, wherever it runs.
+    Api,
+    /// Its data directory on this machine.
+    DataDir,
+    /// The data directory of a process on this machine, whatever cluster the user works with. An installed server or
+    /// agent comes first even while it is down, so that no other cluster reports health in its place.
+    Machine,
+}
+
+/// The flags that name a cluster. Only commands that need the API have the first two.
+#[derive(Debug, Default)]
+pub(super) struct Flags {
+    pub(super) kubeconfig: Option<PathBuf>,
+    pub(super) context: Option<String>,
+    pub(super) data_dir: Option<PathBuf>,
+}
+
+/// The environment, the user's kubeconfig, and the clusters on this machine.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    /// The value of `SAMPAN_DATA_DIR`.
+    pub(super) data_dir_variable: Option<PathBuf>,
+    pub(super) user_kubeconfig: UserKubeconfig,
+    /// The name of the current context in the user's kubeconfig, if it is valid.
+    pub(super) current_context: Option<String>,
+    pub(super) locals: Vec<Local>,
+    /// Whether the user can read [`SERVER_KUBECONFIG`], and no data directory of its cluster.
+    pub(super) has_server_kubeconfig: bool,
+}
+
+/// Where the user's kubeconfig is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum UserKubeconfig {
+    #[default]
+    Missing,
+    /// `~/.kube/config`.
+    Home,
+    /// The files in `KUBECONFIG`, even if they are missing.
+    Variable,
+}
+
+/// A data directory on this machine.
+#[derive(Debug)]
+pub(super) struct Local {
+    pub(super) data_dir: PathBuf,
+    pub(super) kind: Kind,
+    pub(super) state: State,
+    pub(super) relation: Relation,
+}
+
+/// How a data directory is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// It is the default one of servers and agents.
+    Installed,
+    /// It is the default one of `sampan dev`.
+    Default,
+    /// The catalog has it under this name.
+    Named(String),
+    /// Only a flag or a variable leads to it.
+    Other,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Running,
+    Stopped,
+    /// No cluster has run in it yet.
+    New,
+    /// It belongs to another user.
+    Unreadable,
+}
+
+/// What a data directory has to do with the current context.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Relation {
+    Unrelated,
+    /// It is that of a machine of the context's cluster.
+    SameCluster,
+    /// It is that of the very server that the context names.
+    SameServer,
+}
+
+/// The selected cluster. It is always a data directory unless the API is needed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    File(PathBuf),
+    UserKubeconfig,
+    DataDir(PathBuf),
+}
+
+/// Why no cluster is selected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    NoCluster,
+    /// Several clusters could be meant.
+    Ambiguous,
+    /// `KUBECONFIG` names a cluster that has no data directory here.
+    NotLocal,
+    /// `KUBECONFIG` and `SAMPAN_DATA_DIR` name different clusters on this machine.
+    Conflict,
+}
+
+impl Kind {
+    /// The name in `sampan cluster list`.
+    pub(super) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Default => Some(super::catalog::DEFAULT),
+            Self::Named(name) => Some(name),
+            Self::Installed | Self::Other => None,
+        }
+    }
+}
+
+/// Selects the cluster of a command.
+pub(super) fn select(need: Need, flags: &Flags, facts: &Facts) -> Result<Choice, Refusal> {
+    if let Some(file) = &flags.kubeconfig {
+        return Ok(Choice::File(file.clone()));
+    }
+    if let Some(data_dir) = &flags.data_dir {
+        return Ok(Choice::DataDir(data_dir.clone()));
+    }
+    // Only the user's own kubeconfig has contexts to choose from.
+    if flags.context.is_some() && facts.user_kubeconfig != UserKubeconfig::Missing {
+        return Ok(Choice::UserKubeconfig);
+    }
+    by_environment(need, facts).unwrap_or_else(|| on_this_machine(need, facts))
+}
+
+/// `None` if the environment names no cluster.
+fn by_environment(need: Need, facts: &Facts) -> Option<Result<Choice, Refusal>> {
+    let by_data_dir = facts.data_dir_variable.clone().map(|data_dir| Ok(Choice::DataDir(data_dir)));
+    if facts.user_kubeconfig != UserKubeconfig::Variable {
+        return by_data_dir;
+    }
+    if need == Need::Api {
+        return Some(Ok(Choice::UserKubeconfig));
+    }
+    let related = facts.filter(|local| local.relation != Relation::Unrelated);
+    if let Some(data_dir) = &facts.data_dir_variable {
+        let agree = related.is_empty() || related.iter().any(|local| local.data_dir == *data_dir);
+        return if agree { by_data_dir } else { Some(Err(Refusal::Conflict)) };
+    }
+    let rank = |local: &Local| (local.state == State::Running, local.relation);
+    match related.iter().map(|local| rank(local)).max() {
+        Some(best) => Some(only(&facts.filter(|local| rank(local) == best))),
+        None => (need == Need::DataDir && facts.current_context.is_some()).then_some(Err(Refusal::NotLocal)),
+    }
+}
+
+fn on_this_machine(need: Need, facts: &Facts) -> Result<Choice, Refusal> {
+    let running = facts.filter(|local| local.state == State::Running);
+    // `sampan dev --merge-kubeconfig` or `kubectl config use-context` has selected it.
+    let is_selected = |local: &&&Local| {
+        let context = local.kind.name().map(super::catalog::context_of);
+        local.relation != Relation::Unrelated && context == facts.current_context
+    };
+    if let Some(selected) = running.iter().find(is_selected) {
+        return if need == Need::Api { Ok(Choice::UserKubeconfig) } else { only(&[selected]) };
+    }
+    let readable = |kind: Kind| facts.filter(|local| local.kind == kind && local.state != State::Unreadable);
+    let (installed, default) = (readable(Kind::Installed), readable(Kind::Default));
+    if need == Need::Machine && !installed.is_empty() {
+        return only(&installed);
+    }
+    if !running.is_empty() {
+        return only(&running);
+    }
+    if need == Need::Machine && !default.is_empty() {
+        return only(&default);
+    }
+    let stopped = facts
+        .filter(|local| local.state == State::Stopped || (local.state == State::New && need != Need::Api));
+    if need == Need::Api {
+        // The same command must not go to another cluster because one has stopped.
+        let is_elsewhere = facts.current_context.is_some()
+            && stopped.iter().all(|local| local.relation == Relation::Unrelated);
+        match (stopped.is_empty(), facts.has_server_kubeconfig) {
+            (true, true) => return Ok(Choice::File(SERVER_KUBECONFIG.into())),
+            (true, false) if facts.user_kubeconfig == UserKubeconfig::Home => {
+                return Ok(Choice::UserKubeconfig);
+            }
+            (false, has_server) if has_server || is_elsewhere => return Err(Refusal::Ambiguous),
+            _ => {}
+        }
+    }
+    // The command then fails with the advice to run it as root.
+    if stopped.is_empty() {
+        only(&facts.filter(|local| local.state == State::Unreadable))
+    } else {
+        only(&stopped)
+    }
+}
+
+fn only(locals: &[&Local]) -> Result<Choice, Refusal> {
+    match locals {
+        [] => Err(Refusal::NoCluster),
+        [local] => Ok(Choice::DataDir(local.data_dir.clone())),
+        _ => Err(Refusal::Ambiguous),
+    }
+}
+
+impl Facts {
+    fn filter(&self, is_wanted: impl Fn(&Local) -> bool) -> Vec<&Local> {
+        self.locals.iter().filter(|local| is_wanted(local)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads flags and facts from words. A data directory is `NAME:STATE`, with `:cluster` or `:server` if the current
+    /// context belongs to it. `KUBECONFIG=` and `home=` give that context's name.
+    fn situation(words: &str) -> (Flags, Facts) {
+        let (mut flags, mut facts) = (Flags::default(), Facts::default());
+        for word in words.split_whitespace() {
+            match word.split_once('=') {
+                Some(("--kubeconfig", file)) => flags.kubeconfig = Some(file.into()),
+                Some(("--context", name)) => flags.context = Some(name.into()),
+                Some(("--data-dir", path)) => flags.data_dir = Some(path.into()),
+                Some(("SAMPAN_DATA_DIR", path)) => facts.data_dir_variable = Some(path.into()),
+                Some((place, context)) => {
+                    facts.user_kubeconfig =
+                        if place == "home" { UserKubeconfig::Home } else { UserKubeconfig::Variable };
+                    facts.current_context = (!context.is_empty()).then(|| context.to_owned());
+                }
+                None if word == "sampan.yaml" => facts.has_server_kubeconfig = true,
+                None => facts.locals.push(local(&word.split(':').collect::<Vec<_>>())),
+            }
+        }
+        (flags, facts)
+    }
+
+    fn local(parts: &[&str]) -> Local {
+        let kind = match parts[0] {
+            "installed" => Kind::Installed,
+            "default" => Kind::Default,
+            name => Kind::Named(name.to_owned()),
+        };
+        let state = match parts[1] {
+            "running" => State::Running,
+            "stopped" => State::Stopped,
+            "new" => State::New,
+            _ => State::Unreadable,
+        };
+        let relation = match parts.get(2) {
+            Some(&"server") => Relation::SameServer,
+            Some(_) => Relation::SameCluster,
+            None => Relation::Unrelated,
+        };
+        Local { data_dir: parts[0].into(), kind, state, relation }
+    }
+
+    /// Each situation with the outcome for the API, for the data directory, and for the machine.
+    const CASES: &[(&str, [&str; 3])] = &[
+        // Flags.
+        ("--kubeconfig=f --data-dir=d KUBECONFIG=work a:running", ["f"; 3]),
+        ("--data-dir=d KUBECONFIG=work SAMPAN_DATA_DIR=e a:running b:running", ["d"; 3]),
+        ("--context=x home=work SAMPAN_DATA_DIR=e a:running", ["UserKubeconfig"; 3]),
+        ("--context=sampan a:running", ["a"; 3]),
+        // The environment.
+        ("SAMPAN_DATA_DIR=e home=sampan-a a:running:server", ["e"; 3]),
+        ("KUBECONFIG=sampan a:running b:stopped:server", ["UserKubeconfig", "b", "b"]),
+        ("KUBECONFIG=sampan a:running:cluster b:running:server", ["UserKubeconfig", "b", "b"]),
+        (
+            "KUBECONFIG=sampan a:running:cluster b:running:cluster",
+            ["UserKubeconfig", "Ambiguous", "Ambiguous"],
+        ),
+        ("KUBECONFIG=fleet installed:running:cluster", ["UserKubeconfig", "installed", "installed"]),
+        ("KUBECONFIG=work a:running", ["UserKubeconfig", "NotLocal", "a"]),
+        ("KUBECONFIG= a:running", ["UserKubeconfig", "a", "a"]),
+        ("KUBECONFIG=work SAMPAN_DATA_DIR=a a:running", ["UserKubeconfig", "a", "a"]),
+        ("KUBECONFIG=sampan SAMPAN_DATA_DIR=a a:running:server", ["UserKubeconfig", "a", "a"]),
+        (
+            "KUBECONFIG=sampan SAMPAN_DATA_DIR=a a:running b:running:server",
+            ["UserKubeconfig", "Conflict", "Conflict"],
+        ),
+        // Clusters that run.
+        ("home=work a:running default:stopped", ["a"; 3]),
+        ("home=work a:running b:running", ["Ambiguous"; 3]),
+        ("default:running a:running", ["Ambiguous"; 3]),
+        ("home=sampan-b a:running b:running:server default:stopped", ["UserKubeconfig", "b", "b"]),
+        ("home=sampan-b a:running b:running", ["Ambiguous"; 3]),
+        ("home=sampan-b a:running b:stopped:server", ["a"; 3]),
+        ("installed:running default:stopped home=work", ["installed"; 3]),
+        ("installed:running a:running", ["Ambiguous", "Ambiguous", "installed"]),
+        ("installed:stopped a:running", ["a", "a", "installed"]),
+        ("installed:unreadable sampan.yaml default:running", ["default"; 3]),
+        // None runs.
+        ("", ["NoCluster"; 3]),
+        ("home=work", ["UserKubeconfig", "NoCluster", "NoCluster"]),
+        ("home=work default:new", ["UserKubeconfig", "default", "default"]),
+        ("home=work a:stopped", ["Ambiguous", "a", "a"]),
+        ("home=sampan installed:stopped:server", ["installed"; 3]),
+        ("a:stopped b:stopped", ["Ambiguous"; 3]),
+        ("default:stopped a:stopped", ["Ambiguous", "Ambiguous", "default"]),
+        ("installed:unreadable", ["installed"; 3]),
+        ("installed:unreadable home=work", ["UserKubeconfig", "installed", "installed"]),
+        ("installed:unreadable sampan.yaml home=work", [SERVER_KUBECONFIG, "installed", "installed"]),
+        ("installed:unreadable sampan.yaml default:stopped", ["Ambiguous", "default", "default"]),
+    ];
+
+    #[test]
+    fn a_flag_comes_first_then_the_environment_then_the_only_cluster_to_mean() {
+        for (words, expected) in CASES {
+            let (flags, facts) = situation(words);
+            let outcomes =
+                [Need::Api, Need::DataDir, Need::Machine].map(|need| match select(need, &flags, &facts) {
+                    Ok(Choice::File(path) | Choice::DataDir(path)) => path.display().to_string(),
+                    Ok(choice) => format!("{choice:?}"),
+                    Err(refusal) => format!("{refusal:?}"),
+                });
+            assert_eq!(outcomes, *expected, "{words}");
+        }
+    }
+}

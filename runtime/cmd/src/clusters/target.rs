@@ -1,0 +1,284 @@
+//! The cluster that a command acts on: gathers the facts for [`select`], explains its refusals, and tells the user
+//! which cluster a command changes.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use sampan_http::connect::Origin;
+
+use super::catalog;
+use super::select::{
+    Choice, Facts, Flags, Kind, Local, Need, Refusal, Relation, SERVER_KUBECONFIG, State, UserKubeconfig,
+    select,
+};
+use crate::api_client::{self, Context, Kubeconfig, Retry, Route};
+use crate::args::ConnectionArgs;
+use crate::data_dir::{self, SERVER_FILE};
+use crate::error::{CommandError, Doing};
+use crate::output;
+use crate::settings::Mode;
+
+/// The API of the selected cluster.
+pub(crate) struct Target {
+    context: Context,
+    route: Route,
+    /// The cluster, in words for the user.
+    pub(crate) description: String,
+}
+
+/// What was found in the environment and on this machine.
+#[derive(Default)]
+struct Survey {
+    facts: Facts,
+    /// The user's kubeconfig, which is read once because it may be a pipe.
+    kubeconfig: Option<Result<Kubeconfig, CommandError>>,
+    current: Option<Context>,
+}
+
+/// The data directory of the selected cluster, which need not exist; `None` if there is no cluster.
+pub(crate) fn data_dir(need: Need, flag: Option<PathBuf>) -> Result<Option<PathBuf>, CommandError> {
+    let flags = Flags { data_dir: flag, ..Flags::default() };
+    let survey = Survey::new(&flags);
+    match select(need, &flags, &survey.facts) {
+        Ok(Choice::DataDir(path)) => Ok(Some(path)),
+        Ok(Choice::File(_) | Choice::UserKubeconfig) | Err(Refusal::NoCluster) => Ok(None),
+        Err(refusal) => Err(survey.explain(need, refusal)),
+    }
+}
+
+/// The cluster of a data directory, in words for the user.
+pub(crate) fn describe(data_dir: &Path) -> String {
+    label(&kind(data_dir, &known_directories()), data_dir)
+}
+
+/// Tells the user, on standard error, that the command changes the cluster of this data directory.
+pub(crate) fn announce(data_dir: &Path) {
+    announce_described(&describe(data_dir));
+}
+
+fn announce_described(cluster: &str) {
+    output::note(&format!("this changes {cluster}"));
+}
+
+/// The administrator's kubeconfig for a server's API, or that for an agent's local one.
+pub(crate) fn stored_kubeconfig(data_dir: &Path) -> Result<String, CommandError> {
+    let failed = || "failed to read its credentials".to_owned();
+    match std::fs::read_to_string(data_dir.join(SERVER_FILE)) {
+        Ok(url) => sampan_pki::stored_admin_kubeconfig(&data_dir.join("tls"), url.trim()).doing(failed),
+        Err(_) => std::fs::read_to_string(data_dir.join("agent/kubeconfig.yaml")).doing(failed),
+    }
+}
+
+impl Target {
+    /// Selects the cluster of a command that is a client of the API.
+    pub(crate) fn select(args: ConnectionArgs) -> Result<Self, CommandError> {
+        let context = args.context.filter(|name| !name.is_empty());
+        let flags = Flags { kubeconfig: args.kubeconfig, context, data_dir: args.data_dir };
+        let mut survey = Survey::new(&flags);
+        let choice =
+            select(Need::Api, &flags, &survey.facts).map_err(|refusal| survey.explain(Need::Api, refusal))?;
+        let kubeconfig = match choice {
+            Choice::File(file) => Kubeconfig::read(&file)?,
+            Choice::UserKubeconfig => {
+                survey.kubeconfig.take().unwrap_or_else(|| Kubeconfig::read_list(&[]))?
+            }
+            Choice::DataDir(path) => return Self::of_data_dir(path, flags.context.as_deref()),
+        };
+        let context = kubeconfig.context(flags.context.as_deref())?;
+        Ok(Self { description: context.to_string(), context, route: Route::Configured })
+    }
+
+    fn of_data_dir(path: PathBuf, context: Option<&str>) -> Result<Self, CommandError> {
+        let path = data_dir::existing(Some(path))?;
+        let unusable = || format!("no server or agent has run with the data directory {}", path.display());
+        let context =
+            Kubeconfig::parse(&stored_kubeconfig(&path).doing(unusable)?, &path)?.context(context)?;
+        Ok(Self {
+            description: format!("{} ({})", describe(&path), context.origin),
+            context,
+            route: Route::Local,
+        })
+    }
+
+    /// A client. Must be called inside a tokio runtime.
+    pub(crate) fn client(&self, retry: Retry) -> Result<kube::Client, CommandError> {
+        api_client::connect(&self.context, self.route, retry)
+    }
+
+    /// The server's host and port.
+    pub(crate) fn server(&self) -> String {
+        self.context.origin.authority()
+    }
+
+    /// Tells the user, on standard error, that the command changes this cluster.
+    pub(crate) fn announce(&self) {
+        announce_described(&self.description);
+    }
+}
+
+impl Survey {
+    fn new(flags: &Flags) -> Self {
+        // Nothing else counts then. A server that asks for its own directory must not touch the catalog's locks.
+        if flags.kubeconfig.is_some() || flags.data_dir.is_some() {
+            return Self::default();
+        }
+        let (user_kubeconfig, files) = match (api_client::listed_files(), api_client::user_file()) {
+            (Some(files), _) => (UserKubeconfig::Variable, files),
+            (None, Some(file)) if file.exists() => (UserKubeconfig::Home, vec![file]),
+            (None, _) => (UserKubeconfig::Missing, Vec::new()),
+        };
+        let kubeconfig = Kubeconfig::read_list(&files);
+        let current = kubeconfig.as_ref().ok().and_then(|merged| merged.context(None).ok());
+        let variable =
+            std::env::var_os(super::DATA_DIR_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
+        // `sampan dev --data-dir` writes its kubeconfig into a directory that no catalog has.
+        let beside = files.iter().filter_map(|file| Some(file.canonicalize().ok()?.parent()?.to_owned()));
+        let beside = beside.filter(|path| path.join("tls/server-ca.crt").exists());
+        let known = known_directories();
+        let mut locals: Vec<Local> = Vec::new();
+        for path in variable.iter().chain(known.iter().map(|(path, _)| path)).cloned().chain(beside) {
+            if !locals.iter().any(|local| is_same(&local.data_dir, &path)) {
+                locals.extend(inspect(kind(&path, &known), path, current.as_ref()));
+            }
+        }
+        let server = Kubeconfig::read(Path::new(SERVER_KUBECONFIG)).and_then(|file| file.context(None));
+        let has_server_kubeconfig = server.is_ok_and(|server| {
+            locals.iter().all(|local| relation(&local.data_dir, &server) == Relation::Unrelated)
+        });
+        let current_context = current.as_ref().map(|context| context.name.clone());
+        let facts = Facts {
+            data_dir_variable: variable,
+            user_kubeconfig,
+            current_context,
+            locals,
+            has_server_kubeconfig,
+        };
+        Self { facts, kubeconfig: Some(kubeconfig), current }
+    }
+
+    /// The error for a refusal: its cause, and each cluster with the flag that chooses it.
+    fn explain(&self, need: Need, refusal: Refusal) -> CommandError {
+        let current = self.current.as_ref().map(Context::to_string).unwrap_or_default();
+        let cause = match refusal {
+            Refusal::NoCluster => {
+                return CommandError::new(
+                    "no cluster was found; start one with 'sampan dev', or pass --kubeconfig",
+                );
+            }
+            Refusal::Ambiguous => "several clusters could be meant".to_owned(),
+            Refusal::Conflict => "KUBECONFIG and SAMPAN_DATA_DIR name different clusters".to_owned(),
+            Refusal::NotLocal => format!(
+                "this command needs a data directory on this machine, and none is known for {current}, which KUBECONFIG selects"
+            ),
+        };
+        let mut choices: Vec<_> = self.facts.locals.iter().map(choice).collect();
+        if need == Need::Api {
+            let server = format!("--kubeconfig {SERVER_KUBECONFIG} (the installed server)");
+            choices.extend(self.facts.has_server_kubeconfig.then_some(server));
+            let context = |context: &Context| format!("--context {} ({})", context.name, context.origin);
+            choices.extend(self.current.as_ref().map(context));
+        }
+        CommandError::new(match choices.is_empty() {
+            true => format!("{cause}; name one with --data-dir"),
+            false => format!("{cause}; choose one with {}", choices.join(" or ")),
+        })
+    }
+}
+
+/// The flag that chooses a data directory, with the cluster's name and state.
+fn choice(local: &Local) -> String {
+    let state = match local.state {
+        State::Running => "running",
+        State::Stopped => "stopped",
+        State::New => "never started",
+        State::Unreadable => "needs root",
+    };
+    let name = local.kind.name().map(|name| format!("cluster {name}, ")).unwrap_or_default();
+    format!("--data-dir {} ({name}{state})", local.data_dir.display())
+}
+
+fn label(kind: &Kind, data_dir: &Path) -> String {
+    match kind.name() {
+        Some(name) => format!("cluster {name} in {}", data_dir.display()),
+        None => format!("the cluster in {}", data_dir.display()),
+    }
+}
+
+/// The default data directories and those of the catalog, which may be missing.
+fn known_directories() -> Vec<(PathBuf, Kind)> {
+    let usual = |mode, kind| data_dir::choose(mode, None).ok().map(|path| (path, kind));
+    let named = catalog::list().unwrap_or_default().into_iter().map(|(entry, record)| {
+        (
+            record.data_dir,
+            if entry.name == catalog::DEFAULT { Kind::Default } else { Kind::Named(entry.name) },
+        )
+    });
+    usual(Mode::Server, Kind::Installed)
+        .into_iter()
+        .chain(named)
+        .chain(usual(Mode::Dev, Kind::Default))
+        .collect()
+}
+
+fn kind(data_dir: &Path, known: &[(PathBuf, Kind)]) -> Kind {
+    known.iter().find(|(path, _)| is_same(path, data_dir)).map_or(Kind::Other, |(_, kind)| kind.clone())
+}
+
+fn is_same(a: &Path, b: &Path) -> bool {
+    a == b || a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
+}
+
+/// `None` if the directory does not exist.
+fn inspect(kind: Kind, data_dir: PathBuf, current: Option<&Context>) -> Option<Local> {
+    if !data_dir.is_dir() {
+        return None;
+    }
+    let is_denied =
+        |path: &Path| std::fs::read_dir(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    // A named cluster has its lock from before it listens until after it has stopped listening.
+    let is_locked = || {
+        let all = catalog::list().unwrap_or_default();
+        all.iter().any(|(entry, record)| is_same(&record.data_dir, &data_dir) && entry.is_running())
+    };
+    let state = if is_denied(&data_dir) || is_denied(&data_dir.join("tls")) {
+        State::Unreadable
+    } else if catalog::is_in_use(&data_dir) || is_locked() {
+        State::Running
+    } else if data_dir.join("tls").exists() {
+        State::Stopped
+    } else {
+        State::New
+    };
+    let relation = current.map_or(Relation::Unrelated, |context| relation(&data_dir, context));
+    Some(Local { data_dir, kind, state, relation })
+}
+
+/// A cluster is identified by its CAs, because clusters take turns at the same address.
+fn relation(data_dir: &Path, context: &Context) -> Relation {
+    let own =
+        stored_kubeconfig(data_dir).and_then(|text| Kubeconfig::parse(&text, data_dir)?.context(None)).ok();
+    let has_address = own.as_ref().is_some_and(|own| is_same_server(&own.origin, &context.origin));
+    let is_member = match context.authorities() {
+        Ok(Some(trusted)) => {
+            // An agent's local API has a CA of its own.
+            let mut all = api_client::certificates(
+                &std::fs::read(data_dir.join("tls/server-ca.crt")).unwrap_or_default(),
+            );
+            all.extend(own.and_then(|own| own.authorities().ok()?).unwrap_or_default());
+            all.iter().any(|certificate| trusted.contains(certificate))
+        }
+        Ok(None) => has_address && catalog::is_in_use(data_dir),
+        Err(_) => false,
+    };
+    match (is_member, has_address) {
+        (false, _) => Relation::Unrelated,
+        (true, false) => Relation::SameCluster,
+        (true, true) => Relation::SameServer,
+    }
+}
+
+fn is_same_server(a: &Origin, b: &Origin) -> bool {
+    let is_loopback =
+        |origin: &Origin| origin.host == "localhost" || origin.address().is_some_and(|ip| ip.is_loopback());
+    a.port == b.port && (a.host == b.host || (is_loopback(a) && is_loopback(b)))
+}
