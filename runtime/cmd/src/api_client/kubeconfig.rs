@@ -95,7 +95,10 @@ impl Kubeconfig {
             normalize(&mut document);
             match document {
                 Value::Object(fields) if is_kubeconfig(&fields) => documents.push((file.to_owned(), fields)),
-                _ => return Err(CommandError::caused(unusable(file), "it is not a kubeconfig")),
+                _ => {
+                    let why = "it is not a kubeconfig: expected kind Config, with lists of clusters, users and contexts";
+                    return Err(CommandError::caused(unusable(file), why));
+                }
             }
         }
         Ok(Self { source: file.display().to_string(), documents })

@@ -97,7 +97,7 @@ pub(crate) enum Command {
     Certificate(CertificateArgs),
     /// Print a kubeconfig for the administrator, or for another user.
     Kubeconfig(KubeconfigArgs),
-    /// Open a dashboard of the cluster in a browser, with the permissions of your kubeconfig.
+    /// Open a dashboard in a browser, with the cluster and the permissions of `sampan get`.
     Dashboard(DashboardArgs),
     /// Manage the images of this machine's node.
     Image(ImageArgs),

@@ -251,7 +251,7 @@ async fn messages_that_always_fail_make_way_or_become_dead_letters() {
     site.stop(&id, TEST_TIMEOUT).await;
 
     site.set("SAMPAN_MQTT_DEAD_LETTER_TOPIC", "dead");
-    site.config.annotations.insert("sampan.dev/request-timeout".into(), "1".into());
+    site.config.annotations.insert("sampan.dev/request-timeout".into(), "0.5s500ms".into());
     site.observe("dead/#").await;
     let id = site.start_ready("careful").await;
     site.publish("in/a", "awaits ever").await;
