@@ -14,6 +14,8 @@ pub struct Level(u16);
 
 /// The versions that brought a new level, the oldest first: level 1, level 2, …
 const VERSIONS: [&str; 3] = ["0.2", "0.3", "0.4"];
+/// The later versions, which have the newest level too.
+const LATER_VERSIONS: [&str; 1] = ["0.5"];
 
 impl Level {
     /// The oldest level that this build still speaks.
@@ -70,7 +72,7 @@ impl fmt::Display for Level {
 
 /// A version that this build cannot behave as.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid version {given:?}: this build can emulate {}", VERSIONS.join(", "))]
+#[error("invalid version {given:?}: this build can emulate {}, {}", VERSIONS.join(", "), LATER_VERSIONS.join(", "))]
 pub struct UnknownVersion {
     given: String,
 }
@@ -80,6 +82,9 @@ impl FromStr for Level {
 
     /// The level of a version such as `0.2`.
     fn from_str(text: &str) -> Result<Self, UnknownVersion> {
+        if LATER_VERSIONS.contains(&text) {
+            return Ok(Self::NEWEST);
+        }
         let place = VERSIONS.iter().position(|version| *version == text);
         let number = place.and_then(|place| u16::try_from(place + 1).ok());
         number.map(Self).ok_or_else(|| UnknownVersion { given: text.to_owned() })
@@ -102,6 +107,8 @@ mod tests {
         assert_eq!(Level::of_number(0), Level::OLDEST);
         assert_eq!(Level::of_number(9).version(), None);
         let error = "0.1".parse::<Level>().unwrap_err().to_string();
-        assert_eq!(error, "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4");
+        assert_eq!(error, "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4, 0.5");
+        let own = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+        assert_eq!(own.parse(), Ok(Level::NEWEST));
     }
 }

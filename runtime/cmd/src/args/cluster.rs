@@ -78,7 +78,7 @@ pub(crate) struct NodeArgs {
     /// [default: warn for dev, else info]
     #[arg(long, env = "SAMPAN_LOG", value_name = "LEVEL")]
     pub(crate) log_level: Option<String>,
-    /// Use no features that are newer than this version, so that a downgrade to it stays possible: 0.2 or 0.3
+    /// Use no features that are newer than this version, so that a downgrade to it stays possible: 0.2 to 0.5
     /// [default: the newest that all machines support]
     #[arg(long, value_name = "VERSION")]
     pub(crate) emulated_version: Option<Level>,

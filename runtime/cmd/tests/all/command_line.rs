@@ -137,9 +137,13 @@ async fn a_configuration_file_is_heeded_and_kubeconfig_prints_what_was_written()
 fn version_and_completions_are_printed() {
     let output = sampan().arg("--version").output().unwrap();
     assert!(output.status.success());
-    assert_eq!(
-        String::from_utf8(output.stdout).unwrap().trim(),
-        concat!("sampan ", env!("CARGO_PKG_VERSION"))
+    let text = String::from_utf8(output.stdout).unwrap();
+    let commit = text.strip_prefix(concat!("sampan ", env!("CARGO_PKG_VERSION"), " (commit ")).unwrap();
+    let commit = commit.strip_suffix(")\n").unwrap();
+    let is_checkout = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.git")).exists();
+    assert!(
+        commit.bytes().all(|byte| byte.is_ascii_hexdigit()) || commit == "unknown" && !is_checkout,
+        "{text}"
     );
     for shell in ["bash", "zsh", "fish"] {
         let output = sampan().args(["completions", shell]).output().unwrap();
