@@ -7,11 +7,12 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+use sampan_store::Level;
 use sampan_upgrade::{Directory, Launch, Launched};
 use tokio::sync::Notify;
 
 use crate::settings::Mode;
-use crate::{config_file, data_dir};
+use crate::{config_file, data_dir, store};
 
 /// Why the service stops.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,8 +30,14 @@ static RESTART: Notify = Notify::const_new();
 #[must_use]
 pub fn standalone_main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    let launch =
-        service_data_dir(&arguments).and_then(|path| sampan_upgrade::launch(&Directory::new(&path)).ok());
+    let data_dir = service_data_dir(&arguments);
+    // A node's compiler must have that node's version.
+    if data_dir.is_none() && arguments.first().is_none_or(|command| command != "compile") {
+        sampan_upgrade::forward_command();
+    }
+    let launch = data_dir.and_then(|path| {
+        sampan_upgrade::launch(&Directory::new(&path), &|| store::level(&path).map(Level::number)).ok()
+    });
     let launched = match launch {
         Some(Launch::Run(launched)) => LAUNCHED.get_or_init(|| launched),
         Some(Launch::Exit(code)) => return code,

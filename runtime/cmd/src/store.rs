@@ -85,11 +85,15 @@ async fn release_level(upgrades: Directory, store: Weak<RaftStore>) {
     }
 }
 
-/// Refuses a database of a newer level than `known`, without opening it: another process may have it open.
+/// The level of a database, without opening it: another process may have it open.
+pub(crate) fn level(data_dir: &Path) -> Option<Level> {
+    let text = std::fs::read_to_string(data_dir.join("db/format")).ok()?;
+    text.split_whitespace().next_back()?.parse().ok().map(Level::of_format)
+}
+
+/// Refuses a database of a newer level than `known`.
 pub(crate) fn check_format(data_dir: &Path, known: Level) -> Result<(), CommandError> {
-    let text = std::fs::read_to_string(data_dir.join("db/format")).unwrap_or_default();
-    let format = text.split_whitespace().next_back().and_then(|number| number.parse().ok());
-    match format.map(Level::of_format) {
+    match level(data_dir) {
         Some(found) if found > known => Err(CommandError::new(format!(
             "the database is at level {found}, and this version supports levels up to {known}"
         ))),

@@ -85,6 +85,9 @@ pub(crate) struct Entry {
     /// How often it was rolled back because its link was cut.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) interruptions: Option<u32>,
+    /// Whether it has confirmed the binary in this generation of the Plan. If it goes back later, it is not upgraded again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) confirmed: bool,
 }
 
 /// The binary that a machine runs.

@@ -56,6 +56,8 @@ pub struct Directory {
 impl Directory {
     /// The path of the directory within a data directory.
     pub const NAME: &str = "runtime/upgrade";
+    /// The file within a data directory that exists only while a server has no other members.
+    pub const SOLE: &str = "db/sole";
 
     /// The files in this data directory; nothing is read or created.
     #[must_use]
@@ -115,6 +117,11 @@ impl Directory {
 
     pub(crate) fn service(&self) -> Option<Service> {
         self.read(SERVICE)
+    }
+
+    /// Whether the service is a server that may have to wait for others.
+    pub(crate) fn has_other_servers(&self) -> bool {
+        self.service().is_some_and(|service| service.is_server()) && !self.data_dir.join(Self::SOLE).exists()
     }
 
     /// The journal; a damaged one counts as empty.

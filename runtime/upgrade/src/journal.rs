@@ -6,6 +6,7 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::fallback::Fallback;
 use crate::trial::Criteria;
 
 /// How often the new binary is started if power cuts or kills interrupt its trial.
@@ -30,6 +31,18 @@ pub(crate) struct Redirect {
     pub(crate) sha256: String,
     /// The installed binary's digest. If that file is replaced, the redirect ends.
     pub(crate) installed: String,
+    /// The installed file's size and time, where the service could replace it. Then the redirect also ends if that file
+    /// is replaced by an equal one, which is the way back by hand.
+    #[serde(default)]
+    pub(crate) stamp: Option<String>,
+    #[serde(default)]
+    pub(crate) fallback: Option<Fallback>,
+}
+
+impl Redirect {
+    pub(crate) fn new(sha256: String, installed: String) -> Self {
+        Self { sha256, installed, stamp: None, fallback: None }
+    }
 }
 
 /// One upgrade of a machine.
@@ -99,6 +112,8 @@ impl fmt::Display for Upgrade {
 pub(crate) struct Found {
     /// The installed binary's digest.
     pub(crate) installed: String,
+    /// Its size and time.
+    pub(crate) stamp: Option<String>,
     /// The digests of the staged binaries that are intact.
     pub(crate) staged: Vec<String>,
 }
@@ -112,7 +127,11 @@ impl Journal {
     /// The digests of the staged binaries that a start may run.
     pub(crate) fn needed(&self) -> Vec<String> {
         let pending = self.pending().map(|upgrade| upgrade.sha256.clone());
-        pending.into_iter().chain(self.redirect.iter().map(|redirect| redirect.sha256.clone())).collect()
+        let redirected = self.redirect.iter().flat_map(|redirect| {
+            let previous = redirect.fallback.as_ref().map(|fallback| &fallback.sha256);
+            [&redirect.sha256].into_iter().chain(previous.filter(|previous| **previous != redirect.installed))
+        });
+        pending.into_iter().chain(redirected.cloned()).collect()
     }
 
     /// The service starts. Afterwards a pending upgrade is to be tried; without one the redirect's binary is to run, and
@@ -120,9 +139,7 @@ impl Journal {
     pub(crate) fn start(&mut self, found: &Found, now: Timestamp) {
         // A later start may follow a power cut.
         self.digests.clear();
-        self.redirect.take_if(|redirect| {
-            redirect.installed != found.installed || !found.staged.contains(&redirect.sha256)
-        });
+        self.check_redirect(found, now);
         let Some(upgrade) = &self.upgrade else { return };
         let State::Pending { attempts } = upgrade.state else { return };
         if upgrade.installed != found.installed {
@@ -136,12 +153,44 @@ impl Journal {
         }
     }
 
-    /// The new version has passed its trial. It is redirected to until it is at the installed path.
+    /// Ends the redirect or its way back, if their binaries are gone.
+    fn check_redirect(&mut self, found: &Found, now: Timestamp) {
+        let Some(redirect) = &mut self.redirect else { return };
+        let is_installed = |fallback: &Fallback| fallback.sha256 == found.installed;
+        // The guard may have been killed after it had put the previous binary there.
+        if redirect.stamp.is_none() && redirect.fallback.as_ref().is_some_and(is_installed) {
+            redirect.installed.clone_from(&found.installed);
+        }
+        if redirect.installed != found.installed || redirect.stamp.is_some() && redirect.stamp != found.stamp
+        {
+            self.redirect = None;
+            return;
+        }
+        redirect
+            .fallback
+            .take_if(|fallback| !is_installed(fallback) && !found.staged.contains(&fallback.sha256));
+        if !found.staged.contains(&redirect.sha256) {
+            let reason = "the new version passed its trial, but its binary is missing or damaged".to_owned();
+            if let Some(Fallback { upgrade, .. }) = self.fallback().filter(|_| self.pending().is_none()) {
+                self.upgrade =
+                    Some(Upgrade { state: State::RolledBack { reason }, time: now, ..upgrade.clone() });
+            }
+            self.abandon();
+        } else if self.pending().is_some() && self.fallback().is_some_and(|fallback| fallback.is_active) {
+            self.abandon();
+        }
+    }
+
+    /// The new version has passed its trial. It is redirected to, and the one that ran before is its way back.
     pub(crate) fn confirm(&mut self, now: Timestamp) {
-        let Some(upgrade) = self.pending() else { return };
-        self.redirect =
-            Some(Redirect { sha256: upgrade.sha256.clone(), installed: upgrade.installed.clone() });
-        self.advance(State::Confirmed, now);
+        let Some(pending) = self.pending() else { return };
+        let upgrade = Upgrade { state: State::Confirmed, time: now, ..pending.clone() };
+        let previous = self.redirect.take().map_or_else(|| upgrade.installed.clone(), |it| it.sha256);
+        self.redirect = (upgrade.sha256 != upgrade.installed).then(|| Redirect {
+            fallback: (previous != upgrade.sha256).then(|| Fallback::new(previous, upgrade.clone())),
+            ..Redirect::new(upgrade.sha256.clone(), upgrade.installed.clone())
+        });
+        self.upgrade = Some(upgrade);
     }
 
     /// The new version has failed. The redirect of an earlier upgrade stays.
@@ -157,13 +206,13 @@ impl Journal {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+    pub(crate) const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
     /// A journal as it is stored: other versions must be able to read it.
-    fn begun() -> Journal {
+    pub(crate) fn begun() -> Journal {
         let text = r#"{"upgrade": {"from": "1.0.0", "to": "2.0.0", "sha256": "new", "state": "Pending", "attempts": 0,
             "time": "1970-01-01T00:00:00Z", "installed": "old", "level": 3, "of_a_later_version": true,
             "criteria": {"timeout": {"secs": 300, "nanos": 0}, "settle": {"secs": 30, "nanos": 0},
@@ -172,14 +221,14 @@ mod tests {
     }
 
     /// Starts the service from the stored form of the journal; returns the binary that runs.
-    fn start(journal: &mut Journal, installed: &str, staged: &[&str]) -> String {
+    pub(crate) fn start(journal: &mut Journal, installed: &str, staged: &[&str]) -> String {
         *journal = serde_json::from_str(&serde_json::to_string(journal).unwrap()).unwrap();
         let staged = staged.iter().map(ToString::to_string).collect();
-        journal.start(&Found { installed: installed.to_owned(), staged }, NOW);
+        journal.start(&Found { installed: installed.to_owned(), stamp: None, staged }, NOW);
         journal.needed().first().map_or(installed, String::as_str).to_owned()
     }
 
-    fn outcome(journal: &Journal) -> String {
+    pub(crate) fn outcome(journal: &Journal) -> String {
         journal.upgrade.as_ref().unwrap().to_string()
     }
 
@@ -219,14 +268,27 @@ mod tests {
             journal.confirm(NOW);
             assert_eq!(start(&mut journal, installed, staged), runs);
             assert_eq!(journal.redirect.is_some(), stays);
-            assert!(outcome(&journal).contains("was confirmed"));
+            let is_lost = installed == "old" && staged.is_empty();
+            assert!(outcome(&journal).contains(if is_lost { "missing or damaged" } else { "was confirmed" }));
+        }
+    }
+
+    #[test]
+    fn the_old_binary_runs_again_if_it_is_installed_by_hand() {
+        for (stamp, stays) in [("then", true), ("now", false)] {
+            let mut journal = begun();
+            journal.confirm(NOW);
+            journal.redirect.as_mut().unwrap().stamp = Some("then".to_owned());
+            let (installed, staged) = ("old".to_owned(), vec!["new".to_owned()]);
+            journal.start(&Found { installed, stamp: Some(stamp.to_owned()), staged }, NOW);
+            assert_eq!(journal.redirect.is_some(), stays);
         }
     }
 
     #[test]
     fn a_rollback_is_final_and_leads_to_the_last_confirmed_binary() {
         let mut journal = begun();
-        journal.redirect = Some(Redirect { sha256: "confirmed".to_owned(), installed: "old".to_owned() });
+        journal.redirect = Some(Redirect::new("confirmed".to_owned(), "old".to_owned()));
         assert_eq!(start(&mut journal, "old", &["new", "confirmed"]), "new");
         journal.roll_back("it crashed", NOW);
         journal.confirm(NOW);

@@ -1,6 +1,8 @@
 //! The first step of each start of a server or agent: it follows the journal, and decides which binary runs.
 
+use std::ffi::OsString;
 use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -10,10 +12,13 @@ use jiff::Timestamp;
 
 use crate::control;
 use crate::directory::{Directory, Lock, Locked};
-use crate::guard::{Ending, Guard};
+use crate::guard::Guard;
+use crate::installation::Installation;
 use crate::journal::{Found, Journal, State};
 use crate::signature::digest_of;
-use crate::staging::Staging;
+use crate::staging::{Staging, installed_stamp, successor};
+use crate::start_guard::StartGuard;
+use crate::supervised::Ending;
 
 /// Tells a binary that the installed one has started it, and has that one's path.
 const INSTALLED: &str = "_SAMPAN_INSTALLED";
@@ -56,6 +61,12 @@ impl Launched {
         ExitCode::FAILURE
     }
 
+    /// Replaces this process by another binary; returns only if that fails.
+    fn exec(&self, binary: &Path) {
+        let error = self.command(binary).exec();
+        log(&format!("failed to run {}: {error}; running the installed version", binary.display()));
+    }
+
     /// A command that runs the service with another binary.
     pub(crate) fn command(&self, binary: &Path) -> Command {
         let (mut command, mut arguments) = (Command::new(binary), std::env::args_os());
@@ -64,31 +75,57 @@ impl Launched {
     }
 }
 
+/// Replaces this process by the confirmed binary, if this one is only installed as its way back. For commands other than
+/// the service.
+pub fn forward_command() {
+    let Some(binary) = std::env::current_exe().ok().and_then(|installed| successor(&installed)) else {
+        return;
+    };
+    let mut arguments = std::env::args_os();
+    let error = Command::new(&binary).arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    log(&format!("failed to run {}: {error}; running the installed version", binary.display()));
+}
+
 /// Follows the journal of a data directory. Call it on the main thread, before any other thread is started. It does not
-/// return if another binary replaces this process.
+/// return if another binary replaces this process. `stored_level` reads the level of the service's database, if it has one.
 ///
 /// # Errors
 /// When the path of this program is unknown.
-pub fn launch(directory: &Directory) -> io::Result<Launch> {
+pub fn launch(directory: &Directory, stored_level: &dyn Fn() -> Option<u16>) -> io::Result<Launch> {
     if let Some(installed) = std::env::var_os(INSTALLED) {
         return Ok(Launch::Run(Launched { installed: installed.into() }));
     }
     let launched = Launched { installed: std::env::current_exe()? };
-    if !directory.owns_journal() {
-        return Ok(Launch::Run(launched));
+    let staging = Staging::new(directory, &launched.installed);
+    let ending = follow_journal(&Installation { directory, launched: &launched, staging, stored_level });
+    Ok(match ending {
+        None => Launch::Run(launched),
+        Some(Ending::Exit(code)) => Launch::Exit(code),
+        Some(Ending::Restart) => Launch::Exit(launched.restart()),
+    })
+}
+
+/// Returns `None` if this process is to run the service itself.
+fn follow_journal(installation: &Installation<'_>) -> Option<Ending> {
+    let Installation { directory, launched, staging, .. } = installation;
+    if !directory.owns_journal() || directory.last_upgrade().is_none() {
+        // The data directory is new, or has lost its journal: the service has the version of the other commands.
+        let binary = successor(&launched.installed)?;
+        let is_installed = staging.owns(&binary) && staging.install(&binary).is_ok();
+        launched.exec(if is_installed { &launched.installed } else { &binary });
+        return None;
     }
     // If the service runs already, this second start fails later, with the usual error.
-    let Some(lock) = lock_stopped(directory) else { return Ok(Launch::Run(launched)) };
-    let staging = Staging::new(directory, &launched.installed);
-    let (mut journal, staged) = start(directory, &staging, &launched.installed);
+    let lock = lock_stopped(directory)?;
+    let (mut journal, staged) = start(directory, staging, &launched.installed);
     let path = |digest: &str| staged.iter().find(|(found, _)| found == digest).map(|(_, path)| path.clone());
     if let Some(binary) = journal.pending().and_then(|upgrade| path(&upgrade.sha256)) {
-        let guard = Guard { directory, staging: &staging, launched: &launched, binary, journal };
-        return Ok(Launch::Exit(match guard.run(lock) {
-            Ending::Exit(code) => code,
-            Ending::Restart => launched.restart(),
-        }));
+        return Some(Guard { installation, binary, journal }.run(lock));
     }
+    journal.apply_level((installation.stored_level)());
+    let first = journal.first_run(&arguments_digest(), Timestamp::now());
+    // The guard may have been killed just after the confirmation.
+    installation.keep_previous(&mut journal);
     if let Ok(Some(_staging)) = directory.try_lock(Lock::Stage) {
         staging.tidy(&journal.needed());
         match journal.upgrade.as_ref().map(|upgrade| &upgrade.state) {
@@ -96,14 +133,28 @@ pub fn launch(directory: &Directory) -> io::Result<Launch> {
             _ => directory.discard_code(),
         }
     }
-    if let Some(binary) = journal.redirect.as_ref().and_then(|redirect| path(&redirect.sha256)) {
-        // The guard may have been killed between the confirmation and the installation.
-        let is_installed = install(directory, &staging, &mut journal, &binary).is_ok();
+    let confirmed = path(&journal.redirect.as_ref()?.sha256)?;
+    if let Some((first, fallback)) = first.zip(journal.fallback()) {
         drop(lock);
-        let error = launched.command(if is_installed { &launched.installed } else { &binary }).exec();
-        log(&format!("failed to run {}: {error}; running the installed version", binary.display()));
+        let previous = path(&fallback.sha256).filter(|path| path.exists());
+        let previous = previous.unwrap_or_else(|| launched.installed.clone());
+        let guard =
+            StartGuard { installation, confirmed, previous, timeout: fallback.upgrade.criteria.timeout };
+        return Some(guard.run(first).unwrap_or_else(|error| {
+            log(&format!("failed to start the async runtime: {error}"));
+            Ending::Exit(ExitCode::FAILURE)
+        }));
     }
-    Ok(Launch::Run(launched))
+    let is_installed = installation.install(&mut journal, &confirmed).is_ok();
+    drop(lock);
+    launched.exec(if is_installed { &launched.installed } else { &confirmed });
+    None
+}
+
+/// The digest of this process's arguments, which may contain secrets.
+fn arguments_digest() -> String {
+    let words: Vec<_> = std::env::args_os().skip(1).map(OsString::into_vec).collect();
+    sampan_util::hex::encode(ring::digest::digest(&ring::digest::SHA256, &words.join(&0)).as_ref())
 }
 
 /// Takes the lock of trials, unless the service runs. The child of a guard that was killed may need a moment to end.
@@ -132,10 +183,10 @@ fn start(directory: &Directory, staging: &Staging, installed: &Path) -> (Journal
         .collect();
     let digests = staged.iter().map(|(digest, _)| digest.clone()).collect();
     let mut journal = before.clone();
-    journal.start(
-        &Found { installed: digest_of(installed, &before.digests).unwrap_or_default(), staged: digests },
-        Timestamp::now(),
-    );
+    let stamp = installed_stamp(installed);
+    let unchanged = before.redirect.as_ref().filter(|redirect| stamp.is_some() && redirect.stamp == stamp);
+    let digest = unchanged.map(|it| it.installed.clone()).or_else(|| digest_of(installed, &before.digests));
+    journal.start(&Found { installed: digest.unwrap_or_default(), stamp, staged: digests }, Timestamp::now());
     if journal != before
         && let Err(error) = directory.write(&journal)
     {
@@ -144,27 +195,13 @@ fn start(directory: &Directory, staging: &Staging, installed: &Path) -> (Journal
         staging.retain(&journal.needed());
         drop(directory.write(&journal));
     }
-    if before.redirect.is_some() && journal.redirect.is_none() {
+    if before.redirect.is_some() && journal.redirect.is_none() && journal.pending().is_none() {
         log("the installed binary runs again: it was replaced, or the upgraded one is damaged");
     }
     if let Some(upgrade) = journal.upgrade.as_ref().filter(|_| before.pending().is_some()) {
         log(&upgrade.to_string());
     }
     (journal, staged)
-}
-
-/// Puts the confirmed binary at the installed path, and ends the redirect to it.
-pub(crate) fn install(
-    directory: &Directory,
-    staging: &Staging,
-    journal: &mut Journal,
-    binary: &Path,
-) -> io::Result<()> {
-    staging.install(binary)?;
-    journal.redirect = None;
-    // Otherwise the next start finds the installed binary replaced, and ends the redirect.
-    drop(directory.write(journal));
-    Ok(())
 }
 
 /// Writes a line to the service's log. Logging is not set up yet, and a full disk must not end the process.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Access;
@@ -19,6 +19,10 @@ use crate::signature::{Signed, digest_of};
 
 /// The name of a binary until it is complete and verified.
 const PARTIAL: &str = ".partial";
+/// The directory beside the installed binary.
+const BESIDE: &str = ".sampan-upgrade";
+/// Marks the staged binary that runs the installed one's commands; the installed file's stamp follows.
+const SUCCEEDS: &str = ".succeeds-";
 /// The bytes that must stay free, in addition to the new binary.
 const MARGIN: u64 = 16 << 20;
 
@@ -34,7 +38,7 @@ impl Staging {
     pub(crate) fn new(directory: &Directory, installed: &Path) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, directory.data_dir().as_os_str().as_bytes());
         let prefix = format!("{}-", hex::encode(digest.as_ref().get(..4).unwrap_or_default()));
-        let places = [installed.with_file_name(".sampan-upgrade"), directory.path().join("staged")];
+        let places = [installed.with_file_name(BESIDE), directory.path().join("staged")];
         Self { installed: installed.to_owned(), places, prefix }
     }
 
@@ -49,6 +53,40 @@ impl Staging {
         self.paths(digest)
             .into_iter()
             .find(|path| digest_of(path, known).is_some_and(|found| found == digest))
+    }
+
+    /// The staged binary with this digest, without reading it.
+    pub(crate) fn locate(&self, digest: &str) -> Option<PathBuf> {
+        self.paths(digest).into_iter().find(|path| path.exists())
+    }
+
+    /// Whether the binary with this digest is beside the installed one.
+    pub(crate) fn is_beside(&self, digest: &str) -> bool {
+        let [beside, _] = self.paths(digest);
+        beside.exists()
+    }
+
+    /// Whether a binary beside the installed one was staged for this service.
+    pub(crate) fn owns(&self, binary: &Path) -> bool {
+        let name = binary.parent().and_then(Path::file_name);
+        name.is_some_and(|name| name.as_bytes().starts_with(self.prefix.as_bytes()))
+    }
+
+    /// Makes the binary with a digest the [`successor`] of the installed file with a stamp, and no other of this service.
+    pub(crate) fn direct_commands(&self, target: Option<(&str, &str)>) -> io::Result<()> {
+        let marker = target.filter(|(digest, _)| self.is_beside(digest)).map(|(digest, stamp)| {
+            let [beside, _] = self.paths(digest);
+            beside.with_file_name(format!("{SUCCEEDS}{stamp}"))
+        });
+        let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten().collect::<Vec<_>>();
+        for file in entries(&self.places[0]).iter().flat_map(|directory| entries(&directory.path())) {
+            let (path, is_marker) =
+                (file.path(), file.file_name().as_bytes().starts_with(SUCCEEDS.as_bytes()));
+            if is_marker && self.owns(&path) && Some(&path) != marker.as_ref() {
+                remove(&path)?;
+            }
+        }
+        marker.filter(|marker| !marker.exists()).map_or(Ok(()), |marker| file::replace(&marker, b"", 0o644))
     }
 
     /// Chooses the path for a new binary, and creates its directory.
@@ -105,6 +143,31 @@ impl Staging {
             // This fails unless it is empty.
             drop(fs::remove_dir(place));
         }
+    }
+}
+
+/// The size and time of the installed binary. Unlike its inode, they stay the same in a copy of the file system.
+pub(crate) fn installed_stamp(installed: &Path) -> Option<String> {
+    fs::metadata(installed).ok().map(|file| format!("{}-{}", file.len(), file.mtime()))
+}
+
+/// The confirmed binary that runs the commands of an installed one.
+pub(crate) fn successor(installed: &Path) -> Option<PathBuf> {
+    let place = installed.with_file_name(BESIDE);
+    // In a directory such as /tmp, another user may have created it.
+    let owners = [0, rustix::process::geteuid().as_raw(), fs::metadata(installed).ok()?.uid()];
+    fs::symlink_metadata(&place).ok().filter(|place| owners.contains(&place.uid()))?;
+    let marker = format!("{SUCCEEDS}{}", installed_stamp(installed)?);
+    let directories = fs::read_dir(place).ok()?.flatten().map(|entry| entry.path());
+    Some(directories.filter(|directory| directory.join(&marker).exists()).min()?.join(installed.file_name()?))
+}
+
+/// The installed path of a program, which differs from its own if an upgrade has staged it beside that path.
+#[must_use]
+pub fn installed_path(program: &Path) -> PathBuf {
+    match (program.ancestors().nth(2).filter(|place| place.ends_with(BESIDE)), program.file_name()) {
+        (Some(place), Some(name)) => place.with_file_name(name),
+        _ => program.to_owned(),
     }
 }
 
@@ -165,6 +228,27 @@ mod tests {
         let error = staging.allocate(&signed(u64::MAX)).unwrap_err().to_string();
         assert_eq!(error.matches("not enough disk space").count(), 2, "{error}");
         assert!(staging.places.iter().all(|place| !place.exists()));
+    }
+
+    #[test]
+    fn commands_go_to_the_confirmed_binary_until_the_installed_one_is_replaced() {
+        let root = tempfile::tempdir().unwrap();
+        let (staging, installed) = (staging(root.path(), "data"), root.path().join("sampan"));
+        let staged = staging.allocate(&signed(1)).unwrap();
+        for path in [&staged, &installed] {
+            fs::write(path, "binary").unwrap();
+        }
+        let stamp = installed_stamp(&installed).unwrap();
+        for (target, expected) in [("ab", Some(&staged)), ("installed", None), ("ab", Some(&staged))] {
+            staging.direct_commands(Some((target, &stamp))).unwrap();
+            assert_eq!(successor(&installed).as_ref(), expected);
+        }
+        assert_eq!(
+            [&staged, &installed].map(|path| installed_path(path)),
+            [installed.clone(), installed.clone()]
+        );
+        fs::write(&installed, "another binary").unwrap();
+        assert_eq!(successor(&installed), None);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::control::{self, PodState, Request, Status};
 use crate::directory::{Directory, Lock, Locked, remove};
 use crate::error::{UpgradeError, failed_to};
-use crate::journal::{State, Upgrade};
+use crate::journal::{Redirect, State, Upgrade};
 use crate::preflight::Preflight;
 use crate::service::Service;
 use crate::signature::{Signed, sha256, stamp};
@@ -93,7 +93,13 @@ impl Upgrader {
     pub async fn new(directory: Directory, signed: Signed) -> Result<Self, UpgradeError> {
         let service =
             directory.service().ok_or_else(|| UpgradeError::NoService(directory.data_dir().to_owned()))?;
-        let lock = directory.try_lock(Lock::Stage).map_err(failed_to("lock", directory.path()))?;
+        let take = || directory.try_lock(Lock::Stage).map_err(failed_to("lock", directory.path()));
+        let mut lock = take()?;
+        if lock.is_none() {
+            // The guard of a start holds it while it writes the journal.
+            sleep(Duration::from_secs(1)).await;
+            lock = take()?;
+        }
         let lock = lock.filter(|_| !directory.has_trial()).ok_or(UpgradeError::Busy)?;
         let (path, before) = (service.installed.clone(), stamp(&service.installed));
         let installed =
@@ -107,8 +113,8 @@ impl Upgrader {
     pub async fn is_current(&self) -> bool {
         let journal = self.directory.journal();
         let redirect = journal.redirect.as_ref().filter(|redirect| redirect.installed == self.installed);
-        let starts = redirect.map_or(&self.installed, |redirect| &redirect.sha256);
-        if journal.pending().is_some() || *starts != self.signed.sha256 {
+        let starts = redirect.map_or(self.installed.as_str(), Redirect::running);
+        if journal.pending().is_some() || starts != self.signed.sha256 {
             return false;
         }
         // The installed file may have been replaced under a running service.

@@ -290,6 +290,10 @@ fn polls(status: &Status, world: &World<'_>) -> Vec<Poll> {
             }),
             (Step::Pending, _) if arch.is_none() => Action::Report,
             (Step::Unsupported, _) if entry.server || world.recheck == Recheck::Now => Action::Report,
+            // A server without a node shows in no other way that it has gone back to its previous binary.
+            (Step::Done, _) if entry.server && entry.confirmed && world.recheck == Recheck::Now => {
+                Action::Report
+            }
             (Step::Staged | Step::Upgrading, _) => Action::Report,
             _ => continue,
         };

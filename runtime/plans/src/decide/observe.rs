@@ -7,7 +7,7 @@ use sampan_upgrade::{NOT_CONNECTED, State};
 use semver::Version;
 
 use super::World;
-use crate::protocol::{Progress, Report, is_arch};
+use crate::protocol::{Binary, Progress, Report, is_arch};
 use crate::status::{Entry, Running, Status, Step, shorten};
 
 /// How many digits of a running binary's digest the status keeps.
@@ -77,8 +77,16 @@ pub(super) fn binaries(status: &mut Status, world: &World<'_>) -> Option<String>
 
 /// Records the reports, and stops the Plan at the first failure.
 pub(super) fn machines(status: &mut Status, world: &World<'_>) {
-    for entry in status.machines.iter_mut().filter(|entry| !matches!(entry.step, Step::Done | Step::Failed)) {
+    for entry in status.machines.iter_mut().filter(|entry| entry.step != Step::Failed) {
         match world.responses.reports.get(&entry.name) {
+            Some(Ok(report))
+                if entry.confirmed
+                    && let Some(reason) = gave_way(report, &status.binaries) =>
+            {
+                entry.version = report.version.chars().take(64).collect();
+                entry.set(Step::Failed, &format!("rolled back: {reason}"));
+            }
+            _ if entry.step == Step::Done => {}
             Some(Ok(report)) => {
                 entry.version = report.version.chars().take(64).collect();
                 if entry.step == Step::Upgrading {
@@ -106,6 +114,13 @@ pub(super) fn machines(status: &mut Status, world: &World<'_>) {
             status.failure = Some(format!("{}: {}", entry.name, entry.message));
         }
     }
+}
+
+/// Why a machine that has confirmed the Plan's binary runs its previous one again.
+fn gave_way<'a>(report: &'a Report, binaries: &BTreeMap<String, Binary>) -> Option<&'a str> {
+    let (last, binary) = (report.last.as_ref()?, binaries.get(&report.arch)?);
+    let State::RolledBack { reason } = &last.state else { return None };
+    (last.sha256 == binary.sha256 && report.sha256 != binary.sha256).then_some(reason.as_str())
 }
 
 /// A machine does not respond. Unless it is restarting, it gives up its turn.
@@ -155,7 +170,10 @@ fn follow(entry: &mut Entry, report: &Report, world: &World<'_>) {
         (Some(State::Pending { attempts: 0 }), _) | (None, Some(Progress::Begun)) => {}
         (Some(State::Pending { .. }), _) => entry.set(Step::Upgrading, "the new version is on trial"),
         _ if trial.generation != world.generation => entry.set(Step::Pending, ""),
-        (Some(State::Confirmed), _) => entry.set(Step::Done, ""),
+        (Some(State::Confirmed), _) => {
+            entry.confirmed = true;
+            entry.set(Step::Done, "");
+        }
         // The old version could not connect either.
         (Some(State::RolledBack { reason }), _)
             if trial.is_overdue && reason.contains(NOT_CONNECTED) && interruptions < MAX_INTERRUPTIONS =>

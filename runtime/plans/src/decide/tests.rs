@@ -164,6 +164,12 @@ impl Cluster {
         }
     }
 
+    fn polls_only_servers(&self) -> bool {
+        self.polls
+            .iter()
+            .all(|poll| matches!(poll, Poll::Call(name, Action::Report) if name.starts_with('s')))
+    }
+
     fn wait(&mut self, minutes: i64) {
         self.now += SignedDuration::from_mins(minutes);
     }
@@ -179,7 +185,7 @@ fn servers_go_one_at_a_time_with_the_leader_last_and_then_agents_in_groups() {
     let mut cluster = Cluster::new(&["s1", "s2", "s3", "a1", "a2", "a3"], &json!({"concurrency": 2}));
     assert_eq!(cluster.finish(), ["s2", "s3", "s1", "a1 a2", "a3"]);
     assert_eq!((cluster.status.phase.as_str(), cluster.status.upgraded.as_str()), ("Complete", "6/6"));
-    assert!(cluster.polls.is_empty());
+    assert!(cluster.polls_only_servers());
     assert_eq!(cluster.notices.iter().filter(|notice| notice.reason == "Complete").count(), 1);
     cluster.join("a4");
     assert_eq!(cluster.finish(), ["a4"]);
@@ -221,7 +227,7 @@ fn a_rollback_stops_the_plan_until_it_is_changed() {
     let mut cluster = Cluster::new(&["s1", "a1", "a2"], &json!({}));
     assert_eq!(cluster.settle(), ["s1"]);
     cluster.roll_back("s1", "it crashed");
-    assert!(cluster.finish().is_empty() && cluster.polls.is_empty());
+    assert!(cluster.finish().is_empty() && cluster.polls_only_servers());
     cluster.says("Failed", "s1: rolled back: it crashed");
     assert_eq!(cluster.notices.iter().filter(|notice| notice.is_warning).count(), 1);
     cluster.generation += 1;
@@ -355,5 +361,22 @@ fn the_leader_downloads_a_url_and_every_server_looks_for_a_file() {
             _ => None,
         });
         assert_eq!(fetching.collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn a_machine_that_goes_back_after_its_confirmation_stops_the_plan_until_that_changes() {
+    for name in ["s1", "a1"] {
+        let mut cluster = Cluster::new(&["s1", "a1"], &json!({}));
+        assert_eq!(cluster.finish(), ["s1", "a1"]);
+        cluster.roll_back(name, "it failed to start");
+        let report = cluster.report(name);
+        (report.version, report.sha256) = ("1.0.0".to_owned(), "1".repeat(22));
+        // Only a node reports its version by itself.
+        cluster.machines.get_mut("a1").unwrap().identity += 1;
+        assert!(cluster.settle().is_empty());
+        cluster.says("Failed", &format!("{name}: rolled back: it failed to start"));
+        cluster.generation += 1;
+        assert_eq!(cluster.finish(), [name]);
     }
 }

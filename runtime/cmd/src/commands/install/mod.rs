@@ -166,7 +166,7 @@ impl Machine {
 
     /// The path of the running program on the target machine, if a package or `install` put it there.
     fn own_program(&self) -> Result<Option<PathBuf>, CommandError> {
-        let running = running_program()?;
+        let running = sampan_upgrade::installed_path(&running_program()?);
         let inside = match &self.root {
             Some(root) => running.strip_prefix(root).ok().map(|inside| Path::new("/").join(inside)),
             None => Some(running),
