@@ -295,6 +295,11 @@ impl RaftStore {
         self.core.cluster()
     }
 
+    /// Writes this member's last good snapshot now. Blocks.
+    pub fn renew_last_good(&self) -> Result<(), StorageError> {
+        self.core.machine.renew_last_good()
+    }
+
     /// This member's id.
     pub fn id(&self) -> MemberId {
         self.core.id

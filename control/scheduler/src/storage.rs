@@ -10,6 +10,7 @@ use kube::api::{Api, Patch, PatchParams};
 use sampan_client::{CachedPod, Change, ObjectKey, Reader, SharedInformers};
 use sampan_util::error::chain;
 use sampan_volumes::claim::annotation;
+use sampan_volumes::reach::is_reachable;
 use sampan_volumes::{Binding, claims_of_pod, names};
 use serde_json::json;
 use tokio::sync::watch;
@@ -118,7 +119,30 @@ pub async fn prepare(
         ask(client, node, need).await.map_err(|error| chain(&error))?;
     }
     let bound = tokio::time::timeout(LONGEST_WAIT, until_bound(storage, pod, node));
-    bound.await.map_err(|_| "timed out waiting for the pod's volumes to be provisioned".to_owned())?
+    bound.await.map_err(|_| "timed out waiting for the pod's volumes to be provisioned".to_owned())??;
+    check_reach(client, storage, pod, node).await
+}
+
+/// Checks that the node reaches the pod's volumes: a claim may have got the data of an earlier one, on another node.
+async fn check_reach(
+    client: &kube::Client,
+    storage: &Informed,
+    pod: &CachedPod,
+    node: &str,
+) -> Result<(), String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let labels = storage.node(node).and_then(|node| node.metadata.labels.clone()).unwrap_or_default();
+    for used in claims_of_pod(&pod.metadata, pod.spec.as_deref()) {
+        let Some(claim) = storage.claim(namespace, &used.name) else { continue };
+        let Binding::Complete(name) = Binding::of(&claim) else { continue };
+        // The informer of volumes may be behind that of claims.
+        let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(name).await;
+        if volume.map_err(|error| chain(&error))?.is_some_and(|volume| !is_reachable(&volume, node, &labels))
+        {
+            return Err(format!("the volume of claim \"{}\" is not on node {node}", used.name));
+        }
+    }
+    Ok(())
 }
 
 async fn ask(client: &kube::Client, node: &str, need: Need) -> Result<(), kube::Error> {

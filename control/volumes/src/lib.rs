@@ -2,6 +2,7 @@
 //! controllers must decide alike, so both use this crate. Pure: objects are given.
 
 pub mod claim;
+pub mod directory;
 pub mod fit;
 pub mod names;
 pub mod reach;

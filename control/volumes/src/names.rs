@@ -19,6 +19,8 @@ pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner"
 pub const OLD_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
 /// On claims and volumes: the storage class, before there was a field for it.
 pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+/// On volumes: the node whose directory it is, under the name that k3s' provisioner gives it.
+pub const VOLUME_NODE: &str = "local.path.provisioner/selected-node";
 /// On nodes: the folder in which folders for claims are made.
 pub const STORAGE_PATH: &str = "sampan.dev/storage-path";
 

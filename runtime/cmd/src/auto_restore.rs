@@ -21,6 +21,8 @@ use crate::error::{CommandError, Doing};
 use crate::settings::Settings;
 use crate::{snapshot_text, standalone, store};
 
+/// The snapshot that the store keeps beside its data.
+pub(crate) const LAST_GOOD: &str = "db/last-good.snapshot";
 /// The record of the last automatic restore.
 const RECORD: &str = "db/restored.json";
 
@@ -69,7 +71,7 @@ fn write(data_dir: &Path, restore: &Restore) -> Result<(), CommandError> {
 
 /// The file that exists only while a server has no other members; see [`RaftConfig::sole_marker`].
 pub(crate) fn sole_marker(data_dir: &Path) -> PathBuf {
-    data_dir.join("db/sole")
+    data_dir.join(sampan_upgrade::Directory::SOLE)
 }
 
 /// The last restore that was completed.
@@ -173,8 +175,7 @@ async fn candidates(settings: &Settings) -> Result<(Vec<Location>, Option<Passph
         .read(&data_dir.join("snapshots"), &|name| std::env::var(name).ok())
         .doing(|| "invalid settings for scheduled snapshots".to_owned())?;
     let mut found: Vec<(Revision, Location)> = Vec::new();
-    let beside =
-        [data_dir.join("db/last-good.snapshot"), sampan_upgrade::Directory::new(data_dir).snapshot()];
+    let beside = [data_dir.join(LAST_GOOD), sampan_upgrade::Directory::new(data_dir).snapshot()];
     for location in
         beside.iter().filter(|path| path.exists()).flat_map(|path| Location::file(path)).collect::<Vec<_>>()
     {

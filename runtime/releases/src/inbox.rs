@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! releases/inbox/NAME.json     the bundle that the command offers; the server removes the file when the Release has it
+//! releases/inbox/held          the digests of the bundles that snapshots name
 //! releases/status/NAME.json    the server's copy of the Release's status
 //! ```
 //!
 //! The bundles themselves are in the machine's store. Everything here blocks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -124,6 +126,23 @@ impl Inbox {
     /// Those of the file system.
     pub fn offer(&self, bundle: &Bundle, permission: Permission) -> io::Result<()> {
         write(&self.offer_file(&bundle.contents.name), &serde_json::to_vec(&Offered::of(bundle, permission))?)
+    }
+
+    /// Keeps the bundles with these digests in the machine's store, even if no Release needs them.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn hold(&self, digests: &BTreeSet<String>) -> io::Result<()> {
+        if digests.is_empty() && self.held().is_empty() {
+            return Ok(());
+        }
+        // A new file in this directory wakes the intake, which removes the other bundles.
+        write(&self.offers_directory().join("held"), &serde_json::to_vec(digests)?)
+    }
+
+    /// See [`Self::hold`].
+    pub(crate) fn held(&self) -> Vec<Digest> {
+        read(&self.offers_directory().join("held")).unwrap_or_default()
     }
 
     /// Waits until an offered bundle is ready, and passes each new state to `report`.

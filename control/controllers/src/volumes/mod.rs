@@ -5,14 +5,17 @@
 //! ([`claim`], [`volume`]) says what is to be done, [`act`] does it. A volume is bound from both sides, its own
 //! first and only if it has not changed meanwhile, so that no two claims ever have one. Volumes in folders of
 //! nodes are made here ([`provision`]); other provisioners are asked as in Kubernetes, by an annotation.
+//! A new volume takes the directory of an earlier claim of its name, if no volume names that ([`unclaimed`], [`recover`]).
 
 mod act;
 mod claim;
 mod default_class;
 mod ephemeral;
 mod provision;
+mod recover;
 #[cfg(test)]
 mod testing;
+mod unclaimed;
 mod usage;
 mod volume;
 
@@ -29,9 +32,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
 use act::Actor;
+use unclaimed::Unclaimed;
 
 /// How many claims, and how many volumes, are worked on at once.
 const WORKERS: usize = 4;
+/// How many nodes are asked for their directories at once.
+const NODE_WORKERS: usize = 16;
 /// How soon to look again at a claim whose volume could not be made: a node may be ready by then.
 const RETRY: Duration = Duration::from_secs(15);
 
@@ -43,6 +49,7 @@ struct Readers {
     classes: Reader<StorageClass>,
     pods: Reader<CachedPod>,
     nodes: Reader<Node>,
+    unclaimed: Unclaimed,
 }
 
 /// Claims and volumes that are to be looked at.
@@ -66,7 +73,9 @@ pub(crate) fn run(
         classes: informers.reader(),
         pods: informers.reader(),
         nodes: informers.reader(),
+        unclaimed: Unclaimed::default(),
     };
+    readers.unclaimed.listen(informers);
     let queues = Queues::default();
     listen(informers, &readers, &queues);
     let recorder = Recorder::new(client.clone(), "persistentvolume-controller", "");
@@ -84,6 +93,7 @@ pub(crate) fn run(
             shutdown.run_until_cancelled(default_class::ensure(&actor.client, &readers.classes)),
             work_on_claims(&actor, &readers, &queues, &shutdown),
             work_on_volumes(&actor, &readers, &queues, &shutdown),
+            work_on_nodes(&actor, &readers, &shutdown),
             ephemeral::work(&actor, &readers, &queues, &shutdown),
         );
     }
@@ -114,11 +124,19 @@ async fn look_at_claim(actor: &Actor, readers: &Readers, key: &ObjectKey) -> Res
     pods.retain(uses);
     let seen =
         claim::Seen { claim: &claim, volumes: &volumes, classes: &classes, pods: &pods, nodes: &nodes };
-    let plan = claim::plan(&seen);
+    let mut plan = claim::plan(&seen);
+    let mut next = Next::Wait;
+    let provisions = |action: &claim::Action| matches!(action, claim::Action::Provision(_));
+    if let Some(claim::Action::Provision(volume)) = plan.pop_if(|action| provisions(action)) {
+        plan.extend(Box::pin(recover::plan(actor, readers, &seen, volume)).await);
+        if !plan.iter().any(provisions) {
+            next = Next::After(unclaimed::SOON);
+        }
+    }
     let failed = |action: &claim::Action| {
         matches!(action, claim::Action::RecordEvent { reason: "ProvisioningFailed", .. })
     };
-    let next = if plan.iter().any(failed) { Next::After(RETRY) } else { Next::Wait };
+    let next = if plan.iter().any(failed) { Next::After(RETRY) } else { next };
     for action in plan {
         actor.on_claim(&claim, action).await?;
     }
@@ -137,6 +155,15 @@ async fn work_on_volumes(actor: &Actor, readers: &Readers, queues: &Queues, shut
                 None => Ok::<_, ControllerError>(Next::Wait),
             }
         }
+    })
+    .await;
+}
+
+async fn work_on_nodes(actor: &Actor, readers: &Readers, shutdown: &CancellationToken) {
+    let (actor, readers, queue) = (actor.clone(), readers.clone(), readers.unclaimed.queue.clone());
+    run_workers("volume-directories", queue, NODE_WORKERS, shutdown.clone(), move |node: String| {
+        let (actor, readers) = (actor.clone(), readers.clone());
+        async move { Ok::<_, ControllerError>(readers.unclaimed.look_at(&actor, &readers, &node).await) }
     })
     .await;
 }

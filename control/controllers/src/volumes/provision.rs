@@ -12,13 +12,10 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::core::ObjectMeta;
 use sampan_volumes::claim::{access_modes, requested};
-use sampan_volumes::{names, volume};
+use sampan_volumes::names::VOLUME_NODE as NODE;
+use sampan_volumes::{directory, names, volume};
 
-/// On volumes: the node whose folder it is, under the name that k3s' provisioner gives it.
-pub(super) const NODE: &str = "local.path.provisioner/selected-node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
-/// The longest name of a folder, in bytes.
-const LONGEST: usize = 255;
 
 /// Why there is no volume for a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +85,7 @@ fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Refu
 }
 
 /// Where a node makes folders for claims.
-fn place(node: &Node) -> Option<&str> {
+pub(super) fn place(node: &Node) -> Option<&str> {
     node.metadata.annotations.as_ref()?.get(names::STORAGE_PATH).map(String::as_str)
 }
 
@@ -101,11 +98,8 @@ fn least_used<'a>(
     for node in volumes.iter().filter_map(|held| volume::annotation(held, NODE)) {
         *used.entry(node).or_default() += 1;
     }
-    let ready = |node: &Node| {
-        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-        !cordoned && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-    };
+    let ready =
+        |node: &Node| node.spec.as_ref().and_then(|spec| spec.unschedulable) != Some(true) && is_ready(node);
     let fit = nodes.iter().filter(|node| place(node).is_some() && ready(node) && is_allowed(class, node));
     fit.min_by_key(|node| {
         let name = node.metadata.name.as_deref().unwrap_or_default();
@@ -113,8 +107,13 @@ fn least_used<'a>(
     })
 }
 
+pub(super) fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
 /// Whether a class has volumes on a node (`allowedTopologies`).
-fn is_allowed(class: &StorageClass, node: &Node) -> bool {
+pub(super) fn is_allowed(class: &StorageClass, node: &Node) -> bool {
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     terms.is_empty()
@@ -127,16 +126,8 @@ fn is_allowed(class: &StorageClass, node: &Node) -> bool {
 fn build(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, root: &str) -> PersistentVolume {
     let meta = &claim.metadata;
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let (name, node_name) = (format!("pvc-{}", text(&meta.uid)), text(&node.metadata.name));
-    let mut folder = format!("{name}_{}_{}", text(&meta.namespace), text(&meta.name));
-    folder.truncate(LONGEST);
-    let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME)).cloned();
-    let near = NodeSelectorRequirement {
-        key: HOSTNAME.to_owned(),
-        operator: "In".to_owned(),
-        values: Some(vec![hostname.unwrap_or_else(|| node_name.clone())]),
-    };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![near]), match_fields: None };
+    let (name, node_name) = (format!("{}{}", directory::PREFIX, text(&meta.uid)), text(&node.metadata.name));
+    let folder = directory::name(&name, &text(&meta.namespace), &text(&meta.name));
     let annotation = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     PersistentVolume {
         metadata: ObjectMeta {
@@ -156,9 +147,7 @@ fn build(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, root:
                 path: format!("{}/{folder}", root.trim_end_matches('/')),
                 type_: Some("DirectoryOrCreate".to_owned()),
             }),
-            node_affinity: Some(VolumeNodeAffinity {
-                required: Some(NodeSelector { node_selector_terms: vec![term] }),
-            }),
+            node_affinity: Some(affinity(node)),
             persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
             storage_class_name: class.metadata.name.clone(),
             volume_mode: Some("Filesystem".to_owned()),
@@ -166,6 +155,27 @@ fn build(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, root:
         }),
         status: None,
     }
+}
+
+fn affinity(node: &Node) -> VolumeNodeAffinity {
+    let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
+    let near = NodeSelectorRequirement {
+        key: HOSTNAME.to_owned(),
+        operator: "In".to_owned(),
+        values: Some(vec![hostname.or(node.metadata.name.as_ref()).cloned().unwrap_or_default()]),
+    };
+    let term = NodeSelectorTerm { match_expressions: Some(vec![near]), match_fields: None };
+    VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
+}
+
+/// Gives a new volume an existing directory of a node. Its type keeps the node from creating an empty one in its place.
+pub(super) fn reuse(volume: &mut PersistentVolume, node: &Node, path: &str) {
+    let annotations = volume.metadata.annotations.get_or_insert_default();
+    annotations.insert(NODE.to_owned(), node.metadata.name.clone().unwrap_or_default());
+    let spec = volume.spec.get_or_insert_default();
+    spec.host_path =
+        Some(HostPathVolumeSource { path: path.to_owned(), type_: Some("Directory".to_owned()) });
+    spec.node_affinity = Some(affinity(node));
 }
 
 /// A claim as volumes name it.

@@ -1,10 +1,9 @@
 //! What is to be done about one volume. Pure.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use sampan_volumes::names::VOLUME_NODE as NODE;
 use sampan_volumes::volume::{annotation, claim_ref};
 use sampan_volumes::{Binding, names};
-
-use super::provision::NODE;
 
 /// What is to be done; the volume changes by it, and is looked at again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +57,7 @@ fn is_ours(volume: &PersistentVolume) -> bool {
     annotation(volume, names::PROVISIONED_BY) == Some(names::LOCAL_PATH)
 }
 
-fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
+pub(super) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
     let spec = volume.spec.as_ref();
     spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()) == Some("Delete")
 }

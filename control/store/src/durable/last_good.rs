@@ -1,6 +1,6 @@
 //! The last good snapshot beside the data: to restore from when a file is damaged.
 //!
-//! Written at most once per interval, and only if something changed since.
+//! Written on request; else at most once per interval, and only if something changed since.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -35,15 +35,16 @@ impl LastGood {
         if !self.is_due(changed, SystemTime::now()) {
             return;
         }
-        match write(shared) {
-            Ok(changed) => {
-                self.changed = Some(changed);
-                self.written = Some(SystemTime::now());
-            }
-            Err(error) => {
-                tracing::warn!(error = chain(&error), "failed to write the last good snapshot")
-            }
+        if let Err(error) = self.write(shared) {
+            tracing::warn!(error = chain(&error), "failed to write the last good snapshot");
         }
+    }
+
+    /// Writes it whether or not it is due.
+    pub(super) fn write(&mut self, shared: &Shared) -> Result<(), StorageError> {
+        self.changed = Some(write(shared)?);
+        self.written = Some(SystemTime::now());
+        Ok(())
     }
 
     fn is_due(&self, changed: u64, now: SystemTime) -> bool {

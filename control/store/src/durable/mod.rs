@@ -386,6 +386,12 @@ impl Machine {
         }
     }
 
+    /// Writes the last good snapshot now. Blocks.
+    pub fn renew_last_good(&self) -> Result<(), StorageError> {
+        self.check_open()?;
+        self.shared.last_good.lock().write(&self.shared)
+    }
+
     /// Notes how many bytes of log wait for a checkpoint.
     pub fn note_log(&self, bytes: u64) {
         self.shared.log_bytes.store(bytes, Ordering::Relaxed);

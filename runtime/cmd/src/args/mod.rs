@@ -18,6 +18,7 @@ mod registry;
 mod snapshot;
 mod upgrade;
 mod values;
+mod volume;
 
 pub(crate) use admin::{
     CertificateArgs, CertificateCommand, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand, TokenArgs,
@@ -39,6 +40,7 @@ pub(crate) use snapshot::{
     BucketLookupType, OnOtherKeys, S3Args, SnapshotArgs, SnapshotCommand, SnapshotTargetArgs,
 };
 pub(crate) use upgrade::{HealthArgs, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
+pub(crate) use volume::{VolumeArgs, VolumeCommand};
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -50,7 +52,7 @@ use crate::error::CommandError;
 
 /// A WebAssembly edge micro-orchestrator that speaks the Kubernetes API.
 #[derive(Debug, Parser)]
-#[command(name = "sampan", version, args_override_self = true, max_term_width = 100)]
+#[command(name = "sampan", version = env!("SAMPAN_VERSION_TEXT"), args_override_self = true, max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -105,6 +107,8 @@ pub(crate) enum Command {
     Bundle(BundleArgs),
     /// Save, inspect and restore snapshots of the database.
     Snapshot(SnapshotArgs),
+    /// Inspect the data of persistent volumes on the nodes' disks.
+    Volume(VolumeArgs),
     /// Check what works on this machine, and why something does not.
     Check(CheckArgs),
     /// Write an archive of this machine's state, logs, events and checks, without secrets.

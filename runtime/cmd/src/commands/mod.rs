@@ -22,6 +22,7 @@ mod proxy_variables;
 mod snapshot;
 mod support_bundle;
 mod upgrade;
+mod volume;
 
 use std::process::ExitCode;
 
@@ -59,6 +60,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Image(args) => image::run(args),
         Command::Bundle(args) => bundle::run(args),
         Command::Snapshot(args) => snapshot::run(args),
+        Command::Volume(args) => volume::run(args),
         Command::Check(args) => check::run(args),
         Command::SupportBundle(args) => support_bundle::run(args),
         Command::Completions { shell } => completions::run(shell),

@@ -115,6 +115,7 @@ impl ControlPlane {
         crate::diagnosis::start_events(components, &api, &leading);
         crate::releases::start(components, &settings.node, &api, leading.clone());
         crate::plans::start(components, settings, &api, (&setup.store, &router), &leading);
+        super::last_good::start(components, settings, &api, &setup.store);
         snapshots::start(components, settings, setup, leading)?;
         etcd::start(components, settings, setup).await?;
         Ok(Self { api, join })

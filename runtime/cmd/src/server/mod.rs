@@ -13,6 +13,7 @@ mod etcd_urls;
 mod figures;
 mod forced;
 mod group;
+mod last_good;
 mod look_up;
 mod lost_keys;
 mod names;

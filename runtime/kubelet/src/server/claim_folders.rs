@@ -1,4 +1,4 @@
-//! Removes the folder of a deleted claim. The volume controller asks for it; only folders that
+//! Lists the folders of claims, and removes that of a deleted one. The volume controller asks for it; only folders that
 //! were made for claims are ever removed.
 
 use std::sync::Arc;
@@ -9,6 +9,16 @@ use axum::response::{IntoResponse, Response};
 use sampan_api::status::Status;
 
 use crate::manager::Manager;
+
+/// `GET /claimFolders`
+pub(super) async fn list(State(manager): State<Arc<Manager>>) -> Response {
+    let directories = manager.context().volumes.claims().directories().clone();
+    let listed = tokio::task::spawn_blocking(move || Ok(serde_json::to_vec(&directories.list()?)?)).await;
+    match listed.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+        Ok(body) => ([(axum::http::header::CONTENT_TYPE, "application/json")], body).into_response(),
+        Err(error) => refuse(Status::internal(format!("failed to list the directories of claims: {error}"))),
+    }
+}
 
 /// `DELETE /claimFolders?path=…`
 pub(super) async fn delete(State(manager): State<Arc<Manager>>, uri: Uri) -> Response {

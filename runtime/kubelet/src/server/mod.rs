@@ -27,7 +27,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, delete, get};
+use axum::routing::{any, get};
 use k8s_openapi::List;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -38,7 +38,7 @@ pub fn router(manager: Arc<Manager>) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok" }))
         .route("/pods", get(pods))
-        .route("/claimFolders", delete(claim_folders::delete))
+        .route("/claimFolders", get(claim_folders::list).delete(claim_folders::delete))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
         .route("/exec/{namespace}/{pod}/{container}", any(remote_command::exec))
         .route("/attach/{namespace}/{pod}/{container}", any(remote_command::attach))

@@ -3,18 +3,27 @@
 //! A directory is created for its volume's first use, and never again: if it is missing later, a disk is not mounted or
 //! the data has moved, and a pod must not begin with an empty one. So the node keeps a record of each volume that it has
 //! mounted, apart from the volumes themselves.
+//!
+//! The exception is a directory that was removed with its claim, and that a restored database names again. Its volume gets
+//! the directory of the next claim of that name, or else an empty one.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use sampan_util::file;
+use sampan_volumes::directory::{Directory, PREFIX, claim_of};
 
 use super::claims::Place;
 use super::{empty_dir, host_path};
 use crate::paths::remove_tree;
 
-/// The prefix of the names of provisioned directories, which are `VOLUME_NAMESPACE_CLAIM`.
-const PREFIX: &str = "pvc-";
+/// The directory among the records with those of removed directories. No volume can have this name.
+const REMOVED: &str = "_removed";
+/// How many removed directories are remembered.
+const MAX_REMOVED: usize = 256;
+/// How many entries of a directory are read to find its last change.
+const MAX_ENTRIES: usize = 1000;
 
 /// What a pod's status says about one of its volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +58,12 @@ impl ClaimDirectories {
 
     /// Checks a volume's path before it is mounted, and creates it at the first use. The error is for the user.
     pub fn open(&self, place: &Place, history: History) -> Result<(), String> {
-        let (path, record) = (Path::new(&place.path), self.records.join(&place.volume));
+        let path = Path::new(&place.path);
+        // A recovered directory has the name of an earlier volume.
+        let record = if place.own { self.record_of(path) } else { self.records.join(&place.volume) };
+        if place.own && !path.exists() {
+            self.revive(path).map_err(|error| format!("cannot create {}: {error}", place.path))?;
+        }
         // A truncated record counts too; one with another UID is of an earlier volume of this name.
         let is_recorded = std::fs::read(&record).is_ok_and(|uid| place.uid.as_bytes().starts_with(&uid));
         if path.exists() {
@@ -64,6 +78,39 @@ impl ClaimDirectories {
             tracing::warn!(path = %record.display(), %error, "failed to record the use of a persistent volume");
         }
         Ok(())
+    }
+
+    /// Creates a directory again if it was removed with its claim.
+    fn revive(&self, path: &Path) -> io::Result<()> {
+        let removed = self.removal_record_of(path);
+        let Some(used) = first_use(&removed).filter(|_| path.parent() == Some(&self.storage)) else {
+            return Ok(());
+        };
+        // An earlier directory of this name may belong to a retained volume.
+        let same = self.list()?.into_iter().filter(|it| it.claim().is_some() && it.claim() == claim_of(path));
+        let dated = same.filter_map(|it| Some((first_use(&self.record_of(Path::new(&it.path)))?, it.path)));
+        if let Some((_, later)) = dated.filter(|(time, _)| *time >= used).max() {
+            tracing::warn!(path = %path.display(), from = later, "a restored volume gets the data of a later claim of its name");
+            std::fs::rename(&later, path)?;
+            file::sync_parent(path)?;
+            self.record_removal(Path::new(&later))?;
+        } else {
+            tracing::warn!(path = %path.display(), "a restored volume begins empty: its data was deleted with its claim");
+            empty_dir::create(path, false)?;
+        }
+        std::fs::remove_file(removed)
+    }
+
+    /// The provisioned directories, by their names.
+    pub fn list(&self) -> io::Result<Vec<Directory>> {
+        let entries = match std::fs::read_dir(&self.storage) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        let own = entries.iter().filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
+        let mut found: Vec<Directory> = own.filter_map(|entry| describe(&entry.path())).collect();
+        found.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(found)
     }
 
     fn record(&self, place: &Place, record: &Path) -> io::Result<()> {
@@ -94,10 +141,24 @@ impl ClaimDirectories {
     /// Removes such a directory with its record.
     pub fn remove(&self, directory: &Path) -> io::Result<()> {
         remove_tree(directory)?;
-        match std::fs::remove_file(self.record_of(directory)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+        self.record_removal(directory)
+    }
+
+    /// Moves a directory's record to those of the removed ones, of which the oldest are forgotten.
+    fn record_removal(&self, directory: &Path) -> io::Result<()> {
+        let (record, removed) = (self.record_of(directory), self.records.join(REMOVED));
+        if !record.exists() {
+            return Ok(());
         }
+        file::make_private_dir(&removed)?;
+        let mut earlier: Vec<PathBuf> = std::fs::read_dir(&removed)?.flatten().map(|it| it.path()).collect();
+        earlier.sort_by_cached_key(|path| std::cmp::Reverse(path.metadata().map_or(0, |file| file.ctime())));
+        earlier.iter().skip(MAX_REMOVED - 1).try_for_each(std::fs::remove_file)?;
+        std::fs::rename(record, self.removal_record_of(directory))
+    }
+
+    fn removal_record_of(&self, directory: &Path) -> PathBuf {
+        self.records.join(REMOVED).join(directory.file_name().unwrap_or_default())
     }
 
     fn record_of(&self, directory: &Path) -> PathBuf {
@@ -106,8 +167,25 @@ impl ClaimDirectories {
     }
 }
 
+/// When the volume with this record was first mounted.
+fn first_use(record: &Path) -> Option<std::time::SystemTime> {
+    record.metadata().and_then(|file| file.modified()).ok()
+}
+
+fn describe(path: &Path) -> Option<Directory> {
+    let own = path.metadata().ok().filter(std::fs::Metadata::is_dir)?.mtime();
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten().take(MAX_ENTRIES);
+    let newest = entries.map(|entry| entry.metadata().map_or(own, |file| file.mtime().max(own))).max();
+    Some(Directory {
+        path: path.to_str()?.to_owned(),
+        modified: newest.unwrap_or(own),
+        is_empty: newest.is_none(),
+    })
+}
+
 fn create(place: &Place) -> Result<(), String> {
     match place.type_.as_str() {
+        "Directory" if place.own => Err(format!("{} does not exist on this node any more", place.path)),
         _ if place.own => empty_dir::create(Path::new(&place.path), false)
             .map_err(|error| format!("cannot create {}: {error}", place.path)),
         // In Kubernetes the container runtime creates it.
@@ -165,6 +243,35 @@ mod tests {
         assert_eq!(directories.removable(&place.path).as_ref(), Some(&moved));
         directories.remove(&moved).unwrap();
         assert!(!moved.exists() && !new.join("records/pvc-1").exists());
+    }
+
+    #[test]
+    fn a_restored_volume_whose_directory_was_deleted_gets_that_of_the_next_claim_or_an_empty_one() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let (directories, storage) = (in_data_dir(data_dir.path()), data_dir.path().join("storage"));
+        let [retained, first, second, other] =
+            ["pvc-0_ns_c", NAME, "pvc-2_ns_c", "pvc-3_ns_d"].map(|name| storage.join(name));
+        let fill = |path: &Path| {
+            directories.open(&place(path, true), History::Unknown).unwrap();
+            std::fs::write(path.join("data"), path.to_str().unwrap()).unwrap();
+        };
+        let restored = |path: &Path| {
+            directories.open(&place(path, true), History::Used).unwrap();
+            std::fs::read_to_string(path.join("data")).ok().map(PathBuf::from)
+        };
+        fill(&retained);
+        let record = std::fs::File::open(directories.record_of(&retained)).unwrap();
+        record.set_modified(std::time::UNIX_EPOCH).unwrap();
+        fill(&first);
+        directories.remove(&first).unwrap();
+        fill(&other);
+        assert_eq!(restored(&first), None);
+        directories.remove(&first).unwrap();
+        fill(&second);
+        // An older snapshot is restored, and then a newer one.
+        assert_eq!([restored(&first), restored(&second)], [Some(second.clone()), Some(second.clone())]);
+        let listed: Vec<PathBuf> = directories.list().unwrap().into_iter().map(|it| it.path.into()).collect();
+        assert_eq!(listed, [retained, second, other]);
     }
 
     #[test]

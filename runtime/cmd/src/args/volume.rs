@@ -1,0 +1,20 @@
+//! `sampan volume`.
+
+use clap::{Args, Subcommand};
+
+use super::DataDirArgs;
+
+#[derive(Args, Debug, Clone)]
+pub(crate) struct VolumeArgs {
+    #[command(flatten)]
+    pub(crate) data: DataDirArgs,
+    #[command(subcommand)]
+    pub(crate) command: VolumeCommand,
+}
+
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// List the directories that the nodes keep for claims, also those that no volume names any more.
+    #[command(visible_alias = "list")]
+    Ls,
+}

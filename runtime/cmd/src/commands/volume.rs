@@ -1,0 +1,92 @@
+//! `sampan volume ls`: the directories that nodes keep for claims, with those that no volume names any more.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kube::ResourceExt as _;
+use kube::api::{Api, ListParams};
+use sampan_volumes::directory::{self, Directory};
+use sampan_volumes::{names, volume};
+
+use super::connection::{self, Source};
+use crate::args::{VolumeArgs, VolumeCommand};
+use crate::data_dir;
+use crate::error::{CommandError, Doing};
+
+/// How many nodes are asked at a time.
+const CONCURRENT_CALLS: usize = 16;
+/// The time limit for a node's response.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn run(args: VolumeArgs) -> Result<ExitCode, CommandError> {
+    let VolumeCommand::Ls = args.command;
+    let source = Source::of_data_dir(&data_dir::existing(args.data.data_dir)?)?;
+    super::upgrade::runtime()?.block_on(async {
+        let mut config = source.config(None).await?;
+        // An offline node is reported at once.
+        config.default_retry = false;
+        Box::pin(list(connection::client(config)?)).await
+    })
+}
+
+/// Prints the table. It fails if that lacks a node.
+async fn list(client: kube::Client) -> Result<ExitCode, CommandError> {
+    let all = ListParams::default();
+    let nodes =
+        Api::<Node>::all(client.clone()).list(&all).await.doing(|| "failed to list nodes".to_owned())?;
+    let nodes = nodes.iter().filter(|node| node.annotations().contains_key(names::STORAGE_PATH));
+    let calls = nodes.map(|node| async { (node.name_any(), directories(&client, &node.name_any()).await) });
+    let listings: Vec<_> = futures::stream::iter(calls).buffered(CONCURRENT_CALLS).collect().await;
+    let volumes = Api::<PersistentVolume>::all(client).list(&all).await;
+    let volumes = volumes.doing(|| "failed to list volumes".to_owned())?.items;
+    let mut rows = vec![["NODE", "CLAIM", "STATUS", "MODIFIED", "PATH"].map(str::to_owned)];
+    let mut code = ExitCode::SUCCESS;
+    for (node, listing) in listings {
+        match listing {
+            Ok(found) => rows.extend(found.iter().map(|directory| row(&node, directory, &volumes))),
+            Err(error) => {
+                error.print();
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(String::len).max();
+    let [a, b, c, d] = [0, 1, 2, 3].map(|column| width(column).unwrap_or(0));
+    for [node, claim, status, modified, path] in &rows {
+        super::print(&format!("{node:a$}   {claim:b$}   {status:c$}   {modified:d$}   {path}\n"));
+    }
+    Ok(code)
+}
+
+async fn directories(client: &kube::Client, node: &str) -> Result<Vec<Directory>, CommandError> {
+    let failed = || format!("failed to list the directories of node {node}");
+    let request = http::Request::get(directory::list_path(node)).body(Vec::new()).doing(failed)?;
+    match tokio::time::timeout(TIMEOUT, client.request_text(request)).await.doing(failed)? {
+        Err(kube::Error::Api(status)) if status.code == 405 => {
+            Err(CommandError::new(format!("{}: it needs sampan 0.5 or later", failed())))
+        }
+        response => serde_json::from_str(&response.doing(failed)?).doing(failed),
+    }
+}
+
+fn row(node: &str, directory: &Directory, volumes: &[PersistentVolume]) -> [String; 5] {
+    let held = volumes.iter().find(|held| directory.is_named_by(node, held));
+    let bound =
+        held.and_then(volume::claim_ref).and_then(|it| it.namespace.as_deref().zip(it.name.as_deref()));
+    let claim = bound.or(directory.claim()).map(|(namespace, name)| format!("{namespace}/{name}"));
+    let status = match held {
+        Some(held) => held.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending"),
+        None => "Unclaimed",
+    };
+    let modified = Timestamp::from_second(directory.modified).unwrap_or_default().to_string();
+    [
+        node.to_owned(),
+        claim.unwrap_or_else(|| "<unknown>".to_owned()),
+        status.to_owned(),
+        modified,
+        directory.path.clone(),
+    ]
+}
