@@ -11,6 +11,8 @@
 #define hang for (;;) pause()
 #define crash _exit(70)
 #define pass return 0
+#define fragile if (getenv("BROKEN")) abort(); real
+#define sluggish if (getenv("BROKEN")) hang; real
 
 int main(int argc, char **argv) {
     if (argc > 1 && !strcmp(argv[1], "--version")) {

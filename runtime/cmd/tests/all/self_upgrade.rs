@@ -11,8 +11,9 @@ use sampan_upgrade::{Directory, State};
 use tempfile::TempDir;
 
 use crate::agents::{create, joining, node_ready, ready, until};
-use crate::cluster::{binary, sampan};
+use crate::cluster::{binary, program, sampan};
 use crate::machine::{Build, Machine, first, reads, write};
+use crate::restores::run_with_claims;
 use crate::unattended::{gateway, web};
 
 /// A vendor's key and binaries, and the installed binary of a machine.
@@ -263,10 +264,127 @@ async fn an_agent_is_upgraded_online_and_offline_and_keeps_one_guard() {
     ends(&vendor.upgrade(&agent, &file, &[]), 0, "already");
     assert_eq!(parent_of(serving(&agent, guard).await), guard);
     assert_eq!(vendor.path("bin/.sampan-upgrade").read_dir().unwrap().count(), 1);
+    assert!(
+        std::fs::read(vendor.installed()).unwrap().ends_with(b"one"),
+        "the previous binary is the way back"
+    );
     agent.stop();
     agent.spawn();
-    assert_eq!(parent_of(serving(&agent, 0).await), std::process::id());
-    assert_eq!(vendor.path("bin").read_dir().unwrap().count(), 1);
+    let pid = serving(&agent, 0).await;
+    assert_eq!(parent_of(parent_of(pid)), std::process::id());
+    assert!(std::fs::read(format!("/proc/{pid}/exe")).unwrap().ends_with(b"two"));
+}
+
+/// The version that a program prints.
+fn version_of(path: &Path) -> String {
+    let output = program(path).arg("--version").output().unwrap();
+    String::from_utf8(output.stdout).unwrap().split_whitespace().nth(1).unwrap().to_owned()
+}
+
+async fn status_says(machine: &Machine, part: &str) {
+    let directory = Directory::new(&machine.data_dir());
+    until(part, machine, || async { directory.last_upgrade()?.to_string().contains(part).then_some(()) })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_confirmed_version_that_cannot_start_gives_way_until_it_can() {
+    let vendor = Vendor::new();
+    let mut server = vendor.server().await;
+    let file = vendor.release("99.0.0", "pass", "fragile");
+    ends(&vendor.upgrade(&server, &file, &["--settle", "0"]), 0, "was confirmed");
+    assert_eq!(version_of(&vendor.installed()), "99.0.0");
+    write(&server, "before").await;
+    server.kill();
+
+    server.set_environment(vec![("BROKEN", "1".into())]);
+    server.start().await;
+    ends(&run(&server, &["upgrade", "status"]), 2, "failed to start later: it ended with signal: 6");
+    assert!(reads(&server, "before").await);
+    assert_eq!(version_of(&vendor.installed()), env!("CARGO_PKG_VERSION"));
+    server.stop();
+
+    server.set_environment(Vec::new());
+    server.start().await;
+    status_says(&server, "was confirmed").await;
+    server.stop();
+
+    // An option that both versions refuse is not the new one's fault.
+    server.add_arguments(&["--no-such-option"]);
+    assert!(server.refused().contains("--no-such-option"));
+    ends(&run(&server, &["upgrade", "status"]), 0, "was confirmed");
+    assert_eq!(version_of(&vendor.installed()), "99.0.0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits half a minute"]
+async fn a_confirmed_version_of_an_agent_that_hangs_at_its_next_start_gives_way() {
+    let (vendor, server) = (Vendor::new(), first(&[]).await);
+    let mut agent = vendor.install_on(joining("edge", &server));
+    agent.spawn();
+    serving(&agent, 0).await;
+    let file = vendor.release("99.0.0", "pass", "sluggish");
+    ends(&vendor.upgrade(&agent, &file, &["--settle", "0", "--timeout", "30s"]), 0, "was confirmed");
+    agent.stop();
+    agent.set_environment(vec![("BROKEN", "1".into())]);
+    agent.spawn();
+    serving(&agent, 0).await;
+    ends(&run(&agent, &["upgrade", "status"]), 2, "not healthy after 30 s: it does not respond");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous version's binary: SAMPAN_PREVIOUS=PATH"]
+async fn the_previous_version_upgrades_to_this_one_and_comes_back_with_all_data() {
+    let (vendor, released) = (Vendor::new(), std::env::var_os("SAMPAN_PREVIOUS").expect("SAMPAN_PREVIOUS"));
+    let (old, new) = (vendor.path("old"), vendor.copy(""));
+    std::fs::copy(released, &old).unwrap();
+    vendor.sign(&old, "key");
+    std::fs::remove_file(vendor.installed()).unwrap();
+    std::fs::hard_link(&old, vendor.installed()).unwrap();
+    let (before, after) = (version_of(&old), env!("CARGO_PKG_VERSION"));
+    assert_ne!(before, after);
+    let mut server = vendor.install_on(gateway(&[]));
+    server.start().await;
+    server.stop();
+    server.start().await;
+    create(&server.client().await, &server, web()).await;
+    ready(&server.client().await, &server, "web").await;
+    write(&server, "old").await;
+    run_with_claims(&server, "write", &["data"], "gateway", "echo kept >/mnt/data/file").await;
+    // The installed version runs the command.
+    let upgrade = |server: &Machine, file: &Path, options: &[&str]| {
+        let mut command = program(&vendor.installed());
+        command
+            .args(vendor.command(server, file, options).get_args())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        command.spawn().unwrap()
+    };
+    let runs = async |server: &Machine, version: &str, step: &str| {
+        ends(&run(server, &["health", "--wait"]), 0, version);
+        assert_eq!(version_of(&vendor.installed()), version);
+        write(server, step).await;
+        assert!(reads(server, "old").await && reads(server, "trial").await);
+        run_with_claims(server, step, &["data"], "gateway", "grep kept /mnt/data/file").await;
+    };
+
+    let (guard, command) = (serving(&server, 0).await, upgrade(&server, &new, &["--settle", "1h"]));
+    let child = serving(&server, guard).await;
+    write(&server, "trial").await;
+    kill_process(Pid::from_raw(child.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+    ends(&command.wait_with_output().unwrap(), 2, "SIGKILL");
+    runs(&server, &before, "rolled-back").await;
+
+    let outcome = |file: &Path, options: &[&str]| upgrade(&server, file, options).wait_with_output().unwrap();
+    ends(&outcome(&new, &["--settle", "1s"]), 0, &format!("from {before} to {after} was confirmed"));
+    runs(&server, after, "upgraded").await;
+    ends(&outcome(&old, &[]), 1, "--allow-downgrade");
+    ends(&outcome(&old, &["--allow-downgrade", "--settle", "1s"]), 0, "was confirmed");
+    runs(&server, &before, "downgraded").await;
+    server.kill();
+    server.start().await;
+    runs(&server, &before, "restarted").await;
+    assert!(reads(&server, "upgraded").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -285,7 +403,7 @@ async fn a_kill_at_any_moment_leaves_one_version_with_all_data() {
         server.start().await;
         let directory = Directory::new(&server.data_dir());
         until("the outcome", &server, || async {
-            let is_new = vendor.installed().metadata().ok()?.len() == file.metadata().ok()?.len();
+            let is_new = version_of(&vendor.installed()) == "99.0.0";
             let is_confirmed = directory.last_upgrade().map(|upgrade| upgrade.state == State::Confirmed);
             (is_confirmed == is_new.then_some(true)).then_some(())
         })
