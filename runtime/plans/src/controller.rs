@@ -34,7 +34,7 @@ const COLLECTION: &str = "/apis/sampan.dev/v1/plans";
 const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
 /// The pause while no machine works. No event tells of a new server without a node, or of a clock that was set.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
-/// How often agents that could not be upgraded are polled again.
+/// How often upgraded servers, and agents that could not be upgraded, are polled again.
 const RECHECK: Duration = Duration::from_secs(300);
 /// How many polls are under way at a time.
 const CONCURRENT_POLLS: usize = 32;
@@ -204,15 +204,19 @@ impl Controller {
             return;
         }
         let mut backoff = Backoff::new(BUSY_PAUSE.0, BUSY_PAUSE.1);
-        let (mut polls, mut rechecked) = (BTreeMap::<String, Vec<Poll>>::new(), Instant::now());
+        let (mut polls, mut rechecked) = (BTreeMap::<String, Vec<Poll>>::new(), None::<Instant>);
         loop {
             let jobs: BTreeSet<String> =
                 plans.borrow_and_update().iter().flat_map(BTreeMap::values).cloned().collect();
             polls.retain(|job, _| jobs.contains(job));
             let known = nodes.borrow_and_update().clone().unwrap_or_default();
-            let recheck = if rechecked.elapsed() >= RECHECK { Recheck::Now } else { Recheck::Later };
+            let recheck = if rechecked.is_none_or(|at| at.elapsed() >= RECHECK) {
+                Recheck::Now
+            } else {
+                Recheck::Later
+            };
             if recheck == Recheck::Now {
-                rechecked = Instant::now();
+                rechecked = Some(Instant::now());
             }
             let round = self.round(polls, known, recheck).boxed().await.unwrap_or_else(|why| {
                 tracing::debug!(why, "failed to advance the plans; retrying");

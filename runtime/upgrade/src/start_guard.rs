@@ -105,7 +105,7 @@ impl StartGuard<'_> {
                 Failure::Stalled(problem)
             }
             // A service that has responded and then succeeds was stopped by a signal to its own process.
-            Err(Ok(status)) if !Supervised::is_restart(status) && !(status.success() && has_responded) => {
+            Err(Ok(status)) if !(Supervised::is_restart(status) || status.success() && has_responded) => {
                 Failure::Ended(format!("it ended with {status}"))
             }
             _ => return Outcome::Over(child.outlast().await),

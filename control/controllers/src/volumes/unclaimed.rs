@@ -23,6 +23,8 @@ use crate::why;
 
 /// How long new claims wait for a node that has not listed its directories. After a restore, nodes need a moment to connect.
 const PATIENCE: Duration = Duration::from_secs(45);
+/// The same for a node that is not ready, which may be gone for good.
+const OFFLINE_PATIENCE: Duration = Duration::from_secs(10);
 /// The time limit for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a node that claims wait for is asked again, and before such a claim is looked at again.
@@ -66,6 +68,10 @@ fn identity(node: &Node) -> Option<(&str, &str, &str)> {
     Some((node.metadata.uid.as_deref()?, version, provision::place(node)?))
 }
 
+fn is_ready(readers: &Readers, node: &str) -> bool {
+    readers.nodes.get(&ObjectKey::new("", node)).is_some_and(|node| provision::is_ready(&node))
+}
+
 impl Unclaimed {
     /// Adds the handlers that notice when a node must be asked.
     pub(super) fn listen(&self, informers: &mut SharedInformers) {
@@ -101,9 +107,9 @@ impl Unclaimed {
     /// Asks a node of the queue, unless its directories are known.
     pub(super) async fn look_at(&self, actor: &Actor, readers: &Readers, node: &str) -> Next {
         let listing = self.listings.lock().get(node).cloned();
-        let is_ready =
-            readers.nodes.get(&ObjectKey::new("", node)).is_some_and(|it| provision::is_ready(&it));
-        let Some(Listing::Awaited(since)) = listing.filter(|_| is_ready) else { return Next::Wait };
+        let Some(Listing::Awaited(since)) = listing.filter(|_| is_ready(readers, node)) else {
+            return Next::Wait;
+        };
         if self.refresh(actor, readers, node).await {
             return Next::Wait;
         }
@@ -129,12 +135,12 @@ impl Unclaimed {
             self.refresh(actor, readers, &node).await;
         }
         let listings = self.listings.lock();
-        choose(&listings, &key, is_allowed, Instant::now())
+        choose(&listings, &key, is_allowed, &|node| is_ready(readers, node), Instant::now())
     }
 
     /// The node that has an unclaimed directory for a claim, as far as that is known.
     pub(super) fn node_of(&self, claim: &ObjectKey) -> Option<String> {
-        match choose(&self.listings.lock(), claim, &|_| true, Instant::now()) {
+        match choose(&self.listings.lock(), claim, &|_| true, &|_| true, Instant::now()) {
             Search::Found { node, .. } => Some(node),
             Search::Waiting(_) | Search::Nothing => None,
         }
@@ -220,15 +226,17 @@ fn choose(
     listings: &BTreeMap<String, Listing>,
     claim: &ObjectKey,
     is_allowed: &dyn Fn(&str) -> bool,
+    is_ready: &dyn Fn(&str) -> bool,
     now: Instant,
 ) -> Search {
     let allowed = matches(listings, claim).filter(|(node, _)| is_allowed(node));
     if let Some((node, directory)) = allowed.max_by_key(|(_, it)| (!it.is_empty, it.modified)) {
         return Search::Found { node: node.to_owned(), path: directory.path.clone() };
     }
-    let is_awaited =
-        |listing: &Listing| matches!(listing, Listing::Awaited(since) if now < *since + PATIENCE);
-    let awaited = listings.iter().find(|(node, listing)| is_awaited(listing) && is_allowed(node));
+    let awaited = listings.iter().find(|(node, listing)| {
+        let Listing::Awaited(since) = listing else { return false };
+        is_allowed(node) && now < *since + if is_ready(node) { PATIENCE } else { OFFLINE_PATIENCE }
+    });
     awaited.map_or(Search::Nothing, |(node, _)| Search::Waiting(node.clone()))
 }
 
@@ -252,11 +260,16 @@ mod tests {
             (vec![("n1", has("/s/pvc-1_ns_c2", 1, false))], 0, Search::Nothing),
             (vec![("excluded", has(one, 1, false))], 0, Search::Nothing),
             (vec![("n2", silent.clone())], 44, Search::Waiting("n2".to_owned())),
+            (vec![("offline", silent.clone())], 10, Search::Nothing),
             (vec![("n2", silent)], 45, Search::Nothing),
         ] {
             let listings = listings.into_iter().map(|(node, listing)| (node.to_owned(), listing)).collect();
             let (claim, now) = (ObjectKey::new("ns", "c"), begun + Duration::from_secs(seconds));
-            assert_eq!(choose(&listings, &claim, &|node| node != "excluded", now), expected, "{listings:?}");
+            assert_eq!(
+                choose(&listings, &claim, &|node| node != "excluded", &|node| node != "offline", now),
+                expected,
+                "{listings:?}"
+            );
         }
     }
 }

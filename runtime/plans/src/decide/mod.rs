@@ -27,7 +27,7 @@ pub(crate) struct World<'a> {
     pub(crate) machines: &'a Machines,
     pub(crate) responses: &'a Responses,
     pub(crate) others: &'a Others,
-    /// Whether machines that could not be upgraded are polled again.
+    /// Whether upgraded servers, and machines that could not be upgraded, are polled again.
     pub(crate) recheck: Recheck,
     pub(crate) now: Timestamp,
 }
