@@ -60,6 +60,7 @@ mod releases_random;
 mod releases_registry;
 mod request;
 mod restart;
+mod restores;
 mod scaling;
 mod sdk;
 mod self_upgrade;

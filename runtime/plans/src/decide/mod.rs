@@ -27,7 +27,7 @@ pub(crate) struct World<'a> {
     pub(crate) machines: &'a Machines,
     pub(crate) responses: &'a Responses,
     pub(crate) others: &'a Others,
-    /// Whether machines that could not be upgraded are polled again.
+    /// Whether upgraded servers, and machines that could not be upgraded, are polled again.
     pub(crate) recheck: Recheck,
     pub(crate) now: Timestamp,
 }
@@ -290,6 +290,10 @@ fn polls(status: &Status, world: &World<'_>) -> Vec<Poll> {
             }),
             (Step::Pending, _) if arch.is_none() => Action::Report,
             (Step::Unsupported, _) if entry.server || world.recheck == Recheck::Now => Action::Report,
+            // A server without a node shows in no other way that it has gone back to its previous binary.
+            (Step::Done, _) if entry.server && entry.confirmed && world.recheck == Recheck::Now => {
+                Action::Report
+            }
             (Step::Staged | Step::Upgrading, _) => Action::Report,
             _ => continue,
         };
