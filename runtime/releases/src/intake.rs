@@ -179,6 +179,7 @@ fn collect_bundles(
     let needed = statuses.iter().flat_map(|(_, status)| status.bundles());
     let mut kept: Vec<Digest> = needed.filter_map(|bundle| bundle.digest.parse().ok()).collect();
     kept.extend(inbox.offers().iter().map(|(_, offered)| offered.digest));
+    kept.extend(inbox.held());
     let store = machine.store();
     let mut unneeded = store.list().map_err(|error| chain(&error))?;
     unneeded.retain(|bundle| !kept.contains(&bundle.digest));

@@ -18,12 +18,12 @@ pub(crate) struct KubectlArgs<T: Args> {
 pub(crate) struct ConnectionArgs {
     /// The kubeconfig to use [default: $KUBECONFIG, else the only cluster on this machine; without any,
     /// ~/.kube/config]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// The context of the kubeconfig to use [default: the current one]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
     /// Use the cluster with this data directory
-    #[arg(short = 'd', long, value_name = "DIR")]
+    #[arg(short = 'd', long, global = true, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 }

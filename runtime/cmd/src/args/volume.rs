@@ -2,12 +2,12 @@
 
 use clap::{Args, Subcommand};
 
-use super::DataDirArgs;
+use super::ConnectionArgs;
 
 #[derive(Args, Debug, Clone)]
 pub(crate) struct VolumeArgs {
     #[command(flatten)]
-    pub(crate) data: DataDirArgs,
+    pub(crate) connection: ConnectionArgs,
     #[command(subcommand)]
     pub(crate) command: VolumeCommand,
 }

@@ -11,9 +11,9 @@ use kube::api::{Api, ListParams};
 use sampan_volumes::directory::{self, Directory};
 use sampan_volumes::{names, volume};
 
-use super::connection::{self, Source};
+use crate::api_client::Retry;
 use crate::args::{VolumeArgs, VolumeCommand};
-use crate::data_dir;
+use crate::clusters::target::Target;
 use crate::error::{CommandError, Doing};
 
 /// How many nodes are asked at a time.
@@ -23,13 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn run(args: VolumeArgs) -> Result<ExitCode, CommandError> {
     let VolumeCommand::Ls = args.command;
-    let source = Source::of_data_dir(&data_dir::existing(args.data.data_dir)?)?;
-    super::upgrade::runtime()?.block_on(async {
-        let mut config = source.config(None).await?;
-        // An offline node is reported at once.
-        config.default_retry = false;
-        Box::pin(list(connection::client(config)?)).await
-    })
+    let target = Target::select(args.connection)?;
+    // Without retries, an offline node is reported at once.
+    super::upgrade::runtime()?.block_on(async { Box::pin(list(target.client(Retry::Never)?)).await })
 }
 
 /// Prints the table. It fails if that lacks a node.

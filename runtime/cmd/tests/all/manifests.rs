@@ -243,8 +243,9 @@ async fn the_folder_of_manifests_is_followed_also_while_the_server_is_off() {
     cluster.resume().await;
     let namespaces: Api<Namespace> = Api::all(cluster.client().await);
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while namespaces.get_opt("shop").await.unwrap().is_some() {
-        assert!(Instant::now() < deadline, "the namespace is still there: {}", cluster.errors());
+    while !namespaces.get("shop").await.unwrap().metadata.labels.unwrap().contains_key("sampan.dev/kept") {
+        assert!(Instant::now() < deadline, "the namespace is not kept: {}", cluster.errors());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    wait_for(&cluster, "one", None).await;
 }

@@ -130,7 +130,7 @@ spec:
                   description: How long workloads may take to get ready before the update is rolled back. The default is 5m.
                 probation:
                   type: string
-                  pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
+                  pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
                   description: How long after its update a release that breaks is still rolled back. The default is 1h.
                 minReady:
                   type: string
