@@ -19,6 +19,9 @@ const GRACE: Duration = Duration::from_secs(120);
 const MAX_EXTENSION: Duration = Duration::from_secs(3600);
 /// The clock of a trial is recorded in steps of so many seconds. An interruption costs one step.
 const CLOCK_STEP: u64 = 5;
+/// The exit codes of a container that SIGKILL or SIGTERM has ended.
+const KILLED: i64 = 137;
+const TERMINATED: i64 = 143;
 
 /// One look at a release's workloads. Each message names the first such object, with the cause.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +46,7 @@ pub(crate) struct Restarts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// It has succeeded, or none has ended.
+    /// It has succeeded or was stopped, as at a shutdown of its node, or none has ended.
     Clean,
     Crash,
     /// Its node has ended without a shutdown.
@@ -61,12 +64,12 @@ pub(crate) fn last_exit(pod: &Value) -> Option<&Value> {
 
 impl Restarts {
     pub(crate) fn of(pod: &Value) -> Self {
-        let last = match last_exit(pod) {
-            Some(exit) if ["Unknown", "ContainerStatusUnknown"].contains(&text(exit, "/reason")) => {
-                Exit::Reset
-            }
-            Some(exit) if exit.get("exitCode").is_some_and(|code| code != 0) => Exit::Crash,
-            _ => Exit::Clean,
+        let exit = last_exit(pod).unwrap_or(&Value::Null);
+        let last = match (text(exit, "/reason"), exit.get("exitCode").and_then(Value::as_i64)) {
+            ("Unknown" | "ContainerStatusUnknown", _) => Exit::Reset,
+            ("OOMKilled", _) => Exit::Crash,
+            (_, None | Some(0 | KILLED | TERMINATED)) => Exit::Clean,
+            _ => Exit::Crash,
         };
         Self { count: sampan_readiness::restarts(pod), last }
     }
@@ -268,6 +271,23 @@ mod tests {
         assert_eq!(run(offline(1000)), (1300, false));
         assert_eq!(run(offline(9000)), (3900, false));
         assert_eq!(run(|_| Sample { delay: Some("offline".to_owned()), ..unready_if(true) }), (300, false));
+    }
+
+    #[test]
+    fn a_shutdown_of_the_node_is_no_crash() {
+        for (reason, code, expected) in [
+            ("Error", 1, Exit::Crash),
+            ("OOMKilled", 137, Exit::Crash),
+            ("Error", 143, Exit::Clean),
+            ("Error", 137, Exit::Clean),
+            ("Completed", 0, Exit::Clean),
+            ("Unknown", 255, Exit::Reset),
+        ] {
+            let status =
+                json!({"restartCount": 2, "lastState": {"terminated": {"reason": reason, "exitCode": code}}});
+            let pod = json!({"status": {"containerStatuses": [status]}});
+            assert_eq!(Restarts::of(&pod), Restarts { count: 2, last: expected });
+        }
     }
 
     #[test]
