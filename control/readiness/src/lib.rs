@@ -1,7 +1,7 @@
 //! The one definition of "ready", modelled on kstatus: pure functions of objects as the API returns them.
 //!
 //! A verdict describes one moment. A container without a probe is ready as soon as it runs, also between two crashes, so
-//! a caller that waits for success must see the verdict hold for a while, with no change of [`restarts`].
+//! a caller that waits for success must see the verdict hold for [`SETTLE`] or longer, with no change of [`restarts`].
 
 mod fields;
 mod object;
@@ -13,5 +13,5 @@ mod workload;
 
 pub use object::{node_readiness, readiness};
 pub use pod::{pod_readiness, pod_trouble, restarts};
-pub use verdict::Readiness;
+pub use verdict::{Readiness, SETTLE};
 pub use workload::{owns, pod_selector};

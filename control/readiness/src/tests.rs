@@ -142,7 +142,7 @@ fn only_its_own_current_pods_fail_a_deployment() {
     let of = |revision: &str, status| pod(&format!("ReplicaSet/web-{revision}"), revision, status);
     let (good, old_remain) =
         (of("new", with("Ready", "True", "")), "the new pods have not replaced the old ones");
-    let crash = |shortfall: &str| format!("{shortfall}: pod web-0: {CRASH}");
+    let crash = |shortfall: &str| format!("pod web-0: {CRASH}; {shortfall}");
     for (counts, pods, expected) in [
         ([1, 1, 1], vec![good.clone()], Ready),
         ([1, 1, 0], vec![of("new", crashing())], failed(&crash("0 of 1 pods are available"))),
@@ -152,7 +152,7 @@ fn only_its_own_current_pods_fail_a_deployment() {
         (
             [2, 1, 0],
             vec![of("old", crashing()), of("new", json!({}))],
-            waits(&format!("{old_remain}: pod web-0: it is starting")),
+            waits(&format!("pod web-0: it is starting; {old_remain}")),
         ),
         ([1, 1, 1], vec![good.clone(), of("new", json!({"phase": "Failed"}))], Ready),
         ([1, 1, 0], vec![pod("Job/web", "", crashing())], waits("0 of 1 pods are available")),
@@ -196,7 +196,7 @@ fn other_workloads_follow_their_counts_and_strategies() {
         let pods = [pod(&format!("{kind}/web"), &updated.to_string(), crashing())];
         let verdict = readiness(&object(&format!("apps/v1/{kind}"), json!({}), status), &pods);
         assert_eq!(matches!(verdict, Readiness::Failed(_)), is_failed, "{kind}: {verdict:?}");
-        assert!(verdict.cause().unwrap().ends_with(CRASH), "{kind}: {verdict:?}");
+        assert!(verdict.cause().unwrap().contains(CRASH), "{kind}: {verdict:?}");
     }
 }
 

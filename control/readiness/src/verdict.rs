@@ -1,5 +1,10 @@
 //! The result of judging an object.
 
+use std::time::Duration;
+
+/// How long a container must have run before its start counts as a success.
+pub const SETTLE: Duration = Duration::from_millis(1500);
+
 /// Whether an object is ready. The strings are causes for people, such as `0 of 1 pods are available`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {

@@ -63,7 +63,7 @@ pub(crate) fn workload(object: &Value, pods: &[Value]) -> Readiness {
     };
     let Some(shortfall) = shortfall(object).or_else(stale) else { return Ready };
     let with_pod = |(pod, verdict): &(&Value, Readiness)| {
-        Some(format!("{shortfall}: pod {}: {}", text(pod, "/metadata/name"), verdict.cause()?))
+        Some(format!("pod {}: {}; {shortfall}", text(pod, "/metadata/name"), verdict.cause()?))
     };
     let current = || live.iter().filter(|(pod, _)| is_current(object, pod));
     if let Some(cause) = current().filter(|(_, verdict)| matches!(verdict, Failed(_))).find_map(with_pod) {

@@ -1,6 +1,7 @@
 //! The health of this process's server or agent, and the control socket on which `sampan health` and upgrades read it.
 //! It is computed for each request; nothing runs in between.
 
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use sampan_agent::LinkState;
 use sampan_backup::{Existing, Location, SaveOptions};
 use sampan_kubelet::manager::{PodReadiness, Readiness};
+use sampan_manifests::Applier;
 use sampan_raft::RaftStore;
 use sampan_store::Storage as _;
 use sampan_upgrade::control::{self, Pod, PodState, Request, Response, Status};
@@ -20,23 +22,33 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::settings::NodeSettings;
-use crate::{snapshot_text, standalone};
+use crate::{live, snapshot_text, standalone};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The time limit for a read that needs a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+const RELEASES: &str = "/apis/sampan.dev/v1/releases";
+/// The phases of a Release whose workloads do not work. In the others, such as `RolledBack`, it is an update that does not.
+const DOWN: [&str; 2] = ["Failed", "NotReady"];
 /// How many requests are served at the same time.
 const MAX_CLIENTS: usize = 8;
 
 /// The parts whose health counts; each is set when it starts. Clones share them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Health(Arc<Mutex<Parts>>);
 
-#[derive(Clone, Debug, Default)]
+impl std::fmt::Debug for Health {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Health").finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Default)]
 struct Parts {
     store: Option<Weak<RaftStore>>,
     link: Option<watch::Receiver<LinkState>>,
     node: Option<Readiness>,
+    api: Weak<Applier>,
 }
 
 impl Health {
@@ -50,6 +62,20 @@ impl Health {
 
     pub(crate) fn set_node(&self, node: Readiness) {
         self.0.lock().node = Some(node);
+    }
+
+    /// Lets a server report its Releases for as long as the result is kept. A client keeps the database open.
+    pub(crate) fn set_api(&self, client: kube::Client) -> Arc<Applier> {
+        let api = Arc::new(Applier::new(client, "sampan-health"));
+        self.0.lock().api = Arc::downgrade(&api);
+        api
+    }
+
+    /// The UIDs of the pods that this process runs and has not seen ready; `None` until its node is ready.
+    pub(crate) fn unready_pods(&self) -> Option<HashSet<String>> {
+        let Some(node) = self.parts().node else { return Some(HashSet::new()) };
+        let pods = node.pods().filter(|_| node.has_reported())?;
+        Some(pods.into_iter().filter(|pod| !pod.is_ready).map(|pod| pod.uid).collect())
     }
 
     fn parts(&self) -> Parts {
@@ -128,7 +154,7 @@ async fn serve_client(mut stream: UnixStream, settings: &NodeSettings) {
 }
 
 async fn status(settings: &NodeSettings) -> Status {
-    let Parts { store, link, node } = settings.health.parts();
+    let Parts { store, link, node, api } = settings.health.parts();
     let mut status = Status { pid: std::process::id(), version: VERSION.to_owned(), ..Status::default() };
     status.offline = link.is_some_and(|link| link.borrow().connected.is_none());
     if !settings.supervisor.is_ready() {
@@ -148,7 +174,35 @@ async fn status(settings: &NodeSettings) -> Status {
             None => status.problems.push("the node is not ready".to_owned()),
         }
     }
+    if let Some(api) = api.upgrade().filter(|_| status.problems.is_empty()) {
+        status.releases = unready_releases(&api).await;
+    }
     status
+}
+
+async fn unready_releases(api: &Applier) -> Vec<control::Release> {
+    let list = Box::pin(api.request(http::Method::GET, RELEASES, None));
+    let unknown = |why: String| {
+        vec![control::Release { summary: format!("the releases cannot be read: {why}"), is_down: true }]
+    };
+    match tokio::time::timeout(QUORUM_TIMEOUT, list).await {
+        Ok(Ok(list)) => live::typed_items(list).iter().filter_map(unready_release).collect(),
+        Ok(Err(error)) if error.code() == 404 => Vec::new(),
+        Ok(Err(error)) => unknown(error.to_string()),
+        Err(_) => unknown("the API does not respond".to_owned()),
+    }
+}
+
+fn unready_release(release: &serde_json::Value) -> Option<control::Release> {
+    let verdict = sampan_readiness::readiness(release, &[]);
+    Some(control::Release {
+        summary: format!(
+            "release {} is not ready: {}",
+            live::text(release, "/metadata/name"),
+            verdict.cause()?
+        ),
+        is_down: DOWN.contains(&live::text(release, "/status/phase")),
+    })
 }
 
 fn describe(pod: PodReadiness) -> Pod {

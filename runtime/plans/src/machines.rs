@@ -58,12 +58,7 @@ impl Machine {
     pub(crate) fn of_node(node: &DynamicObject) -> Self {
         let version = node.data.pointer("/status/nodeInfo/kubeletVersion").and_then(Value::as_str);
         let identity = format!("{} {}", node.uid().unwrap_or_default(), version.unwrap_or_default());
-        let conditions = node.data.pointer("/status/conditions").and_then(Value::as_array);
-        let has = |condition: &Value, field: &str, value: &str| {
-            condition.get(field).and_then(Value::as_str) == Some(value)
-        };
-        let is_ready =
-            conditions.into_iter().flatten().any(|it| has(it, "type", "Ready") && has(it, "status", "True"));
+        let is_ready = sampan_readiness::node_readiness(&node.data).is_ready();
         Self {
             labels: node.labels().clone(),
             identity: crc32fast::hash(identity.as_bytes()),

@@ -55,6 +55,17 @@ pub struct Status {
     pub pods: Vec<Pod>,
     /// The IDs of their images.
     pub images: Vec<String>,
+    /// On a server, the cluster's Releases that are not ready.
+    pub releases: Vec<Release>,
+}
+
+/// A Release in a [`Status`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Its name and why it is not ready, as a sentence.
+    pub summary: String,
+    /// Whether its workloads are not known to work, rather than only an update being under way or having failed.
+    pub is_down: bool,
 }
 
 /// A pod in a [`Status`].

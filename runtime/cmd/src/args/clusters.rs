@@ -15,7 +15,7 @@ pub(crate) struct SessionArgs {
     /// 'sampan cluster list', 'sampan cluster stop' and 'sampan cluster delete' manage them
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub(crate) name: Option<String>,
-    /// Run in the background, and return when the cluster is ready and the manifests are applied
+    /// Run in the background, and return when the cluster and the applied workloads are ready; exit with 1 if they are not
     #[arg(long)]
     pub(crate) detach: bool,
     /// Add the context sampan-NAME to your kubeconfig ($KUBECONFIG or ~/.kube/config) and select it; it is removed

@@ -73,7 +73,9 @@ pub(crate) struct UpgradeTrialArgs {
 
 /// `sampan health`.
 #[derive(Args, Debug, Clone)]
-#[command(after_help = "Exit codes: 0 healthy, 1 error, 2 not running, 3 not healthy, 4 pods are not ready.")]
+#[command(
+    after_help = "Exit codes: 0 healthy, 1 error, 2 not running, 3 not healthy, 4 pods or a release are not ready."
+)]
 pub(crate) struct HealthArgs {
     /// Wait until it is healthy, for at most this time; 5m without a value
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m", value_parser = values::interval)]
@@ -81,7 +83,7 @@ pub(crate) struct HealthArgs {
     /// Count an agent as healthy even without a connection to a server
     #[arg(long)]
     pub(crate) allow_offline: bool,
-    /// Count the machine as healthy even if some of its pods are not ready
+    /// Count the machine as healthy even if some of its pods, or the workloads of a release, are not ready
     #[arg(long)]
     pub(crate) ignore_pods: bool,
     #[command(flatten)]

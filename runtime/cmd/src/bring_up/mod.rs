@@ -1,23 +1,22 @@
-//! The work of `sampan dev PATH` after the cluster's start: it applies the manifests, waits until
-//! all objects are ready, prints which are not and why, and prints how each service is reached.
+//! The work of `sampan dev PATH` after the cluster's start: it applies the manifests, and then [`follow`]s the objects.
 
+mod backends;
+mod follow;
 mod linux_images;
 mod reach;
-mod state;
+mod references;
+mod wait;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
 use sampan_images::Library;
-use serde_json::Value;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use self::state::{State, text};
+use self::follow::Follower;
 use crate::error::{CommandError, Doing};
+use crate::health::Health;
 use crate::output::print;
 use crate::sources::{Content, Module, Sources, report};
 pub(crate) use linux_images::LinuxImages;
@@ -28,31 +27,20 @@ use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target
 const MANAGER: &str = "sampan-dev";
 /// The name of the record of which objects were applied from which path.
 const NOTES: &str = "sampan-dev-files";
-/// The shortest and the longest pause between two checks of the objects; it grows with the time since they were applied.
-const FIRST_LOOK: Duration = Duration::from_millis(10);
-const LOOK: Duration = Duration::from_millis(100);
-/// An object that is not ready after this time is printed with the reason.
-const SLOW: Duration = Duration::from_secs(2);
-/// After this time without a change the remaining services are announced too.
-const STUCK: Duration = Duration::from_secs(10);
-/// Parts of the reasons for which a pod waits in vain: its image cannot be pulled, or cannot run here.
-const IMAGE_ERRORS: [&str; 4] = ["ErrImage", "InvalidImageName", sampan_api::images::NOT_SUPPORTED, "Linux"];
 
-/// How far the manifests have come, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// How far the manifests have come. The strings name the objects that are not ready, with the causes.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     Applying,
-    /// All objects are applied, and some are not ready yet.
-    Applied,
-    /// Nothing has changed for a while.
-    Stuck,
-    /// An object has failed, or is stuck because of its image.
-    Failed,
+    /// All objects are applied, and some may still become ready.
+    Waiting(String),
+    /// Further waiting is in vain.
+    Failed(String),
     Ready,
 }
 
-/// Applies the manifests of the sources and waits until all objects are ready; with `--watch`, again after each
-/// change of the files.
+/// Applies the manifests of the sources and follows their objects; with `--watch`, again after each
+/// change of the files. Returns only with an error.
 ///
 /// # Errors
 /// When the API refuses one of the objects, or a module is not valid WebAssembly. Errors that occur after a change of
@@ -62,32 +50,18 @@ pub(crate) async fn run(
     sources: &Sources,
     images: &Path,
     node: NodeAddresses,
+    health: &Health,
     mut linux: Option<LinuxImages>,
     progress: &watch::Sender<Progress>,
 ) -> Result<(), CommandError> {
-    let applier = Arc::new(Applier::new(client, MANAGER));
+    let applier = Applier::new(client, MANAGER);
     let mut content = sources.first.clone();
     let mut applied = apply(&applier, sources, &content, images, linux.as_mut()).await?;
-    progress.send_replace(Progress::Applied);
+    progress.send_replace(Progress::Waiting("the objects have only just been applied".to_owned()));
     loop {
-        let following = Following {
-            applier: Arc::clone(&applier),
-            applied: applied.clone(),
-            printed: HashSet::new(),
-            failed: false,
-            node: node.clone(),
-        };
-        if !sources.watch {
-            following.until_ready(progress).await;
-            return Ok(());
-        }
-        let followed = async {
-            following.until_ready(progress).await;
-            std::future::pending::<()>().await;
-        };
         tokio::select! {
-            () = followed => {}
-            () = sources.changed(&content) => {}
+            () = Box::pin(Follower::new(&applier, &applied, &node, health).run(progress)) => {}
+            () = sources.changed(&content), if sources.watch => {}
         }
         loop {
             print("\nSomething changed.\n");
@@ -215,151 +189,4 @@ async fn delete_others(applier: &Applier, wanted: Applied) -> Result<(), ApplyEr
         print(&format!("{target} deleted: no file has it any more\n"));
     }
     notes.write(applier, &both, &now).await
-}
-
-struct Following {
-    applier: Arc<Applier>,
-    applied: Vec<Target>,
-    /// The messages that were printed already.
-    printed: HashSet<(Target, String)>,
-    /// Whether some object has failed and will not recover by itself.
-    failed: bool,
-    node: NodeAddresses,
-}
-
-/// An object that is not ready, with the reason.
-type Open = (Target, String);
-
-impl Following {
-    async fn until_ready(mut self, progress: &watch::Sender<Progress>) {
-        let begun = Instant::now();
-        let (mut before, mut changed, mut announced) = (Vec::new(), begun, false);
-        loop {
-            let open = self.look(begun.elapsed() >= SLOW).await;
-            if open.is_empty() {
-                break;
-            }
-            if open != before {
-                (before, changed) = (open, Instant::now());
-            } else if changed.elapsed() >= STUCK && !announced {
-                announced = true;
-                self.announce(&before).await;
-            }
-            if announced {
-                let is_hopeless =
-                    self.failed || before.iter().any(|(target, _)| self.has_image_error(target));
-                progress.send_replace(if is_hopeless { Progress::Failed } else { Progress::Stuck });
-            }
-            let pause = if announced { SLOW } else { (begun.elapsed() / 10).clamp(FIRST_LOOK, LOOK) };
-            tokio::time::sleep(pause).await;
-        }
-        self.announce(&[]).await;
-        progress.send_replace(if self.failed { Progress::Failed } else { Progress::Ready });
-    }
-
-    fn has_image_error(&self, target: &Target) -> bool {
-        let mut reasons = self.printed.iter().filter(|(about, _)| about == target);
-        reasons.any(|(_, reason)| IMAGE_ERRORS.iter().any(|part| reason.contains(part)))
-    }
-
-    /// Returns the objects that are not ready yet; with `explain` prints them with their reasons.
-    async fn look(&mut self, explain: bool) -> Vec<Open> {
-        let mut open = Vec::new();
-        for target in self.applied.clone() {
-            let object = match self.applier.get(&target).await {
-                Ok(Some(object)) => object,
-                // It was deleted meanwhile.
-                Ok(None) => continue,
-                Err(_) => {
-                    open.push((target, "the API does not respond".to_owned()));
-                    continue;
-                }
-            };
-            match state::of(&object) {
-                State::Ready => {}
-                State::Failed(why) => {
-                    self.print(&target, &format!("failed: {why}"));
-                    self.failed = true;
-                }
-                State::Waiting(progress) => {
-                    if explain && let Some(why) = self.why(&target, &object).await {
-                        self.print(&target, &format!("is not ready: {why}"));
-                    }
-                    open.push((target, progress));
-                }
-            }
-        }
-        open
-    }
-
-    /// Prints a message once. A message that only says that a retry follows is not printed again.
-    fn print(&mut self, target: &Target, what: &str) {
-        let again = what.contains("BackOff") && self.printed.iter().any(|(known, _)| known == target);
-        if !again && self.printed.insert((target.clone(), what.to_owned())) {
-            print(&format!("{target} {what}\n"));
-        }
-    }
-
-    /// Why an object is not ready, according to its status or its pods.
-    async fn why(&self, target: &Target, object: &Value) -> Option<String> {
-        if target.kind == "Pod" {
-            return self.pod_problem(object).await;
-        }
-        if let Some(complaint) = state::complaint(object) {
-            return Some(complaint);
-        }
-        let namespace = target.namespace.as_deref()?;
-        let selector =
-            object.pointer("/spec/selector/matchLabels").or_else(|| object.pointer("/spec/selector"))?;
-        let labels = selector.as_object()?.iter();
-        let labels: Vec<_> =
-            labels.filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?))).collect();
-        let pods = self
-            .applier
-            .list(namespace, "pods", "labelSelector", &labels.join(","))
-            .await
-            .unwrap_or_default();
-        for pod in pods.iter().filter(|pod| state::pod(pod) != State::Ready) {
-            if let Some(why) = self.pod_problem(pod).await {
-                return Some(format!("pod {}: {why}", text(pod, "/metadata/name")));
-            }
-        }
-        None
-    }
-
-    async fn pod_problem(&self, pod: &Value) -> Option<String> {
-        let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
-        let about = format!("involvedObject.name={name},type=Warning");
-        let mut events =
-            self.applier.list(namespace, "events", "fieldSelector", &about).await.unwrap_or_default();
-        events.sort_by_key(|event| text(event, "/lastTimestamp").to_owned());
-        state::problem(pod, &events)
-    }
-
-    /// Prints how each service is reached, and what is not ready yet.
-    async fn announce(&self, open: &[Open]) {
-        let mut lines = Vec::new();
-        for target in self.applied.iter().filter(|target| target.kind == "Service") {
-            let Ok(Some(service)) = self.applier.get(target).await else { continue };
-            let ways = reach::ways(&service, &self.node).await;
-            lines.extend(ways.into_iter().map(|way| (target.name.clone(), way)));
-        }
-        let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-        let mut text = match open {
-            [] if self.failed => "\nEverything else runs.\n".to_owned(),
-            [] => "\nEverything runs.\n".to_owned(),
-            open => {
-                let open: Vec<_> =
-                    open.iter().map(|(target, progress)| format!("{target} ({progress})")).collect();
-                format!("\nStill waiting for {}.\n", open.join(", "))
-            }
-        };
-        if !lines.is_empty() {
-            text.push('\n');
-        }
-        for (name, way) in lines {
-            let _ = writeln!(text, "  {name:<width$}  {way}");
-        }
-        print(&text);
-    }
 }

@@ -10,7 +10,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::state::text;
+use super::backends::Backend;
+use crate::live::text;
 
 /// How long to wait until a service's address is served: this may be shortly after its pods are ready.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -94,27 +95,48 @@ fn scheme(port: &Value, number: u16) -> Option<&'static str> {
     }
 }
 
-/// Lines that say how a service is reached; waits until it can be connected.
-pub(super) async fn ways(service: &Value, node: &NodeAddresses) -> Vec<String> {
-    let name = text(service, "/metadata/name");
-    let namespace = text(service, "/metadata/namespace");
+/// Lines that say how a service is reached; waits until it can be connected. `backends` has an entry for each port, and
+/// only a port that is served gets an address.
+pub(super) async fn ways(service: &Value, backends: &[Backend], node: &NodeAddresses) -> Vec<String> {
     if text(service, "/spec/type") == "ExternalName" {
         return vec![format!("{} for pods", text(service, "/spec/externalName"))];
     }
+    if !backends.contains(&Backend::Serves) {
+        return Vec::from_iter(
+            backends.contains(&Backend::Absent).then(|| "has no ready endpoints".to_owned()),
+        );
+    }
     if text(service, "/spec/clusterIP") == "None" {
-        return vec![format!("{name}.{namespace}.svc.cluster.local for pods")];
+        return vec![format!("{} for pods", dns_name(service))];
     }
     let mut lines = Vec::new();
-    for port in ports(service, node) {
-        lines.push(match open(&port).await {
-            Some(place) => port.at(place),
-            None => format!("kubectl port-forward -n {namespace} service/{name} {0}:{0}", port.number),
-        });
+    for (port, backend) in ports(service, node).iter().zip(backends) {
+        if *backend == Backend::Serves {
+            lines.push(match open(port).await {
+                Some(place) => port.at(place),
+                None => port.detour(service, crate::shell::has_program("kubectl").then_some("kubectl")),
+            });
+        }
     }
     lines
 }
 
+fn dns_name(service: &Value) -> String {
+    format!("{}.{}.svc.cluster.local", text(service, "/metadata/name"), text(service, "/metadata/namespace"))
+}
+
 impl Port {
+    /// The way to a port that has no address on this machine. kubectl forwards only TCP, and only to pods that a selector finds.
+    fn detour(&self, service: &Value, kubectl: Option<&str>) -> String {
+        let (namespace, name) = (text(service, "/metadata/namespace"), text(service, "/metadata/name"));
+        let port = self.number;
+        let local = if port < 1024 { port + UNPRIVILEGED } else { port };
+        match kubectl.filter(|_| self.protocol == "TCP" && service.pointer("/spec/selector").is_some()) {
+            Some(kubectl) => format!("{kubectl} port-forward -n {namespace} service/{name} {local}:{port}"),
+            None => format!("{}:{port} for pods", dns_name(service)),
+        }
+    }
+
     /// The address in a form that can be pasted: `http://127.43.0.7:8080/`.
     fn at(&self, place: SocketAddr) -> String {
         match self.scheme {
@@ -225,17 +247,35 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_service_that_cannot_be_connected_is_reached_through_the_api() {
+    fn web(port: u16) -> Value {
+        let spec = json!({"clusterIP": "127.0.0.1", "selector": {"a": "b"}, "ports": [{"name": "http", "port": port}]});
+        json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec})
+    }
+
+    fn localhost() -> NodeAddresses {
+        NodeAddresses { own: [127, 0, 0, 1].into(), services: None, local_ports: None }
+    }
+
+    #[tokio::test]
+    async fn only_a_port_that_is_served_gets_an_address() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let node = &NodeAddresses { own: [127, 0, 0, 1].into(), services: None, local_ports: None };
-        let service = |port: u16| json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": {"clusterIP": "127.0.0.1", "ports": [{"name": "http", "port": port}]}});
-        assert_eq!(ways(&service(port), node).await, [format!("http://127.0.0.1:{port}/")]);
-        drop(listener);
+        for (backend, expected) in [
+            (Backend::Serves, vec![format!("http://127.0.0.1:{port}/")]),
+            (Backend::Absent, vec!["has no ready endpoints".to_owned()]),
+            (Backend::Broken(String::new()), vec![]),
+        ] {
+            assert_eq!(ways(&web(port), &[backend], &localhost()).await, expected);
+        }
+    }
+
+    #[test]
+    fn a_service_that_cannot_be_connected_is_reached_through_the_api_if_there_is_a_kubectl() {
+        let port = &ports(&web(80), &localhost())[0];
         assert_eq!(
-            ways(&service(port), node).await,
-            [format!("kubectl port-forward -n shop service/web {port}:{port}")]
+            port.detour(&web(80), Some("kubectl")),
+            "kubectl port-forward -n shop service/web 10080:80"
         );
+        assert_eq!(port.detour(&web(80), None), "web.shop.svc.cluster.local:80 for pods");
     }
 }

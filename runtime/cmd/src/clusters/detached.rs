@@ -58,14 +58,16 @@ pub(crate) fn run(args: &DevArgs) -> Result<ExitCode, CommandError> {
                 break started?;
             }
         };
-        match started {
-            Started::Ended(code) => Ok(code),
-            Started::Ready(cluster, _) => {
-                for (output, name) in [(stdout, "stdout.log"), (stderr, "stderr.log")] {
-                    output.file.persist(directory.join(name)).doing(failed)?;
-                }
-                cluster.release().await.map(|()| ExitCode::SUCCESS)
+        let (cluster, outcome) = match started {
+            Started::Ended(code) => return Ok(code),
+            Started::Ready(cluster, _) => (cluster, Ok(ExitCode::SUCCESS)),
+            Started::NotReady(cluster, why) => {
+                (cluster, Err(CommandError::new(format!("{why}; the cluster keeps running; see --wait"))))
             }
+        };
+        for (output, name) in [(stdout, "stdout.log"), (stderr, "stderr.log")] {
+            output.file.persist(directory.join(name)).doing(failed)?;
         }
+        cluster.release().await.and(outcome)
     })
 }

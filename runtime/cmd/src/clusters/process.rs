@@ -1,6 +1,7 @@
 //! The cluster's process as a child of `sampan dev`, and the socket between the two, which is the child's standard input.
 //!
-//! The child sends the path of its kubeconfig and a NUL when it is ready. It stops when the socket closes, also because
+//! The child sends one message, which ends with a NUL: the absolute path of its kubeconfig when it is ready, or `!` and the
+//! cause when it runs but its workloads are not ready. It stops when the socket closes, also because
 //! the parent was killed, unless the parent has released it with one byte. It has a session of its own, so the
 //! terminal's signals do not reach it.
 
@@ -24,6 +25,9 @@ use crate::error::{CommandError, Doing};
 /// The signals that end the wait for a cluster, and that are passed on to a command.
 const HANDLED: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+
+/// The first byte of the message that the workloads are not ready.
+const NOT_READY: u8 = b'!';
 
 /// The parent's handlers of [`HANDLED`].
 pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
@@ -72,6 +76,8 @@ pub(super) struct ClusterProcess {
 pub(super) enum Started {
     /// The cluster runs, and has this kubeconfig.
     Ready(Box<ClusterProcess>, PathBuf),
+    /// The cluster runs, but the wait for its workloads has failed for this reason.
+    NotReady(Box<ClusterProcess>, String),
     /// Its process has ended. It has printed the cause, unless a signal to this process was the cause.
     Ended(ExitCode),
 }
@@ -96,7 +102,10 @@ impl ClusterProcess {
             return Ok(Started::Ended(exit_code(ExitStatus::from_raw(signal.as_raw()))));
         }
         if message.pop() == Some(0) {
-            return Ok(Started::Ready(Box::new(process), OsString::from_vec(message).into()));
+            return Ok(match message.strip_prefix(&[NOT_READY]) {
+                Some(why) => Started::NotReady(Box::new(process), String::from_utf8_lossy(why).into_owned()),
+                None => Started::Ready(Box::new(process), OsString::from_vec(message).into()),
+            });
         }
         match process.child.wait().await.doing(|| "failed to wait for the cluster's process".to_owned())? {
             status if status.code() == Some(1) => Ok(Started::Ended(ExitCode::FAILURE)),
@@ -149,7 +158,15 @@ impl Parent {
 
     /// Reports that the cluster is ready.
     pub(super) fn ready(&self, kubeconfig: &Path) {
-        let mut message = kubeconfig.as_os_str().as_bytes().to_vec();
+        self.send(kubeconfig.as_os_str().as_bytes().to_vec());
+    }
+
+    /// Reports that the cluster runs, and why its workloads are not ready.
+    pub(super) fn not_ready(&self, why: &str) {
+        self.send(std::iter::once(NOT_READY).chain(why.bytes().filter(|byte| *byte != 0)).collect());
+    }
+
+    fn send(&self, mut message: Vec<u8>) {
         message.push(0);
         // If the parent is gone, the cluster stops anyway.
         drop((&self.0).write_all(&message));

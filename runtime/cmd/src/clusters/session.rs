@@ -168,15 +168,17 @@ impl Session {
         };
         let _ = write!(
             text,
-            "\n  sampan cluster list\n  sampan cluster stop {name}\n  sampan cluster delete {name}\n"
+            "\n  {0} cluster list\n  {0} cluster stop {name}\n  {0} cluster delete {name}\n",
+            crate::shell::sampan()
         );
         Ok(Some(text))
     }
 
-    /// Tells the parent, if there is one, when the cluster and the applied workloads are ready.
+    /// Tells the parent, if there is one, when the cluster and the applied workloads are ready, or that the wait for
+    /// the workloads has failed.
     ///
     /// # Errors
-    /// When the workloads of a throwaway cluster fail or take too long: its command would test nothing.
+    /// When the node does not become ready.
     pub(crate) async fn report_ready(
         &self,
         settings: &Settings,
@@ -186,22 +188,25 @@ impl Session {
         let Some(parent) = &self.parent else { return Ok(()) };
         let usable = tokio::time::timeout(USABLE_TIMEOUT, until_usable(settings, client)).await;
         usable.doing(|| "the node is not ready".to_owned())?;
-        let is_strict = matches!(self.kind, Kind::Throwaway(_)) && !self.wait.is_zero();
-        let settled = if is_strict { Progress::Failed } else { Progress::Stuck };
         // The sender outlives this function.
-        drop(progress.wait_for(|now| *now >= Progress::Applied).await);
-        drop(tokio::time::timeout(self.wait, progress.wait_for(|now| *now >= settled)).await);
-        let now = *progress.borrow();
-        if is_strict && now != Progress::Ready {
-            let why = match now {
-                Progress::Failed => "an applied workload has failed".to_owned(),
-                _ => format!("the applied workloads are not ready after {:?}", self.wait),
-            };
-            return Err(CommandError::new(format!("the command was not run: {why}; see --wait")));
+        drop(progress.wait_for(|now| *now != Progress::Applying).await);
+        let is_over = |now: &Progress| matches!(now, Progress::Ready | Progress::Failed(_));
+        let over = tokio::time::timeout(self.wait, progress.wait_for(is_over)).await;
+        let over = over.ok().and_then(|over| over.ok().map(|now| now.clone()));
+        let failure = match over.unwrap_or_else(|| progress.borrow().clone()) {
+            _ if self.wait.is_zero() => None,
+            Progress::Applying | Progress::Ready => None,
+            Progress::Failed(causes) => Some(format!("an applied workload has failed: {causes}")),
+            Progress::Waiting(causes) => {
+                Some(format!("the applied workloads are not ready after {:?}: {causes}", self.wait))
+            }
+        };
+        match failure {
+            None => parent.ready(
+                &std::path::absolute(&settings.kubeconfig).unwrap_or_else(|_| settings.kubeconfig.clone()),
+            ),
+            Some(why) => parent.not_ready(&why),
         }
-        parent.ready(
-            &std::path::absolute(&settings.kubeconfig).unwrap_or_else(|_| settings.kubeconfig.clone()),
-        );
         Ok(())
     }
 
@@ -227,10 +232,7 @@ async fn until_usable(settings: &Settings, client: kube::Client) {
         tokio::time::sleep(USABLE_POLL).await;
     }
     let nodes = Api::<Node>::all(client);
-    let is_ready = |node: Node| {
-        let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
-        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
-    };
+    let is_ready = |node: Node| sampan_readiness::node_readiness(&serde_json::json!(node)).is_ready();
     while settings.agent && !nodes.get(&settings.node.name).await.is_ok_and(is_ready) {
         tokio::time::sleep(USABLE_POLL).await;
     }

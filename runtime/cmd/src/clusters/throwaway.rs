@@ -100,6 +100,10 @@ async fn with_cluster(directory: &Path, mut command: Command) -> Result<ExitCode
     let output = [Stdio::from(io::stderr()), Stdio::inherit()];
     match ClusterProcess::start(directory, output, &mut signals).await? {
         Started::Ended(code) => Ok(code),
+        Started::NotReady(cluster, why) => {
+            cluster.stop().await;
+            Err(CommandError::new(format!("the command was not run: {why}; see --wait")))
+        }
         Started::Ready(cluster, kubeconfig) => {
             let outcome = run_command(command.env("KUBECONFIG", kubeconfig), &mut signals).await;
             cluster.stop().await;

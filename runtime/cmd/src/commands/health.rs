@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use sampan_readiness::SETTLE;
 use sampan_upgrade::Directory;
 use sampan_upgrade::control::{self, PodState, Request, Status};
 
@@ -22,12 +23,15 @@ const POLL: Duration = Duration::from_millis(250);
 pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
     let runtime = super::upgrade::runtime()?;
     let deadline = Instant::now() + args.wait.unwrap_or_default();
+    let mut healthy_since = None;
     loop {
         // At the first boot, the service may not have created its directory yet.
         let given = || args.data.data_dir.clone();
         let data_dir = data_dir::existing(given()).or_else(|_| data_dir::choose(Mode::Server, given()))?;
         let directory = Directory::new(&data_dir);
-        let (code, text) = match runtime.block_on(control::call(&directory, Request::Status)) {
+        let status = runtime.block_on(control::call(&directory, Request::Status));
+        let has_pods = !args.ignore_pods && status.as_ref().is_ok_and(|status| !status.pods.is_empty());
+        let (code, text) = match status {
             Ok(status) => evaluate(&status, args),
             Err(error) => match error.kind() {
                 io::ErrorKind::PermissionDenied => {
@@ -41,7 +45,10 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
                 _ => (UNHEALTHY, format!("not healthy: it does not respond: {error}")),
             },
         };
-        if code == HEALTHY || Instant::now() >= deadline {
+        // A container that crashes at once is ready for a moment after each start.
+        healthy_since = (code == HEALTHY).then(|| healthy_since.unwrap_or_else(Instant::now));
+        let is_settled = healthy_since.is_some_and(|since| !has_pods || since.elapsed() >= SETTLE);
+        if is_settled || Instant::now() >= deadline {
             let upgrade = directory.last_upgrade().map(|upgrade| upgrade.to_string());
             let restore = auto_restore::last(&data_dir).map(|restore| restore.to_string());
             [Some(text), upgrade, restore]
@@ -54,8 +61,14 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// The exit code and its reason.
+/// The exit code and its reason, followed by a line for each Release that is not ready.
 fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
+    let (code, mut text) = worst_finding(status, args);
+    text.extend(status.releases.iter().flat_map(|release| ["\n", release.summary.as_str()]));
+    (code, text)
+}
+
+fn worst_finding(status: &Status, args: &HealthArgs) -> (u8, String) {
     let names = |state| status.pods.iter().filter(move |pod| pod.state == state).map(|pod| pod.name.as_str());
     let unready: Vec<_> = names(PodState::NotReady).collect();
     if !status.problems.is_empty() {
@@ -64,6 +77,8 @@ fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
         (UNHEALTHY, "not healthy: the agent is not connected to a server".to_owned())
     } else if !unready.is_empty() && !args.ignore_pods {
         (PODS_NOT_READY, format!("pods are not ready: {}", unready.join(", ")))
+    } else if status.releases.iter().any(|release| release.is_down) && !args.ignore_pods {
+        (PODS_NOT_READY, "the workloads of a release are not ready".to_owned())
     } else {
         let ready = names(PodState::Ready).count();
         (
@@ -86,7 +101,14 @@ mod tests {
         };
         let offline = Status { offline: true, ..with(PodState::NotReady) };
         let starting = Status { problems: vec!["starting".to_owned()], ..Status::default() };
+        let release = |is_down| Status {
+            releases: vec![control::Release { summary: "release shop is not ready".to_owned(), is_down }],
+            ..Status::default()
+        };
         for (status, options, code) in [
+            (release(true), "--wait", PODS_NOT_READY),
+            (release(true), "--ignore-pods", HEALTHY),
+            (release(false), "--wait", HEALTHY),
             (with(PodState::Ready), "--wait", HEALTHY),
             (with(PodState::Failed), "--wait=3s", HEALTHY),
             (with(PodState::NotReady), "--wait 3s", PODS_NOT_READY),
@@ -97,7 +119,9 @@ mod tests {
         ] {
             let words = ["sampan", "health"].into_iter().chain(options.split(' ')).map(Into::into);
             let Command::Health(args) = parse(words.collect()).unwrap().command else { unreachable!() };
-            assert_eq!(evaluate(&status, &args).0, code, "{options}: {status:?}");
+            let (found, text) = evaluate(&status, &args);
+            assert_eq!(found, code, "{options}: {status:?}");
+            assert_eq!(text.ends_with("\nrelease shop is not ready"), !status.releases.is_empty(), "{text}");
         }
     }
 }

@@ -4,7 +4,7 @@ use sampan_join::JoinService;
 
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
-use crate::{output, ui};
+use crate::{output, shell, ui};
 
 /// Prints the API's address and, at the cluster's first start, how other machines join.
 pub(super) async fn ready(
@@ -23,16 +23,18 @@ pub(super) async fn ready(
             .then(|| format!("Ctrl-C stops it; the state stays in {}\n", settings.node.data_dir.display())),
     };
     if let Some(lifetime) = lifetime {
-        let file = settings.kubeconfig.display();
-        // Users who give manifests do not need the example.
-        let first_steps = match settings.sources.is_empty() {
+        let file = shell::path(&settings.kubeconfig);
+        let has_kubectl = shell::has_program("kubectl");
+        let client = if has_kubectl { "kubectl".to_owned() } else { shell::sampan() };
+        // Users who give manifests do not need the example, and sampan itself has no command `run`.
+        let first_steps = match settings.sources.is_empty() && settings.agent && has_kubectl {
             true => "  kubectl run hello --image=sampan/hello --restart=Never\n  kubectl logs hello\n",
             false => "",
         };
         let page = if settings.ui { format!("  {url}{}\n", ui::PATH) } else { String::new() };
         let registry = settings.registry.announcement();
         output::print(&format!(
-            "The cluster is ready at {url}\n{registry}\n{page}  export KUBECONFIG={file}\n  kubectl get nodes\n{first_steps}\n\
+            "The cluster is ready at {url}\n{registry}\n{page}  export KUBECONFIG={file}\n  {client} get nodes\n{first_steps}\n\
              {lifetime}\n"
         ));
     }

@@ -165,6 +165,8 @@ async fn serve_on(
 /// Applies the user's manifests, and tells the process that waits for them; returns only if that fails.
 async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
     let client = || kube::Client::new(api.service(UserInfo::admin("sampan:dev")), "default");
+    let health = &settings.node.health;
+    let _api = health.set_api(kube::Client::new(api.service(UserInfo::admin("sampan:health")), "default"));
     let (progress, observed) = tokio::sync::watch::channel(bring_up::Progress::Applying);
     let applied = async {
         if settings.sources.is_empty() {
@@ -178,7 +180,7 @@ async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
             local_ports: settings.node.loopback.local_ports(),
         };
         let linux = linux_images(settings);
-        Box::pin(bring_up::run(client(), &settings.sources, &images, node, linux, &progress)).await
+        Box::pin(bring_up::run(client(), &settings.sources, &images, node, health, linux, &progress)).await
     };
     let reported = async {
         let Some(session) = &settings.session else { return Ok(()) };

@@ -161,3 +161,84 @@ fn a_command_does_not_run_before_the_workloads_are_ready() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("not ready after 1s"), "{output:?}");
     user.assert_nothing_is_left();
 }
+
+/// A Deployment `web` with these fields of its container.
+fn web(container: &str) -> String {
+    let template =
+        format!("{{metadata: {{labels: {{app: web}}}}, spec: {{containers: [{{name: c, {container}}}]}}}}");
+    format!(
+        "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: web}}\n\
+         spec: {{selector: {{matchLabels: {{app: web}}}}, template: {template}}}\n"
+    )
+}
+
+#[test]
+fn a_container_that_crashes_at_once_is_no_success() {
+    let user = User::new();
+    let trap = wat::parse_str(r#"(module (func (export "_start") unreachable))"#).unwrap();
+    fs::write(user.path("trap.wasm"), trap).unwrap();
+    let project = "{images: [{name: trap, module: trap.wasm}], manifests: [app.yaml]}";
+    fs::write(user.path("sampan.yaml"), project).unwrap();
+    let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\nspec: {restartPolicy: Never, containers: [{name: c, image: trap}]}\n";
+    fs::write(user.path("app.yaml"), pod).unwrap();
+    let output = user.run("dev", &[".", "--", "sh", "-c", "echo ran"]);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{output:?}");
+    let told = String::from_utf8_lossy(&output.stderr);
+    assert!(told.contains("has failed: pod/p: container c exited with code"), "{told}");
+    assert!(!told.contains("Everything runs"), "{told}");
+}
+
+#[test]
+fn detach_fails_for_a_pod_that_is_not_ready_in_time_and_leaves_the_cluster_running() {
+    let user = User::new();
+    let slow =
+        web("image: sampan/hello-http, readinessProbe: {tcpSocket: {port: 8080}, initialDelaySeconds: 600}");
+    fs::write(user.path("app.yaml"), slow).unwrap();
+    let output = user.run("dev", &["--name", "a", "--detach", "--wait", "1s", "app.yaml"]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let told = String::from_utf8_lossy(&output.stderr);
+    assert!(told.contains("not ready after 1s: deployment.apps/web: "), "{told}");
+    assert_eq!(user.clusters(), ["a running"]);
+}
+
+#[test]
+fn what_cannot_work_is_named_and_gets_no_address_or_command() {
+    let user = User::new();
+    let service = |name: &str, app: &str, target: u16| {
+        format!(
+            "---\napiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\
+             spec: {{selector: {{app: {app}}}, ports: [{{port: 8000, targetPort: {target}}}]}}\n"
+        )
+    };
+    let job = "---\napiVersion: batch/v1\nkind: Job\nmetadata: {name: later}\nspec: {suspend: true, template: {spec: \
+               {restartPolicy: Never, containers: [{name: c, image: sampan/hello, envFrom: [{secretRef: {name: key}}]}]}}}\n";
+    let services = [service("good", "web", 8080), service("typo", "wbe", 8080), service("deaf", "web", 8081)];
+    fs::write(user.path("app.yaml"), web("image: sampan/hello-http") + job + &services.concat()).unwrap();
+    let mut dev = user.sampan("dev");
+    let output =
+        dev.env("PATH", user.path("tmp")).args(["--name", "a", "--detach", "app.yaml"]).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{output:?}");
+    for part in [
+        "warning: service/typo: its selector app=wbe matches no pod",
+        "warning: service/deaf: none of its pods accepts connections at port 8081",
+        "warning: job.batch/later: Secret key does not exist",
+        "\n  good  http://",
+        "/sampan get nodes",
+    ] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    for part in ["Everything runs", "\n  typo ", "\n  deaf ", "kubectl"] {
+        assert!(!said.contains(part), "{part}: {said}");
+    }
+}
+
+#[test]
+fn health_names_a_release_that_is_not_ready() {
+    let user = User::new();
+    let release = "apiVersion: sampan.dev/v1\nkind: Release\nmetadata: {name: shop}\nspec: {}\n";
+    fs::write(user.path("release.yaml"), release).unwrap();
+    user.ok("dev", &["--name", "a", "--detach", "--wait", "0", "release.yaml"]);
+    let said = user.ok("health", &["--wait", "--data-dir", ".local/share/sampan-clusters/a/data"]);
+    assert!(said.contains("\nrelease shop is not ready: "), "{said}");
+}

@@ -71,11 +71,11 @@ fn describe(slot: &Slot) -> Option<PodReadiness> {
     if has_completed || inner.state.gone || spec::is_deleted(pod) {
         return None;
     }
-    let mut conditions = own.into_iter().flat_map(|status| status.conditions.iter().flatten());
     Some(PodReadiness {
         uid: spec::uid(pod).to_owned(),
         name: format!("{}/{}", spec::namespace(pod), spec::name(pod)),
-        is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+        is_ready: !spec::is_terminal(phase)
+            && sampan_readiness::pod_readiness(&serde_json::json!({"status": own})).is_ready(),
         has_failed: spec::is_terminal(phase),
     })
 }

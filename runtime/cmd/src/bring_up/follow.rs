@@ -1,0 +1,367 @@
+//! Watches the applied objects for as long as the cluster runs: prints why they are not ready, what cannot work, and how
+//! each service is reached.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use futures::future::join_all;
+use http::Method;
+use sampan_manifests::{Applier, Target};
+use sampan_readiness::{Readiness, SETTLE, pod_readiness, readiness, restarts};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::backends::{self, Backend};
+use super::wait::{Observation, Outcome, Wait};
+use super::{NodeAddresses, Progress, reach, references};
+use crate::health::Health;
+use crate::live::{self, text};
+use crate::output::print;
+
+/// The pause between two looks at the objects grows with the time since they were applied, from the first of these to the
+/// second, and after the first announcement to the third while something is not ready, else to the fourth.
+const FIRST_LOOK: Duration = Duration::from_millis(10);
+const LOOK: Duration = Duration::from_millis(100);
+const LATE_LOOK: Duration = Duration::from_secs(1);
+const IDLE_LOOK: Duration = Duration::from_secs(30);
+/// An object that is not ready after this time is printed with the reason.
+const SLOW: Duration = Duration::from_secs(2);
+/// After this time the services that work are announced, although others do not.
+const STUCK: Duration = Duration::from_secs(10);
+/// Replaces [`SETTLE`] for pods that accept connections, which shows that they have got past their start.
+const SETTLE_SERVING: Duration = Duration::from_millis(250);
+/// How long ready pods may take to open the target ports of their Services before that is reported.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most lines that are printed about an object until it is ready again.
+const MAX_LINES: usize = 20;
+/// The reasons of warning events that repeat a pod's status, or do not keep it from getting ready.
+const UNINFORMATIVE: [&str; 4] = ["BackOff", "Failed", "FailedScheduling", "MissingImports"];
+
+/// An applied object as it is now.
+struct Seen<'a> {
+    target: &'a Target,
+    /// Null if it cannot be read, or was deleted.
+    object: Value,
+    /// Its own pods, or itself.
+    pods: Vec<Value>,
+    verdict: Readiness,
+}
+
+/// See the module's description.
+pub(super) struct Follower<'a> {
+    api: &'a Applier,
+    applied: &'a [Target],
+    node: &'a NodeAddresses,
+    health: &'a Health,
+    /// The causes that were printed about each object since it was last ready.
+    causes: HashMap<&'a Target, BTreeSet<String>>,
+    /// What was last found not to work, and printed.
+    warnings: BTreeSet<String>,
+    failed_jobs: BTreeSet<&'a Target>,
+    /// The UIDs of the pods that have accepted a connection.
+    serving: BTreeSet<String>,
+    /// Whether all objects have been ready.
+    has_succeeded: bool,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(
+        api: &'a Applier,
+        applied: &'a [Target],
+        node: &'a NodeAddresses,
+        health: &'a Health,
+    ) -> Self {
+        Self {
+            api,
+            applied,
+            node,
+            health,
+            causes: HashMap::new(),
+            warnings: BTreeSet::new(),
+            failed_jobs: BTreeSet::new(),
+            serving: BTreeSet::new(),
+            has_succeeded: false,
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn run(mut self, progress: &watch::Sender<Progress>) {
+        let (begun, mut wait) = (Instant::now(), Wait::default());
+        let (mut announced, mut is_slow) = (None, false);
+        loop {
+            let look = self.look().await;
+            let mut observations = Vec::new();
+            for (position, seen) in look.iter().enumerate() {
+                observations.push(self.observation(seen, wait.is_settled(position)).await);
+            }
+            let elapsed = begun.elapsed();
+            let outcome = wait.observe(&observations, elapsed);
+            let exists = |uid: &String| {
+                look.iter().flat_map(|seen| &seen.pods).any(|pod| text(pod, "/metadata/uid") == uid)
+            };
+            self.serving.retain(exists);
+            self.has_succeeded |= outcome == Outcome::Ready;
+            let open: Vec<_> =
+                (0..).zip(&look).filter(|(at, _)| !wait.is_settled(*at)).map(|(_, it)| it).collect();
+            self.causes.retain(|target, _| open.iter().any(|seen| seen.target == *target));
+            // Users change a cluster that has worked, and need no report of each rollout.
+            let explains = elapsed >= SLOW && !self.has_succeeded;
+            for seen in &open {
+                self.explain(seen, explains).await;
+            }
+            let is_due = match (announced, outcome) {
+                (None, Outcome::Waiting) => elapsed >= STUCK,
+                (Some(_), Outcome::Waiting) => false,
+                (before, now) => before != Some(now),
+            };
+            let has_warnings = outcome == Outcome::Ready && !self.warnings.is_empty();
+            if is_due {
+                let backends = self.inspect(&look, &open, LISTEN_TIMEOUT).await;
+                self.announce(outcome, &open, &backends).await;
+                announced = Some(outcome);
+            } else if has_warnings || (explains && !std::mem::replace(&mut is_slow, true)) {
+                // What was reported has had its time.
+                let patience = if has_warnings { Duration::ZERO } else { LISTEN_TIMEOUT };
+                let backends = self.inspect(&look, &open, patience).await;
+                if has_warnings && self.warnings.is_empty() {
+                    self.announce(outcome, &open, &backends).await;
+                }
+            }
+            progress.send_replace(match outcome {
+                Outcome::Waiting => Progress::Waiting(describe(&open)),
+                Outcome::Failed => Progress::Failed(describe(&open)),
+                Outcome::Ready => Progress::Ready,
+            });
+            let longest = match (announced, outcome) {
+                (None, _) => LOOK,
+                (_, Outcome::Ready) => IDLE_LOOK,
+                _ => LATE_LOOK,
+            };
+            let shortest = if outcome == Outcome::Ready { LATE_LOOK } else { FIRST_LOOK };
+            tokio::time::sleep((elapsed / 10).max(shortest).min(longest)).await;
+        }
+    }
+
+    async fn look(&self) -> Vec<Seen<'a>> {
+        let mut look = Vec::new();
+        for target in self.applied {
+            let read = async {
+                let Some(object) = self.api.get(target).await? else { return Ok((Value::Null, Vec::new())) };
+                let is_pod = (target.api_version.as_str(), target.kind.as_str()) == ("v1", "Pod");
+                let pods =
+                    if is_pod { vec![object.clone()] } else { live::pods_of(self.api, &object).await? };
+                Ok::<_, sampan_manifests::ApplyError>((object, pods))
+            };
+            look.push(match read.await {
+                Ok((Value::Null, pods)) => {
+                    Seen { target, verdict: self.of_deleted(target), object: Value::Null, pods }
+                }
+                Ok((object, pods)) => Seen { target, verdict: readiness(&object, &pods), object, pods },
+                Err(error) => {
+                    let verdict = Readiness::InProgress(format!("it cannot be read: {error}"));
+                    Seen { target, object: Value::Null, pods: Vec::new(), verdict }
+                }
+            });
+        }
+        // After a restart, the statuses in the API may still be those that the earlier process wrote.
+        let unconfirmed = self.health.unready_pods();
+        for seen in look.iter_mut().filter(|seen| seen.verdict.is_ready()) {
+            let is_stale = |pod: &Value| {
+                let uid = text(pod, "/metadata/uid");
+                is_running(pod) && unconfirmed.as_ref().is_none_or(|unready| unready.contains(uid))
+            };
+            // A DaemonSet wants no pod before there is a node.
+            if seen.pods.iter().any(is_stale) || (seen.target.kind == "DaemonSet" && unconfirmed.is_none()) {
+                seen.verdict = Readiness::InProgress("its pods are starting".to_owned());
+            }
+        }
+        look
+    }
+
+    /// The verdict about an object that no longer exists. A Job may delete itself when it ends, and after the first success users
+    /// may delete what they like.
+    fn of_deleted(&self, target: &Target) -> Readiness {
+        if self.has_succeeded || (target.kind == "Job" && !self.failed_jobs.contains(target)) {
+            Readiness::Ready
+        } else {
+            Readiness::Failed("it was deleted".to_owned())
+        }
+    }
+
+    async fn observation(&mut self, seen: &Seen<'_>, is_settled: bool) -> Observation {
+        // The controller of a DaemonSet may not have seen the new node yet.
+        let mut settle = if seen.target.kind == "DaemonSet" { SETTLE } else { Duration::ZERO };
+        if seen.verdict.is_ready() && !is_settled {
+            for pod in seen.pods.iter().filter(|pod| is_running(pod)) {
+                // A container that has restarted may open its port each time before it crashes.
+                if restarts(pod) > 0 || !self.is_serving(pod).await {
+                    settle = SETTLE;
+                    break;
+                }
+                settle = SETTLE_SERVING;
+            }
+        }
+        Observation {
+            verdict: seen.verdict.clone(),
+            restarts: seen.pods.iter().map(restarts).sum(),
+            settle,
+            has_ended: has_ended(seen),
+        }
+    }
+
+    /// Connects to a pod until that succeeds once: it may log each connection.
+    async fn is_serving(&mut self, pod: &Value) -> bool {
+        let uid = text(pod, "/metadata/uid");
+        if !self.serving.contains(uid) && backends::is_serving(pod).await {
+            self.serving.insert(uid.to_owned());
+        }
+        self.serving.contains(uid)
+    }
+
+    /// Prints, once for each cause, why an object has failed, and with `all` also why it is not ready yet.
+    async fn explain(&mut self, seen: &Seen<'a>, all: bool) {
+        if seen.target.kind == "Job" && matches!(seen.verdict, Readiness::Failed(_)) {
+            self.failed_jobs.insert(seen.target);
+        }
+        let line = match &seen.verdict {
+            Readiness::Failed(cause) if has_ended(seen) => format!("failed: {cause}"),
+            Readiness::Failed(cause) => format!("is not ready: {cause}"),
+            Readiness::InProgress(cause) if all => {
+                let warning = self.last_warning(seen).await.map(|warning| format!("; {warning}"));
+                format!("is not ready: {cause}{}", warning.unwrap_or_default())
+            }
+            _ => return,
+        };
+        let printed = self.causes.entry(seen.target).or_default();
+        if printed.len() < MAX_LINES && printed.insert(line.clone()) {
+            print(&format!("{} {line}\n", seen.target));
+        }
+    }
+
+    /// The newest warning about a pod that is not ready: only events tell of failed probes and mounts.
+    async fn last_warning(&self, seen: &Seen<'_>) -> Option<String> {
+        let pod = seen.pods.iter().find(|pod| !pod_readiness(pod).is_ready())?;
+        let about = format!("involvedObject.uid={},type=Warning", text(pod, "/metadata/uid"));
+        let events =
+            self.api.list(text(pod, "/metadata/namespace"), "events", "fieldSelector", &about).await.ok()?;
+        let events = events.iter().filter(|event| !UNINFORMATIVE.contains(&text(event, "/reason")));
+        let last = events.max_by_key(|event| text(event, "/lastTimestamp"))?;
+        Some(format!("{}: {}", text(last, "/reason"), text(last, "/message")))
+    }
+
+    /// Prints what is newly found not to work, and returns the Services with their backends. `open` are the objects that are no
+    /// success yet. Pods get `patience` to open their ports.
+    async fn inspect<'s>(
+        &mut self,
+        look: &'s [Seen<'a>],
+        open: &[&Seen<'a>],
+        patience: Duration,
+    ) -> Vec<(&'s Value, Vec<Backend>)> {
+        let mut warnings = BTreeSet::new();
+        for Seen { target, object, .. } in look {
+            for reference in references::of(object) {
+                let found = match reference.path() {
+                    Some(path) => match self.api.request(Method::GET, &path, None).await {
+                        Ok(found) => Some(found),
+                        Err(error) if error.code() == 404 => None,
+                        Err(_) => continue,
+                    },
+                    None => None,
+                };
+                warnings.extend(reference.problem(found.as_ref()).map(|why| format!("{target}: {why}")));
+            }
+            let has_no_pod = object.pointer("/status/desiredNumberScheduled") == Some(&Value::from(0));
+            if target.kind == "DaemonSet" && has_no_pod && readiness(object, &[]).is_ready() {
+                warnings.insert(format!("{target}: no node fits its pods"));
+            }
+        }
+        let applied: Vec<_> = look.iter().map(|seen| &seen.object).collect();
+        let deadline = Instant::now() + patience;
+        let unproven = unproven_pods(open);
+        let is_service = |seen: &&Seen<'_>| {
+            (text(&seen.object, "/apiVersion"), text(&seen.object, "/kind")) == ("v1", "Service")
+        };
+        let services: Vec<_> = look.iter().filter(is_service).collect();
+        let lookups: Vec<_> = services
+            .iter()
+            .map(|seen| backends::of(self.api, &seen.object, &applied, &unproven, deadline))
+            .collect();
+        let mut found = Vec::new();
+        for (seen, backends) in services.into_iter().zip(join_all(lookups).await) {
+            let backends = backends.unwrap_or_default();
+            for backend in &backends {
+                if let Backend::Broken(why) = backend {
+                    warnings.insert(format!("{}: {why}", seen.target));
+                }
+            }
+            found.push((&seen.object, backends));
+        }
+        for warning in warnings.difference(&self.warnings) {
+            print(&format!("warning: {warning}\n"));
+        }
+        self.warnings = warnings;
+        found
+    }
+
+    /// Prints the outcome, and how each service is reached.
+    async fn announce(&self, outcome: Outcome, open: &[&Seen<'_>], services: &[(&Value, Vec<Backend>)]) {
+        let mut lines = Vec::new();
+        for (service, backends) in services {
+            let ways = reach::ways(service, backends, self.node).await;
+            lines.extend(ways.into_iter().map(|way| (text(service, "/metadata/name"), way)));
+        }
+        let names: Vec<_> = open.iter().map(|seen| seen.target.to_string()).collect();
+        let mut text = match outcome {
+            Outcome::Ready if self.warnings.is_empty() => "\nEverything runs.\n".to_owned(),
+            Outcome::Ready => {
+                "\nThe workloads are ready, but not everything will work: see the warnings.\n".to_owned()
+            }
+            Outcome::Failed => format!("\nFailed: {}.\n", names.join(", ")),
+            Outcome::Waiting => format!("\nStill waiting for {}.\n", names.join(", ")),
+        };
+        if !lines.is_empty() {
+            text.push('\n');
+        }
+        let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
+        for (name, way) in lines {
+            // Writing to a String cannot fail.
+            let _ = writeln!(text, "  {name:<width$}  {way}");
+        }
+        print(&text);
+    }
+}
+
+/// The UIDs of the pods that may be ready only for a moment: they have just started, or have crashed before.
+fn unproven_pods<'s>(open: &[&'s Seen<'_>]) -> Vec<&'s str> {
+    let mut uids = Vec::new();
+    for seen in open {
+        let pods = seen.pods.iter().filter(|pod| seen.verdict.is_ready() || restarts(pod) > 0);
+        uids.extend(pods.map(|pod| text(pod, "/metadata/uid")));
+    }
+    uids
+}
+
+/// Whether the API has a pod as running and ready.
+fn is_running(pod: &Value) -> bool {
+    text(pod, "/status/phase") == "Running" && pod_readiness(pod).is_ready()
+}
+
+/// Whether an object is gone, or is a Job or a pod of which nothing runs any more.
+fn has_ended(seen: &Seen<'_>) -> bool {
+    (seen.object.is_null() || ["Job", "Pod"].contains(&seen.target.kind.as_str()))
+        && seen.pods.iter().all(|pod| ["Failed", "Succeeded"].contains(&text(pod, "/status/phase")))
+}
+
+/// The objects with their causes.
+fn describe(open: &[&Seen<'_>]) -> String {
+    let one = |seen: &&Seen<'_>| {
+        format!(
+            "{}: {}",
+            seen.target,
+            seen.verdict.cause().unwrap_or("its containers have only just started")
+        )
+    };
+    open.iter().map(one).collect::<Vec<_>>().join("; ")
+}

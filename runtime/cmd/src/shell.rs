@@ -1,0 +1,43 @@
+//! Words of the commands that are printed for the user to paste, so that they work in that user's shell.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// Whether `PATH` has a program of this name.
+pub(crate) fn has_program(name: &str) -> bool {
+    let is_executable = |directory: std::path::PathBuf| {
+        let file = directory.join(name).metadata();
+        file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    };
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(is_executable)
+}
+
+/// The word that runs this program: its name, or its path if it is not installed.
+pub(crate) fn sampan() -> String {
+    let own = std::env::current_exe().ok().filter(|_| !has_program("sampan"));
+    own.map_or_else(|| "sampan".to_owned(), |own| path(&own))
+}
+
+/// A path as one word that is valid in every directory.
+pub(crate) fn path(path: &Path) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string();
+    if path.chars().all(|c| c.is_alphanumeric() || "/._-+@:,".contains(c)) {
+        path
+    } else {
+        format!("'{}'", path.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_quoted_only_if_a_shell_would_change_them() {
+        for (given, word) in
+            [("/a/b-1.yaml", "/a/b-1.yaml"), ("/a b/$c", "'/a b/$c'"), ("/it's", r"'/it'\''s'")]
+        {
+            assert_eq!(path(Path::new(given)), word);
+        }
+    }
+}
