@@ -111,6 +111,33 @@ for (const [screen, viewport] of Object.entries(screens)) {
     await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
     await page.getByRole("link", { name: "markup", exact: true }).waitFor({ state: "detached" });
   });
+  const apply = async (yaml, outcome) => {
+    await open("Apply YAML");
+    await page.getByLabel("YAML").fill(yaml);
+    await page.getByRole("button", { name: "Apply" }).click();
+    await sees(outcome);
+  };
+  await step("failed", async () => {
+    const container = "{name: c, image: 'none:1', imagePullPolicy: Never}";
+    const spec = `{selector: {matchLabels: {app: typo}}, template: {metadata: {labels: {app: typo}}, spec: {containers: [${container}]}}}`;
+    await apply(`apiVersion: apps/v1\nkind: Deployment\nmetadata:\n  name: typo\n  namespace: default\nspec: ${spec}\n`, /Deployment typo (created|configured)/);
+    await open("Deployment");
+    await page.getByRole("row", { name: /typo Failed .*ErrImageNeverPull/ }).waitFor();
+  });
+  await step("kept", async () => {
+    const reason = "No manifest names this claim any more.";
+    const marks = `  labels: {sampan.dev/kept: "true"}\n  annotations: {sampan.dev/kept-reason: ${reason}}`;
+    const spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}";
+    await apply(`apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata:\n  name: old\n  namespace: default\n${marks}\nspec: ${spec}\n`, /Claim old (created|configured)/);
+    await open("PersistentVolumeClaim");
+    await sees(`Kept ${reason}`);
+    await page.getByRole("link", { name: "old", exact: true }).click();
+    await page.getByRole("tab", { name: "About" }).waitFor();
+    await sees(`Kept ${reason}`);
+    await open("Overview");
+    await page.getByRole("link", { name: "PersistentVolumeClaim old", exact: true }).first().waitFor();
+    await sees("Deployment typo");
+  });
   assert.deepEqual(complaints, []);
   await context.close();
 }

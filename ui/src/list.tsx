@@ -2,11 +2,13 @@
 import { useState } from "preact/hooks";
 import { type Json, type Kind, type Table, get, path, table } from "./api";
 import { age, amount, bytes, cores } from "./figures";
+import { Kept } from "./kept";
 import { Loading, Problem, State, address, useCurrent } from "./parts";
+import { Readiness, type Verdict, type Verdicts, verdicts } from "./readiness";
 
 /** The largest number of objects shown at once; the filter also finds the others. */
 const LIMIT = 500;
-const STATES = ["status", "phase", "type"];
+const STATES = ["status", "phase"];
 
 type Usage = Map<string, { cpu: number; memory: number }>;
 
@@ -29,8 +31,12 @@ export function List({ kind, namespace, selector }: { kind: Kind; namespace: str
   const query = `?limit=${LIMIT}${selector ? `&labelSelector=${encodeURIComponent(selector)}` : ""}`;
   const { value, error } = useCurrent(
     async (signal) => {
-      const [list, used] = await Promise.all([table(path(kind, namespace) + query, signal), usage(kind, namespace, signal)]);
-      return { list, used };
+      const [list, used, judged] = await Promise.all([
+        table(path(kind, namespace) + query, signal),
+        usage(kind, namespace, signal),
+        verdicts(kind, namespace, signal, { labelSelector: selector }),
+      ]);
+      return { list, used, judged };
     },
     [address.kind(kind), namespace, selector],
   );
@@ -51,14 +57,17 @@ export function List({ kind, namespace, selector }: { kind: Kind; namespace: str
       </div>
       <Problem error={error} />
       {!value && !error && <Loading />}
-      {value && <Rows kind={kind} table={{ ...value.list, rows }} used={value.used} namespaced={kind.namespaced && !namespace} />}
+      {value && <Rows kind={kind} table={{ ...value.list, rows }} used={value.used} judged={value.judged} namespaced={kind.namespaced && !namespace} />}
       {value && rows.length === 0 && <p class="p-4 opacity-60">Nothing here.</p>}
       {value?.list.more && <p class="p-4 opacity-60">These are the first {LIMIT}; choose a namespace to see fewer.</p>}
     </section>
   );
 }
 
-function Rows({ kind, table, used, namespaced }: { kind: Kind; table: Table; used: Usage; namespaced: boolean }) {
+type RowsProps = { kind: Kind; table: Table; used: Usage; judged: Verdicts; namespaced: boolean };
+
+function Rows({ kind, table, used, judged, namespaced }: RowsProps) {
+  const hasState = table.columns.some((column) => STATES.includes(column.name.toLowerCase()));
   const measured = used.size > 0;
   return (
     <div class="overflow-x-auto">
@@ -77,10 +86,22 @@ function Rows({ kind, table, used, namespaced }: { kind: Kind; table: Table; use
           {table.rows.map(({ object, cells }) => {
             const { namespace = "", name, uid } = object.metadata;
             const figures = used.get(`${namespace}/${name}`);
+            const verdict = judged.of(object);
             return (
               <tr key={uid ?? `${namespace}/${name}`} class="hover:bg-base-200">
-                {cells.map((cell, at) => (
-                  <Cell key={table.columns[at].name} column={table.columns[at].name} value={cell} link={at === 0 && address.object(kind, namespace, name)} />
+                <td data-column={table.columns[0]?.name}>
+                  <a class="link link-hover font-medium" href={address.object(kind, namespace, name)}>
+                    {shown(cells[0])}
+                  </a>
+                  {verdict?.cause && (
+                    <div class="max-w-md text-sm break-words">
+                      {!hasState && <Readiness verdict={verdict} />} <span class="opacity-70">{verdict.cause}</span>
+                    </div>
+                  )}
+                  <Kept object={object} />
+                </td>
+                {table.columns.slice(1).map((column, at) => (
+                  <Cell key={column.name} column={column.name} text={shown(cells[at + 1])} verdict={verdict} />
                 ))}
                 {measured && <td data-column="CPU">{figures && cores(figures.cpu)}</td>}
                 {measured && <td data-column="Memory">{figures && bytes(figures.memory)}</td>}
@@ -94,21 +115,15 @@ function Rows({ kind, table, used, namespaced }: { kind: Kind; table: Table; use
   );
 }
 
-function Cell({ column, value, link }: { column: string; value: unknown; link: string | false }) {
+/** The text of a cell. Columns of custom resources may contain timestamps, which are shown as an age. */
+function shown(value: unknown): string {
   const text = value === null || value === undefined ? "" : String(value);
-  // Columns of custom resources may contain timestamps, which are shown as an age.
-  const shown = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(text) ? age(text) : text;
+  return /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(text) ? age(text) : text;
+}
+
+function Cell({ column, text, verdict }: { column: string; text: string; verdict?: Verdict }) {
+  const name = text && column.toLowerCase();
   return (
-    <td data-column={column}>
-      {link ? (
-        <a class="link link-hover font-medium" href={link}>
-          {shown}
-        </a>
-      ) : STATES.includes(column.toLowerCase()) && shown ? (
-        <State text={shown} />
-      ) : (
-        shown
-      )}
-    </td>
+    <td data-column={column}>{STATES.includes(name) ? <Readiness verdict={verdict} text={text} /> : name === "type" ? <State text={text} /> : text}</td>
   );
 }

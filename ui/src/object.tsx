@@ -2,10 +2,11 @@
 import { useState } from "preact/hooks";
 import { type Json, type Kind, get, path, pods, send } from "./api";
 import { age, bytes, cores } from "./figures";
+import { Kept } from "./kept";
 import { List, usage } from "./list";
 import { Logs } from "./logs";
-import { podState } from "./overview";
 import { Card, Confirm, Loading, Problem, State, address, useCurrent } from "./parts";
+import { Readiness, verdicts } from "./readiness";
 import { Shell } from "./shell";
 import { Editor } from "./yaml";
 
@@ -43,6 +44,14 @@ export function ObjectView({ kind, all, namespace, name, tab = "about" }: Place 
       {value && tab === "yaml" && <Editor kind={kind} namespace={namespace} name={name} />}
     </>
   );
+}
+
+/** The state of a pod, as kubectl shows it. */
+function podState(pod: Json): string {
+  if (pod.metadata.deletionTimestamp) return "Terminating";
+  const statuses: Json[] = [...(pod.status?.initContainerStatuses ?? []), ...(pod.status?.containerStatuses ?? [])];
+  const reasons = statuses.map((status) => status.state?.waiting?.reason ?? (status.state?.terminated?.exitCode ? status.state.terminated.reason : ""));
+  return reasons.find((reason) => reason && reason !== "PodInitializing") || pod.status?.reason || pod.status?.phase || "Unknown";
 }
 
 function containers(pod: Json): string[] {
@@ -111,6 +120,8 @@ function About({ kind, namespace, name, object, all }: Place & { object: Json; a
   const selector = labels && Object.entries(labels).map(([key, value]) => `${key}=${value}`).join(",");
   const owner = metadata.ownerReferences?.find((reference: Json) => reference.controller);
   const ownerKind = owner && all.find((kind) => kind.kind === owner.kind && owner.apiVersion.startsWith(kind.group));
+  const fieldSelector = `metadata.name=${name}`;
+  const verdict = useCurrent((signal) => verdicts(kind, namespace, signal, { fieldSelector }), [name]).value?.of(object);
   const facts: [string, any][] = [
     ["Namespace", metadata.namespace],
     ["Age", age(metadata.creationTimestamp)],
@@ -121,7 +132,9 @@ function About({ kind, namespace, name, object, all }: Place & { object: Json; a
   ];
   return (
     <>
-      <Card title={kind.plural === "pods" ? <State text={podState(object)} /> : kind.kind}>
+      <Card title={kind.plural === "pods" ? <Readiness verdict={verdict} text={podState(object)} /> : [kind.kind, <Readiness verdict={verdict} />]}>
+        {verdict?.cause && <div class="text-sm break-words">{verdict.cause}</div>}
+        <Kept object={object} />
         <dl class="grid grid-cols-[auto_1fr] gap-x-4 gap-y-1 text-sm">
           {facts.filter(([, value]) => value?.length !== 0 && value).map(([title, value]) => [<dt class="opacity-60">{title}</dt>, <dd class="min-w-0 break-words">{value}</dd>])}
         </dl>
@@ -176,15 +189,20 @@ function Containers({ pod }: { pod: Json }) {
 }
 
 function PodsOf({ node }: { node: string }) {
-  const { value } = useCurrent((signal) => get(`${path(pods)}?fieldSelector=spec.nodeName%3D${encodeURIComponent(node)}`, signal), [node]);
+  const fieldSelector = `spec.nodeName=${node}`;
+  const { value } = useCurrent(
+    (signal) => Promise.all([get(`${path(pods)}?fieldSelector=${encodeURIComponent(fieldSelector)}`, signal), verdicts(pods, "", signal, { fieldSelector })]),
+    [node],
+  );
+  const [list, judged] = value ?? [];
   return (
     <Card title="Pods">
-      {(value?.items ?? []).map((pod: Json) => (
+      {(list?.items ?? []).map((pod: Json) => (
         <div key={pod.metadata.uid} class="flex flex-wrap items-center gap-2 text-sm">
           <a class="link link-hover break-all" href={address.object(pods, pod.metadata.namespace, pod.metadata.name)}>
             {pod.metadata.name}
           </a>
-          <State text={podState(pod)} />
+          <Readiness verdict={judged?.of(pod)} text={podState(pod)} />
           <span class="opacity-60">{pod.metadata.namespace}</span>
         </div>
       ))}

@@ -1,22 +1,17 @@
 // The overview of the cluster: its nodes with their usage, and the pods with their states.
 import { type Json, type Kind, get, path, pods } from "./api";
 import { amount, bytes, cores } from "./figures";
+import { KeptObjects } from "./kept";
 import { usage } from "./list";
-import { Bar, Card, Loading, Problem, State, address, useCurrent } from "./parts";
+import { Bar, Card, Loading, Problem, address, useCurrent } from "./parts";
+import { Readiness, verdicts } from "./readiness";
 import { Releases } from "./releases";
 
 const nodes: Kind = { ...pods, plural: "nodes", kind: "Node", namespaced: false };
-
-/** The state of a pod, as kubectl shows it. */
-export function podState(pod: Json): string {
-  if (pod.metadata.deletionTimestamp) return "Terminating";
-  const statuses: Json[] = [...(pod.status?.initContainerStatuses ?? []), ...(pod.status?.containerStatuses ?? [])];
-  const reasons = statuses.map((status) => status.state?.waiting?.reason ?? (status.state?.terminated?.exitCode ? status.state.terminated.reason : ""));
-  return reasons.find((reason) => reason && reason !== "PodInitializing") || pod.status?.reason || pod.status?.phase || "Unknown";
-}
-
-export const isReady = (object: Json) =>
-  (object.status?.conditions ?? []).some((condition: Json) => condition.type === "Ready" && condition.status === "True");
+/** The workloads that are listed if they are not ready: one may have no pod that could show it. */
+const workloads: Kind[] = ["Deployment", "StatefulSet", "DaemonSet"].map((kind) => ({ ...pods, group: "apps", plural: `${kind.toLowerCase()}s`, kind }));
+/** The largest number of workloads and pods that are listed as not ready. */
+const LIMIT = 20;
 
 /** The traffic of each node's link, which the server that renews its lease records there. */
 function traffic(leases: Json[]): Map<string, string> {
@@ -32,21 +27,23 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
   const { value, error } = useCurrent(
     async (signal) => {
       const optional = (promise: Promise<Json>) => promise.catch(() => ({ items: [] }) as Json);
-      const [machines, running, warnings, used, leases] = await Promise.all([
+      const [machines, running, warnings, used, leases, judged] = await Promise.all([
         // Users with permissions for only one namespace cannot list nodes.
         optional(get(path(nodes), signal)),
         get(path(pods, namespace), signal),
         optional(get(`${path({ ...pods, plural: "events" }, namespace)}?fieldSelector=type%3DWarning&limit=500`, signal)),
         usage(nodes, "", signal),
         optional(get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", signal)),
+        Promise.all([nodes, pods, ...workloads].map(async (kind) => ({ kind, found: await verdicts(kind, namespace, signal) }))),
       ]);
-      return { machines: machines.items as Json[], pods: running.items as Json[], warnings: warnings.items as Json[], used, traffic: traffic(leases.items) };
+      return { machines: machines.items as Json[], pods: running.items as Json[], warnings: warnings.items as Json[], used, traffic: traffic(leases.items), judged };
     },
     [namespace],
   );
   if (!value) return error ? <Problem error={error} /> : <Loading />;
   const ended = (pod: Json) => pod.status?.phase === "Succeeded";
-  const troubled = value.pods.filter((pod) => !ended(pod) && !isReady(pod));
+  const [ofNodes, ofPods, ...ofWorkloads] = value.judged;
+  const troubled = [...ofWorkloads, ofPods].flatMap(({ kind, found }) => found.all.filter(({ cause }) => cause).map((verdict) => ({ kind, verdict })));
   const time = (event: Json) => event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp;
   const latest = [...value.warnings].sort((a, b) => time(b).localeCompare(time(a))).slice(0, 8);
   const kindOf = (about: Json) =>
@@ -56,8 +53,8 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
       <Problem error={error} />
       <div class="stats bg-base-100 border-base-300 mb-4 w-full border max-sm:grid-cols-3">
         {[
-          ["Running", value.pods.filter(isReady).length],
-          ["Not ready", troubled.length],
+          ["Running", value.pods.filter((pod) => !ended(pod) && ofPods.found.of(pod)?.state === "Ready").length],
+          ["Not ready", troubled.filter(({ kind }) => kind === pods).length],
           ["Ended", value.pods.filter(ended).length],
         ].map(([title, count]) => (
           <a key={title} class="stat px-4" href={address.list(pods)}>
@@ -68,15 +65,19 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
         ))}
       </div>
       <Releases />
+      <KeptObjects all={all} namespace={namespace} />
       {troubled.length > 0 && (
         <Card title="Not ready">
-          {troubled.slice(0, 20).map((pod) => (
-            <div key={pod.metadata.uid} class="flex flex-wrap items-center gap-2">
-              <a class="link link-hover font-medium break-all" href={address.object(pods, pod.metadata.namespace, pod.metadata.name)}>
-                {pod.metadata.name}
-              </a>
-              <State text={podState(pod)} />
-              <span class="text-sm opacity-60">{pod.metadata.namespace}</span>
+          {troubled.slice(0, LIMIT).map(({ kind, verdict }) => (
+            <div key={address.object(kind, verdict.namespace, verdict.name)}>
+              <div class="flex flex-wrap items-center gap-2">
+                <a class="link link-hover font-medium break-all" href={address.object(kind, verdict.namespace, verdict.name)}>
+                  {kind.kind} {verdict.name}
+                </a>
+                <Readiness verdict={verdict} />
+                <span class="text-sm opacity-60">{verdict.namespace}</span>
+              </div>
+              <div class="text-sm break-words opacity-70">{verdict.cause}</div>
             </div>
           ))}
         </Card>
@@ -94,7 +95,7 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
                     <a class="link link-hover grow font-medium break-all" href={address.object(nodes, "", node.metadata.name)}>
                       {node.metadata.name}
                     </a>
-                    <State text={isReady(node) ? "Ready" : "NotReady"} />
+                    <Readiness verdict={ofNodes.found.of(node)} />
                   </div>
                   {used && <Bar used={used.cpu} of={amount(room.cpu)} text={`CPU ${cores(used.cpu)} of ${cores(amount(room.cpu))}`} />}
                   {used && <Bar used={used.memory} of={amount(room.memory)} text={`Memory ${bytes(used.memory)} of ${bytes(amount(room.memory))}`} />}

@@ -51,10 +51,10 @@ export function Loading() {
   return <span class="loading loading-dots m-4" aria-label="loading" />;
 }
 
-const GOOD = /^(running|ready|active|bound|available|complete|completed|succeeded|true|normal)$/i;
-const BAD = /error|fail|backoff|notready|lost|evicted|oomkilled|unknown|warning|invalid|imagepull/i;
+const GOOD = /^(running|completed|normal)$/i;
+const BAD = /error|fail|backoff|oomkilled|unknown|warning|invalid|imagepull/i;
 
-/** Shows a state in its colour. */
+/** Shows the state of a container or the type of an event in its colour. Objects have `Readiness`. */
 export function State({ text }: { text: string }) {
   const colour = BAD.test(text) ? "badge-error" : GOOD.test(text) ? "badge-success" : "badge-warning";
   return <span class={`badge badge-sm whitespace-nowrap ${colour}`}>{text}</span>;

@@ -52,4 +52,4 @@ pub use oidc::OidcSettings;
 pub use server::{
     ApiServer, Config, DEFAULT_ISSUER, Handover, LocalService, Mode, ServerError, certificate_user,
 };
-pub use state::{Figures, Pages};
+pub use state::{Figures, PageData, Pages};

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use http::Response;
+use futures::future::BoxFuture;
+use http::{Response, Uri};
 use parking_lot::RwLock;
 use sampan_api::custom::Definition;
 use sampan_store::StorageError;
@@ -25,6 +26,7 @@ use crate::objects::ObjectReader;
 use crate::oidc::Oidc;
 use crate::openapi::Documents;
 use crate::remotes::Remotes;
+use crate::server::LocalService;
 use crate::webhook::WebhookClient;
 
 /// More metrics, as Prometheus' text. Called for each scrape; must not block.
@@ -32,6 +34,12 @@ pub type Figures = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// Returns the web page at a path, or `None` if there is none. Everyone may read these pages. Must not block.
 pub type Pages = Arc<dyn Fn(&str) -> Option<Response<Body>> + Send + Sync>;
+
+/// Responds to a GET request of those pages for data that the API does not have in that form, or returns `None` if the
+/// request is another. It is called after authentication, and reads through a service that acts for the request's user, so each
+/// read is authorized and audited.
+pub type PageData =
+    Arc<dyn Fn(&Uri, LocalService) -> Option<BoxFuture<'static, Response<Body>>> + Send + Sync>;
 
 /// The server's state; made once, then shared.
 pub(crate) struct ServerState {
@@ -65,6 +73,8 @@ pub(crate) struct ServerState {
     pub(crate) extension: Option<axum::Router>,
     /// Web pages for browsers, if there are any.
     pub(crate) pages: Option<Pages>,
+    /// The data for those pages.
+    pub(crate) page_data: Option<PageData>,
     /// Returns the `host:port` by which clients reach us.
     pub(crate) advertise: Arc<dyn Fn() -> String + Send + Sync>,
     /// Set when the server is going down: watches end.

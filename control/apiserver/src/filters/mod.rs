@@ -26,6 +26,7 @@ use crate::audit::{Level, Remarks};
 use crate::body::Body;
 use crate::call::Call;
 use crate::request::{Query, RequestInfo, decode};
+use crate::server::LocalService;
 use crate::state::ServerState;
 use crate::warnings::Warnings;
 use crate::{audit, discovery, endpoints, metrics, respond};
@@ -109,6 +110,11 @@ async fn chain(
             return respond::status(&status);
         }
     };
+    if let Some(data) = state.page_data.as_ref().filter(|_| parts.method == Method::GET && !info.is_resource)
+        && let Some(response) = data(&parts.uri, LocalService::new(Arc::clone(&state), user.clone()))
+    {
+        return response.await;
+    }
     let extended = state.extension.clone().filter(|_| !info.is_resource && extension::is_below(&info.path));
     let long_running = info.is_long_running(&query) || extended.is_some();
     let log = state.audit.as_ref();

@@ -19,7 +19,7 @@ use crate::respond;
 use crate::state::ServerState;
 
 /// The API server as a tower service that acts for one user. Its holder is that user: it is
-/// given to parts of this process and never to requests from outside.
+/// given to parts of this process, and for a request from outside only with that request's own user.
 #[derive(Clone)]
 pub struct LocalService {
     state: Arc<ServerState>,
@@ -27,7 +27,7 @@ pub struct LocalService {
 }
 
 impl LocalService {
-    pub(super) fn new(state: Arc<ServerState>, user: UserInfo) -> Self {
+    pub(crate) fn new(state: Arc<ServerState>, user: UserInfo) -> Self {
         Self { state, user: Arc::new(user) }
     }
 }

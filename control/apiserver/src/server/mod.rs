@@ -36,7 +36,7 @@ use crate::objects::ObjectReader;
 use crate::oidc::{Oidc, OidcSettings};
 use crate::openapi::Documents;
 use crate::remotes::Remotes;
-use crate::state::{Figures, Pages, ServerState};
+use crate::state::{Figures, PageData, Pages, ServerState};
 use crate::webhook::WebhookClient;
 use sampan_kinds::Settings;
 use sampan_kinds::service_range::ServiceRanges;
@@ -130,6 +130,8 @@ pub struct Config {
     pub extension: Option<axum::Router>,
     /// Web pages for browsers. They are served without authentication, and contain no data of the cluster.
     pub pages: Option<Pages>,
+    /// The data for those pages, for authenticated users.
+    pub page_data: Option<PageData>,
     /// More for `/metrics`, as Prometheus' text: whatever this crate does not know of the store.
     pub figures: Option<Figures>,
     /// Knows the machines whose keys are revoked: their requests are answered with 401, and their
@@ -164,6 +166,7 @@ impl Config {
             authorizer: Arc::new(BuiltInAuthorizer),
             extension: None,
             pages: None,
+            page_data: None,
             figures: None,
             revocations: None,
             handover: None,
@@ -247,6 +250,7 @@ impl ApiServer {
                 revocations,
                 extension,
                 pages: config.pages,
+                page_data: config.page_data,
                 advertise: config.present_address.unwrap_or_else(|| Arc::new(move || advertise.clone())),
                 shutdown: shutdown.clone(),
             });

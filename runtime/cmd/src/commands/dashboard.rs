@@ -147,6 +147,11 @@ impl Dashboard {
                 "unauthorized: use the token that 'sampan dashboard' printed",
             );
         }
+        if let Some(query) =
+            ui::verdicts::Query::parse(request.uri()).filter(|_| request.method() == Method::GET)
+        {
+            return Box::pin(query.respond(self.client.clone())).await;
+        }
         match self.forward(request).await {
             Ok(response) => response,
             Err(error) => status(

@@ -60,6 +60,7 @@ impl ControlPlane {
         config.present_address = Some(Arc::new(move || present().to_string()));
         config.audit.clone_from(&settings.audit_log);
         config.pages = settings.ui.then(crate::ui::pages);
+        config.page_data = settings.ui.then(crate::ui::data);
         config.audit_policy.clone_from(&settings.audit_policy);
         config.encryption.clone_from(&settings.encryption);
         config.is_wasm = Some(

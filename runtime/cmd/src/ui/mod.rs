@@ -1,16 +1,18 @@
 //! The dashboard, a web page that shows the cluster: static files, built from `ui/`. Users sign in with their own
-//! tokens, and the page sends requests to the API like any other client.
+//! tokens, and the page sends requests to the API like any other client. It gets the readiness of objects from [`verdicts`].
+
+pub(crate) mod verdicts;
 
 use std::sync::Arc;
 
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, LOCATION};
 use http::{HeaderValue, Response, StatusCode};
-use sampan_apiserver::{Body, Pages};
+use sampan_apiserver::{Body, PageData, Pages};
 use sampan_util::hex;
 
 use crate::features::DASHBOARD;
 
-const INDEX: &str = include_str!("../../../ui/dist/index.html");
+const INDEX: &str = include_str!("../../../../ui/dist/index.html");
 // Compressed by `build.rs`.
 const STYLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.css.zst"));
 const SCRIPT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.js.zst"));
@@ -21,6 +23,14 @@ pub(crate) const PATH: &str = "/ui/";
 /// The dashboard's files, for the API server.
 pub(crate) fn pages() -> Pages {
     Arc::new(page)
+}
+
+/// What the dashboard requests beside the API, for the API server.
+pub(crate) fn data() -> PageData {
+    Arc::new(|uri, api| {
+        let query = verdicts::Query::parse(uri).filter(|_| DASHBOARD.is_built)?;
+        Some(Box::pin(query.respond(kube::Client::new(api, "default"))))
+    })
 }
 
 /// The response for a URL path; `None` if the path does not belong to the dashboard.
