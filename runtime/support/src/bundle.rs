@@ -12,7 +12,7 @@ use sampan_util::error::chain;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Content, Missing};
 use crate::mask::Masker;
 use crate::process::Process;
 use crate::sources::{Api, Database, Failure, NodeMirror, Source};
@@ -61,8 +61,7 @@ pub enum Error {
 /// See [`Error`].
 pub fn write(request: &Request, file: File) -> Result<Vec<String>, Error> {
     let start = Instant::now();
-    let mut archive = Archive::new(file, request.max_size, start + request.timeout);
-    let mut masker = Masker::new()?;
+    let (mut masker, mut missing) = (Masker::new()?, Missing::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let own_logs = request.data_dir.join("logs");
     let mut process = Process::read(&own_logs).unwrap_or_default();
@@ -70,58 +69,75 @@ pub fn write(request: &Request, file: File) -> Result<Vec<String>, Error> {
         process.node.clone_from(&request.node);
         process.log_roots = Paths::new(&request.data_dir.join("kubelet")).all_logs().collect();
     }
-    let settings = machine::settings(&mut archive, request, &process, &mut masker);
+    let settings = machine::settings(&mut missing, request, &process, &mut masker);
+    // Objects get half of the time, so that a large cluster leaves some for the logs.
+    let objects_deadline = start + request.timeout / 2;
+    let cluster = Cluster::open(&mut missing, request, &process, &runtime, objects_deadline);
+    let known = Known::learn(&cluster.sources(), &mut masker, objects_deadline);
+
+    let mut archive = Archive::new(file, masker, missing, request.max_size, start + request.timeout);
     let version = env!("CARGO_PKG_VERSION");
     let about =
         json!({"version": version, "created": jiff::Timestamp::now().to_string(), "settings": settings});
-    archive.add("bundle.json", &format!("{about:#}\n"));
-    // Objects get half of the time, so that a large cluster leaves some for the logs.
-    let known = cluster(&mut archive, request, &process, &runtime, &mut masker, start + request.timeout / 2);
-    logs::write_own(&mut archive, &own_logs, &masker, &known);
-    machine::write(&mut archive, request, &process, &masker);
-    machine::check(&mut archive, request, &masker);
-    logs::write_pods(&mut archive, &process.log_roots, &masker, &known);
+    archive.add("bundle.json", Content::Json(about));
+    cluster.write(&mut archive, &known, objects_deadline);
+    logs::write_own(&mut archive, &own_logs, &known);
+    machine::write(&mut archive, request, &process);
+    machine::check(&mut archive, request);
+    logs::write_pods(&mut archive, &process.log_roots, &known);
     runtime.shutdown_background();
-    Ok(archive.finish(&masker)?)
+    Ok(archive.finish()?)
 }
 
-/// Learns the cluster's secrets, and writes its objects.
-fn cluster(
-    archive: &mut Archive,
-    request: &Request,
-    process: &Process,
-    runtime: &Runtime,
-    masker: &mut Masker,
-    deadline: Instant,
-) -> Known {
-    let api = opened(archive, "API", connect(request, runtime));
-    // A server without a quorum responds, but not with objects.
-    let serves =
-        |api: &Api<'_>| api.get("/api/v1/secrets?limit=1").is_ok_and(|(status, _)| status.is_success());
-    let database = (request.store.dir.exists() && !api.as_ref().is_some_and(serves))
-        .then(|| Database::open(runtime, request.store.clone(), &request.scratch, deadline))
-        .and_then(|database| opened(archive, "database", database));
-    let agent = request.data_dir.join("agent");
-    let mirror = (agent.join("mirror").exists() || !request.store.dir.exists())
-        .then(|| NodeMirror::open(&agent, &process.node))
-        .and_then(|mirror| opened(archive, "mirror", mirror));
-    let mut sources: Vec<&dyn Source> = Vec::new();
-    sources.extend(api.iter().map(|api| api as &dyn Source));
-    sources.extend(database.iter().map(|database| database as &dyn Source));
-    sources.extend(mirror.iter().map(|mirror| mirror as &dyn Source));
-    let known = Known::learn(&sources, masker, deadline);
-    state::write(archive, &sources, masker, &known, deadline);
-    if let Some(api) = &api {
+/// The places from which this machine can read the cluster's objects.
+struct Cluster<'a> {
+    api: Option<Api<'a>>,
+    database: Option<Database<'a>>,
+    mirror: Option<NodeMirror>,
+}
+
+impl<'a> Cluster<'a> {
+    fn open(
+        missing: &mut Missing,
+        request: &Request,
+        process: &Process,
+        runtime: &'a Runtime,
+        deadline: Instant,
+    ) -> Self {
+        let api = opened(missing, "API", connect(request, runtime));
+        // A server without a quorum responds, but not with objects.
+        let serves =
+            |api: &Api<'_>| api.get("/api/v1/secrets?limit=1").is_ok_and(|(status, _)| status.is_success());
+        let database = (request.store.dir.exists() && !api.as_ref().is_some_and(serves))
+            .then(|| Database::open(runtime, request.store.clone(), &request.scratch, deadline))
+            .and_then(|database| opened(missing, "database", database));
+        let agent = request.data_dir.join("agent");
+        let mirror = (agent.join("mirror").exists() || !request.store.dir.exists())
+            .then(|| NodeMirror::open(&agent, &process.node))
+            .and_then(|mirror| opened(missing, "mirror", mirror));
+        Self { api, database, mirror }
+    }
+
+    fn sources(&self) -> Vec<&dyn Source> {
+        let mut sources: Vec<&dyn Source> = Vec::new();
+        sources.extend(self.api.iter().map(|api| api as &dyn Source));
+        sources.extend(self.database.iter().map(|database| database as &dyn Source));
+        sources.extend(self.mirror.iter().map(|mirror| mirror as &dyn Source));
+        sources
+    }
+
+    fn write(self, archive: &mut Archive, known: &Known, deadline: Instant) {
+        state::write(archive, &self.sources(), known, deadline);
+        let Some(api) = &self.api else { return };
         for (name, path) in RESPONSES {
             let body = api.get(path).map(|(_, body)| body).map_err(|error| io::Error::other(chain(&*error)));
-            archive.add_masked(name, body, masker);
+            archive.add_text(name, body);
         }
     }
-    known
 }
 
-fn opened<T>(archive: &mut Archive, name: &str, source: Result<T, Failure>) -> Option<T> {
-    source.inspect_err(|error| archive.skip(name, &chain(&**error))).ok()
+fn opened<T>(missing: &mut Missing, name: &str, source: Result<T, Failure>) -> Option<T> {
+    source.inspect_err(|error| missing.add(name, &chain(&**error))).ok()
 }
 
 /// The API on this machine, if it responds.

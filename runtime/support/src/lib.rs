@@ -1,7 +1,7 @@
 //! Support bundles: one archive of a machine's state, logs and events, without secrets.
 //!
-//! [`write()`] first learns the secrets that it can reach, then writes objects and settings through allow-lists, and masks
-//! the learned values in all free text. Objects come from the API, or else from a copy of the database or from the node's
+//! [`write()`] first learns the secrets that it can reach, then writes objects and settings through allow-lists. The
+//! archive masks the learned values in every file. Objects come from the API, or else from a copy of the database or from the node's
 //! mirror. A part that fails is listed in the archive with the reason, and never fails the bundle.
 
 mod archive;

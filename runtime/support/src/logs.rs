@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use sampan_kubelet::server::cri_log::{self, Stream};
 use serde_json::Value;
 
-use crate::archive::Archive;
-use crate::mask::Masker;
+use crate::archive::{Archive, Content};
 use crate::objects;
 use crate::process::{EVENT_LOG, OWN_LOG, ROTATED};
 use crate::state::Known;
@@ -40,22 +39,21 @@ pub(crate) fn tail(files: &[PathBuf], size: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Writes the files that a server or an agent keeps in `directory`.
-pub(crate) fn write_own(archive: &mut Archive, directory: &Path, masker: &Masker, known: &Known) {
+pub(crate) fn write_own(archive: &mut Archive, directory: &Path, known: &Known) {
     let size = MAX_LOG.min(archive.room / 8);
     let read = |name: &str| {
         let current = directory.join(name);
         tail(&[current.with_added_extension(ROTATED), current], size)
     };
-    archive.add_masked("logs/sampan.log", read(OWN_LOG), masker);
+    archive.add_text("logs/sampan.log", read(OWN_LOG));
     match read(EVENT_LOG) {
         Ok(lines) => {
             let events = lines.split(|byte| *byte == b'\n').filter_map(|line| {
                 let mut event: Value = serde_json::from_slice(line).ok()?;
-                objects::redact(&mut event, masker, known.messages());
-                Some(event.to_string())
+                objects::redact(&mut event, known.messages());
+                Some(format!("{event}\n"))
             });
-            let items = events.collect::<Vec<_>>().join(",\n");
-            archive.add("logs/events.json", &format!("{{\"items\":[\n{items}\n]}}\n"));
+            archive.add("logs/events.json", Content::List { source: None, lines: events.collect() });
         }
         Err(error) => archive.skip("logs/events.json", &error.to_string()),
     }
@@ -73,7 +71,7 @@ fn entries(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
 }
 
 /// Writes the logs of this machine's containers, which share the remaining room.
-pub(crate) fn write_pods(archive: &mut Archive, roots: &[PathBuf], masker: &Masker, known: &Known) {
+pub(crate) fn write_pods(archive: &mut Archive, roots: &[PathBuf], known: &Known) {
     let mut logs = Vec::new();
     for root in roots.iter().filter(|root| !matches!(root.try_exists(), Ok(false))) {
         let pods = entries(root)
@@ -105,7 +103,7 @@ pub(crate) fn write_pods(archive: &mut Archive, roots: &[PathBuf], masker: &Mask
         }
         // Masking can make a text longer.
         let size = MAX_LOG.min(archive.room / (logs.len() - done) as u64 * 3 / 4);
-        archive.add_masked(name, tail(paths, size).map(|text| joined(&text)), masker);
+        archive.add_text(name, tail(paths, size).map(|text| joined(&text)));
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Missing};
 use crate::bundle::Request;
 use crate::logs::{self, MAX_LOG};
 use crate::mask::Masker;
@@ -32,7 +32,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Learns the secrets in flags, variables and configuration files, and returns the settings without them.
 pub(crate) fn settings(
-    archive: &mut Archive,
+    missing: &mut Missing,
     request: &Request,
     process: &Process,
     masker: &mut Masker,
@@ -40,7 +40,7 @@ pub(crate) fn settings(
     let mut environment = read(Path::new(SERVICE_VARIABLES)).unwrap_or_default();
     let running = process.running();
     if let Some((directory, arguments)) = &running {
-        masker.learn_credentials(arguments.join(" ").as_bytes());
+        settings::learn_arguments(arguments, masker);
         environment.push(b'\n');
         environment.extend(read(&directory.join("environ")).unwrap_or_default());
     }
@@ -69,7 +69,7 @@ pub(crate) fn settings(
                 files.insert(path.display().to_string(), file);
             }
             Ok(_) => {}
-            Err(reason) => archive.skip(&path.display().to_string(), &reason),
+            Err(reason) => missing.add(&path.display().to_string(), &reason),
         }
     }
     // Where processes cannot be inspected, it is unknown whether this one runs.
@@ -77,20 +77,20 @@ pub(crate) fn settings(
     json!({"lastStart": process, "running": runs, "variables": names, "files": files})
 }
 
-pub(crate) fn write(archive: &mut Archive, request: &Request, process: &Process, masker: &Masker) {
+pub(crate) fn write(archive: &mut Archive, request: &Request, process: &Process) {
     let files = crate::system::machine_files();
-    archive.add_masked("machine/system.txt", Ok(sections(&files)), masker);
+    archive.add_text("machine/system.txt", Ok(sections(&files)));
     if let Some((directory, _)) = process.running() {
         let mut files = Vec::from(["status", "limits", "cgroup", "io"].map(|name| directory.join(name)));
         for thread in fs::read_dir(directory.join("task")).into_iter().flatten().flatten().take(256) {
             files.extend(["stat", "wchan"].map(|name| thread.path().join(name)));
         }
-        archive.add_masked("machine/process.txt", Ok(sections(&files)), masker);
+        archive.add_text("machine/process.txt", Ok(sections(&files)));
     }
-    archive.add_masked("machine/data-directory.txt", listing(&request.data_dir), masker);
+    archive.add_text("machine/data-directory.txt", listing(&request.data_dir));
     let export = request.data_dir.join("logs/otlp/state.json");
     if export.exists() {
-        archive.add_masked("otlp.json", read(&export), masker);
+        archive.add_text("otlp.json", read(&export));
     }
     let size = MAX_LOG.min(archive.room / 8);
     let service = if Path::new(SERVICE_LOG).exists() {
@@ -105,11 +105,11 @@ pub(crate) fn write(archive: &mut Archive, request: &Request, process: &Process,
             size,
         )
     };
-    archive.add_masked("logs/service.log", service, masker);
+    archive.add_text("logs/service.log", service);
 }
 
 /// Runs `sampan check` with the port of the last run.
-pub(crate) fn check(archive: &mut Archive, request: &Request, masker: &Masker) {
+pub(crate) fn check(archive: &mut Archive, request: &Request) {
     let url = fs::read_to_string(request.data_dir.join("server")).unwrap_or_default();
     let port = url.trim().rsplit(':').next().filter(|port| port.parse::<u16>().is_ok()).unwrap_or("6443");
     let mut arguments = Vec::from(["check", "--https-listen-port", port, "--data-dir"].map(OsStr::new));
@@ -117,7 +117,7 @@ pub(crate) fn check(archive: &mut Archive, request: &Request, masker: &Masker) {
     let timeout = archive.time_left() / 2;
     let output = std::env::current_exe()
         .and_then(|program| run(&program, &arguments, &request.scratch, timeout, MAX_FILE));
-    archive.add_masked("check.txt", output, masker);
+    archive.add_text("check.txt", output);
 }
 
 /// Small files, each under its path, or with the reason why it cannot be read.

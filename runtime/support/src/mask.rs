@@ -1,4 +1,4 @@
-//! Masks secrets in free text: values that were learned, and whatever has the form of a credential. No I/O.
+//! Masks secrets in text and JSON: values that were learned, and whatever has the form of a credential. No I/O.
 //!
 //! A value is kept as the hashes of its blocks of 16 bytes. That bounds the memory, and finds parts of a value, too.
 
@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 use regex::bytes::{Regex, RegexBuilder};
+use serde_json::{Map, Value};
 
 /// What stands in the place of a secret.
 pub(crate) const REDACTED: &str = "[redacted]";
@@ -23,6 +24,7 @@ const MIN_PART: usize = 8;
 const SMALL: usize = 4096;
 /// About 5 MB of memory.
 const MAX_BLOCKS: usize = 450_000;
+const MAX_NAMES: usize = 20_000;
 
 /// The forms of credentials. The one group of each alternative is the secret.
 const CREDENTIALS: [&str; 8] = [
@@ -42,6 +44,8 @@ pub(crate) struct Masker {
     /// By a hash of a block's first four bytes: a bit for each length that such a block has.
     lengths: Vec<u32>,
     credentials: Regex,
+    /// The hashes of objects' names.
+    names: HashSet<u64>,
     is_overfull: bool,
 }
 
@@ -60,6 +64,7 @@ impl Masker {
             blocks: HashSet::new(),
             lengths: vec![0; 1 << 16],
             credentials: RegexBuilder::new(&CREDENTIALS.join("|")).unicode(false).build()?,
+            names: HashSet::new(),
             is_overfull: false,
         })
     }
@@ -78,9 +83,18 @@ impl Masker {
         }
     }
 
+    /// Learns the name of an object, such as a Service: a setting that only refers to it is no secret.
+    pub(crate) fn learn_name(&mut self, name: &[u8]) {
+        if self.names.len() < MAX_NAMES {
+            self.names.insert(self.hasher.hash_one(name));
+        }
+    }
+
     /// Learns a value that is left out of the bundle, and may be harmless.
     pub(crate) fn learn_private(&mut self, value: &[u8]) {
-        self.learn(value, MIN_PART);
+        if !self.names.contains(&self.hasher.hash_one(value)) {
+            self.learn(value, MIN_PART);
+        }
     }
 
     /// Learns the credentials that a text has.
@@ -112,7 +126,7 @@ impl Masker {
         }
         if min_line == min && trimmed.len() <= SMALL / 16 {
             self.insert(percent_encode(trimmed, NON_ALPHANUMERIC).to_string().as_bytes(), min);
-            let quoted = serde_json::Value::from(String::from_utf8_lossy(trimmed).into_owned()).to_string();
+            let quoted = Value::from(String::from_utf8_lossy(trimmed).into_owned()).to_string();
             self.insert(quoted.trim_matches('"').as_bytes(), min);
         }
         self.learn_credentials(trimmed);
@@ -170,6 +184,35 @@ impl Masker {
         }
         String::from_utf8_lossy(&masked).into_owned()
     }
+
+    /// Masks strings, numbers and the names of members, and redacts strings under names such as `password`.
+    pub(crate) fn mask_json(&self, value: Value) -> Value {
+        match value {
+            Value::String(text) => self.mask(text.as_bytes()).into(),
+            Value::Number(number) => {
+                let text = number.to_string();
+                if self.mask(text.as_bytes()) == text { number.into() } else { REDACTED.into() }
+            }
+            Value::Array(items) => items.into_iter().map(|item| self.mask_json(item)).collect(),
+            Value::Object(members) => {
+                let mut masked = Map::new();
+                for (name, member) in members {
+                    let is_credential =
+                        member.is_string() && self.credentials.is_match(format!("{name}=x").as_bytes());
+                    let name = self.mask(name.as_bytes());
+                    let (mut unique, mut number) = (name.clone(), 1);
+                    while masked.contains_key(&unique) {
+                        number += 1;
+                        unique = format!("{name}~{number}");
+                    }
+                    masked
+                        .insert(unique, if is_credential { REDACTED.into() } else { self.mask_json(member) });
+                }
+                masked.into()
+            }
+            Value::Null | Value::Bool(_) => value,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -182,9 +225,12 @@ mod tests {
         masker.learn_secret(b"s3cr\"t\n");
         masker.learn_secret(b"user=bob\npin=correct-horse-battery-staple\n");
         masker.learn_private(b"true");
+        masker.learn_name(b"frontend");
+        masker.learn_private(b"frontend");
         masker.learn_credentials(b"run --db-password hunter22");
         for (text, wanted) in [
             ("it is true", "it is true"),
+            ("pod frontend-1", "pod frontend-1"),
             ("secret \"x\" not found", "secret \"x\" not found"),
             ("a s3cr\"t b", "a # b"),
             ("{\"a\":\"s3cr\\\"t\"}", "{\"a\":\"#\"}"),

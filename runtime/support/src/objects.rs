@@ -1,4 +1,5 @@
 //! What a bundle has of an API object: its structure, its numbers, and the strings of an allow-list. No I/O.
+//! The archive masks secrets in what is kept.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,14 +12,14 @@ const IDENTIFIERS: &str = "accessModes apiGroup apiVersion clusterIP clusterIPs 
     dnsPolicy effect externalTrafficPolicy fieldPath finalizers generateName hostIP imagePullPolicy \
     internalTrafficPolicy ip ipFamilies key kind medium name namespace operator phase podCIDR podCIDRs podIP \
     policyTypes protocol qosClass reason resourceVersion restartPolicy scheme status type uid";
-/// Fields whose strings are kept with secrets masked.
+/// Further fields whose strings are kept.
 const TEXTS: &str = "action address addresses cidr component controller group \
     holderIdentity host hostname hosts image imageID maxSurge maxUnavailable mountPath names path pathType \
     persistentVolumeReclaimPolicy plural port provisioner reportingComponent reportingInstance schedule scope \
     sizeLimit subPath targetPort timeZone topologyKey values volumeBindingMode volumeMode";
 /// The ends of further such fields.
 const TEXT_SUFFIXES: [&str; 4] = ["Name", "Time", "Timestamp", "At"];
-/// Fields in which all strings are kept with secrets masked.
+/// Fields in which all strings are kept.
 const MAPS: &str = "allocatable allocatedResources capacity hard labels limits matchLabels nodeInfo nodeSelector \
     requests selector used";
 /// Fields whose keys are the user's: none of them makes a value safe.
@@ -45,11 +46,11 @@ pub(crate) enum Messages {
     Redacted,
 }
 
-pub(crate) fn redact(object: &mut Value, masker: &Masker, messages: Messages) {
-    walk(object, "", Within::Fields, masker, messages);
+pub(crate) fn redact(object: &mut Value, messages: Messages) {
+    walk(object, "", Within::Fields, messages);
 }
 
-fn walk(value: &mut Value, field: &str, within: Within, masker: &Masker, messages: Messages) {
+fn walk(value: &mut Value, field: &str, within: Within, messages: Messages) {
     match value {
         Value::Object(members) => {
             let within = match within {
@@ -58,20 +59,20 @@ fn walk(value: &mut Value, field: &str, within: Within, masker: &Masker, message
                 other => other,
             };
             members.retain(|name, _| !has(OMITTED, name));
-            members.iter_mut().for_each(|(name, member)| walk(member, name, within, masker, messages));
+            members.iter_mut().for_each(|(name, member)| walk(member, name, within, messages));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| walk(item, field, within, masker, messages)),
-        Value::String(_) if within == Within::Fields && has(IDENTIFIERS, field) => {}
+        Value::Array(items) => items.iter_mut().for_each(|item| walk(item, field, within, messages)),
         Value::String(text) => {
             let is_kept = match within {
                 Within::Fields if field == "message" => messages == Messages::Masked,
+                Within::Fields if has(IDENTIFIERS, field) => true,
                 Within::Fields => has(TEXTS, field) || TEXT_SUFFIXES.iter().any(|end| field.ends_with(*end)),
                 Within::Map => true,
                 Within::Opaque => false,
             };
             // The path of a probe may have a query with a key.
             let kept = text.split('?').next().filter(|_| field == "path").unwrap_or(text);
-            *text = if is_kept { masker.mask(kept.as_bytes()) } else { REDACTED.to_owned() };
+            *text = if is_kept { kept.to_owned() } else { REDACTED.to_owned() };
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
@@ -93,6 +94,10 @@ pub(crate) fn learn_secret(secret: &Value, masker: &mut Masker) {
     // Helm's records are large and compressed, and no pod reads them.
     if text(secret, "/type") != "helm.sh/release.v1" {
         let values = strings(secret, "data").into_iter().filter_map(|value| STANDARD.decode(value).ok());
+        // The Secret with a service account's token also has the name of its namespace.
+        let is_token = text(secret, "/type") == "kubernetes.io/service-account-token";
+        let values =
+            values.filter(|value| !is_token || value != text(secret, "/metadata/namespace").as_bytes());
         values.for_each(|value| masker.learn_secret(&value));
     }
 }
@@ -157,7 +162,7 @@ mod tests {
             })
         };
         let mut given = object("x", "/health?k=x");
-        redact(&mut given, &Masker::new().unwrap(), Messages::Redacted);
+        redact(&mut given, Messages::Redacted);
         assert_eq!(given, object(REDACTED, "/health"));
     }
 }

@@ -53,11 +53,23 @@ pub(crate) fn redact_arguments(arguments: &[String]) -> Vec<String> {
     redacted
 }
 
+/// Learns the secrets in a command line.
+pub(crate) fn learn_arguments(arguments: &[String], masker: &mut Masker) {
+    masker.learn_credentials(arguments.join(" ").as_bytes());
+    for (index, argument) in arguments.iter().enumerate() {
+        let Some(flag) = argument.strip_prefix("--") else { continue };
+        let next = arguments.get(index + 1).filter(|next| !next.starts_with('-'));
+        if let Some((name, value)) = flag.split_once('=').or(next.map(|value| (flag, value.as_str()))) {
+            learn(name, value, masker);
+        }
+    }
+}
+
 /// Learns the secrets in a setting or an environment variable.
 pub(crate) fn learn(name: &str, value: &str, masker: &mut Masker) {
     let name = name.to_ascii_lowercase();
     let is_path = value.starts_with('/') && std::path::Path::new(value).exists();
-    if SENSITIVE.iter().any(|part| name.contains(*part)) && !is_path {
+    if SENSITIVE.iter().any(|part| name.contains(*part)) && !is_path && !has("true false", value) {
         masker.learn_secret(value.as_bytes());
     } else {
         masker.learn_credentials(value.as_bytes());
@@ -96,6 +108,18 @@ mod tests {
         let given: Vec<String> = given.split(' ').map(str::to_owned).collect();
         let wanted = "agent --token # --new=# # --server https://host:1/ --max-pods=5 # #";
         assert_eq!(redact_arguments(&given).join(" "), wanted.replace('#', REDACTED));
+    }
+
+    #[test]
+    fn values_of_sensitive_flags_are_learned_in_both_forms() {
+        let mut masker = Masker::new().unwrap();
+        let given =
+            "server --registry-auth=first1 --x-headers second2 --node-name third3 --keys --disable-agent";
+        learn_arguments(&Vec::from_iter(given.split(' ').map(str::to_owned)), &mut masker);
+        assert_eq!(
+            masker.mask(b"first1 second2 third3 --disable-agent"),
+            "[redacted] [redacted] third3 --disable-agent"
+        );
     }
 
     #[test]

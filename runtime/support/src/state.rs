@@ -7,7 +7,7 @@ use sampan_api::scheme;
 use sampan_util::error::chain;
 use serde_json::Value;
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Content};
 use crate::mask::Masker;
 use crate::objects::{self, Messages, text};
 use crate::sources::{Kind, Source, in_time};
@@ -52,6 +52,17 @@ pub(crate) struct Known {
 impl Known {
     /// Learns from all sources: the mirror may still have a value that a running pod got before its Secret changed.
     pub(crate) fn learn(sources: &[&dyn Source], masker: &mut Masker, deadline: Instant) -> Self {
+        for (group, plural) in [("", "namespaces"), ("", "nodes"), ("", "services"), ("apps", "deployments")]
+        {
+            let Some(kind) = kind(group, plural) else { continue };
+            // Without these names, more is masked.
+            drop(sources.first().map(|source| {
+                source.list(&kind, &mut |object| {
+                    masker.learn_name(text(&object, "/metadata/name").as_bytes());
+                    in_time(deadline)
+                })
+            }));
+        }
         let mut known = Self::default();
         for plural in ["secrets", "pods", "configmaps"] {
             let Some(kind) = kind("", plural) else { continue };
@@ -107,13 +118,7 @@ impl Known {
 }
 
 /// Writes each kind from the first source that has it.
-pub(crate) fn write(
-    archive: &mut Archive,
-    sources: &[&dyn Source],
-    masker: &Masker,
-    known: &Known,
-    deadline: Instant,
-) {
+pub(crate) fn write(archive: &mut Archive, sources: &[&dyn Source], known: &Known, deadline: Instant) {
     if sources.is_empty() {
         return archive.skip("state", "neither the API nor the database nor the mirror can be read");
     }
@@ -139,14 +144,13 @@ pub(crate) fn write(
                             .is_some_and(|status| status.to_string().contains("\"terminated\""));
                     objects::redact(
                         &mut object,
-                        masker,
                         if is_unsafe { Messages::Redacted } else { known.messages() },
                     );
                     let line = object.to_string();
                     if (items.len() + line.len()) as u64 > limit {
                         return Err("the rest of the list exceeds the size limit".into());
                     }
-                    items.extend([if items.is_empty() { "\n" } else { ",\n" }, line.as_str()]);
+                    items.extend([line.as_str(), "\n"]);
                     in_time(deadline)
                 })
             });
@@ -156,7 +160,7 @@ pub(crate) fn write(
                 Err(error) => failures.push(format!("{}: {}", source.name(), chain(&*error))),
             }
             if is_taken {
-                archive.add(&name, &format!("{{\"source\":\"{}\",\"items\":[{items}\n]}}\n", source.name()));
+                archive.add(&name, Content::List { source: Some(source.name()), lines: items });
                 break;
             }
         }

@@ -19,11 +19,12 @@ use crate::machine::{Machine, first};
 use crate::unattended::{gateway, script};
 
 /// Where secrets are planted; see [`planted`].
-const PLACES: [&str; 8] =
-    ["secret", "config", "env", "argument", "url", "registry", "annotation", "variable"];
+const PLACES: [&str; 9] =
+    ["secret", "config", "env", "argument", "url", "registry", "annotation", "variable", "name"];
 
 fn planted(place: &str) -> String {
-    format!("Zq7{place}9xK2")
+    // This one must be valid in the names of objects.
+    if place == "name" { "zq7name9xk2".to_owned() } else { format!("Zq7{place}9xK2") }
 }
 
 /// Creates an object, as soon as the namespace exists.
@@ -55,6 +56,7 @@ fn plant_settings(machine: &mut Machine) {
     )
     .unwrap();
     machine.add_arguments(&["--private-registry", file.to_str().unwrap()]);
+    machine.add_arguments(&["--node-label", &format!("site={}", planted("secret"))]);
     machine.set_environment(vec![
         ("HTTPS_PROXY", format!("http://me:{url}@127.0.0.1:0").into()),
         ("OTEL_EXPORTER_OTLP_HEADERS", format!("api-key={}", planted("variable")).into()),
@@ -74,13 +76,15 @@ async fn plant_objects(client: &kube::Client, node: &Machine) -> String {
         ),
     );
     pod["metadata"]["annotations"] = json!({"note": planted("annotation")});
+    pod["metadata"]["labels"] = json!({planted("secret"): planted("config")});
+    pod["spec"]["containers"][0]["name"] = planted("name").into();
     pod["spec"]["containers"][0]["env"] = json!([
         {"name": "A", "valueFrom": {"secretKeyRef": {"name": "keys", "key": "name"}}},
         {"name": "B", "valueFrom": {"configMapKeyRef": {"name": "words", "key": "name"}}},
         {"name": "C", "value": planted("env")},
     ]);
     let applied = json!({"kubectl.kubernetes.io/last-applied-configuration": planted("secret")});
-    let secret = json!({"metadata": {"name": "keys", "annotations": applied}, "stringData": {"name": planted("secret")}});
+    let secret = json!({"metadata": {"name": "keys", "annotations": applied}, "stringData": {"name": planted("secret"), "other": planted("name")}});
     post(
         client,
         node,
@@ -90,6 +94,10 @@ async fn plant_objects(client: &kube::Client, node: &Machine) -> String {
     .await;
     post(client, node, "secrets", &secret).await;
     create(client, node, pod).await;
+    let event = json!({"metadata": {"name": planted("name")}, "reason": planted("secret"), "message": planted("env"),
+        "involvedObject": {"kind": "Pod", "namespace": "default", "name": "leaky"}});
+    post(client, node, "events", &event).await;
+    std::fs::write(node.data_dir().join(planted("secret")), "").unwrap();
     let log = wait_for_log(client, node, "leaky", "harmless").await;
     assert!(log.contains(&planted("secret")), "{log}");
     log.lines().find(|line| line.starts_with("eyJ")).unwrap().to_owned()
@@ -108,9 +116,14 @@ fn bundle(machine: &Machine, tokens: &[&str]) -> BTreeMap<String, String> {
         let name = entry.path().unwrap().strip_prefix("sampan-support").unwrap().display().to_string();
         files.insert(name, std::io::read_to_string(&mut entry).unwrap());
     }
+    for (name, text) in files.iter().filter(|(name, _)| name.starts_with("state/") || *name == "bundle.json")
+    {
+        assert!(serde_json::from_str::<Value>(text).is_ok(), "{name}");
+    }
     let secrets = PLACES.map(planted).into_iter().chain(tokens.iter().map(ToString::to_string));
     for secret in secrets.chain(["PRIVATE KEY".to_owned()]) {
         for (name, text) in &files {
+            assert!(!name.contains(&secret), "{name}");
             assert!(
                 !text.contains(&secret) && !text.contains(&STANDARD_NO_PAD.encode(&secret)),
                 "{secret} in {name}"
