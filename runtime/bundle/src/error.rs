@@ -62,7 +62,9 @@ impl From<TransferError> for BundleError {
             TransferError::Unreachable(why) => Self::Unreachable(why),
             TransferError::Denied(why) => Self::Denied(why),
             TransferError::NotFound(why) => Self::NotFound(why),
-            TransferError::Mismatch(why) | TransferError::Refused(why) => Self::Refused(why),
+            TransferError::Mismatch(why) | TransferError::Rejected(why) | TransferError::Refused(why) => {
+                Self::Refused(why)
+            }
             TransferError::DiskFull(why) => Self::DiskFull(why),
             TransferError::Disk(why) => Self::Io(io::Error::other(why)),
         }

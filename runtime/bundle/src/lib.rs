@@ -20,7 +20,7 @@ pub use archive::{read, write};
 pub use contents::{COMPILED, CompiledCode, Contents, Entry, IMAGES, LINUX, MANIFESTS, Substitution};
 pub use error::BundleError;
 pub use keys::{PrivateKey, PublicKey, generate};
-pub use oci::{Pushed, promote, push};
+pub use oci::{MediaTypes, Pushed, promote, push};
 pub use sampan_images::{Access, Digest, LinuxImage, LinuxPlatform};
 pub use source::{Offer, Revision, Selector, Source};
 pub use store::{Bundle, Store};

@@ -22,7 +22,7 @@ pub enum Selector {
     Tag(String),
     /// The digest of a manifest.
     Digest(Digest),
-    /// The tag with the highest version in a range.
+    /// The tag with the highest version in a range, among those with three numbers.
     Semver(VersionRange),
 }
 
@@ -111,7 +111,11 @@ impl Source {
                 let tags = repository.tags().await?.into_iter();
                 let versions = tags.filter_map(|tag| Some((Version::of_tag(&tag)?, tag)));
                 let highest = versions.filter(|(version, _)| range.contains(version)).max();
-                let none = || BundleError::NotFound(format!("no tag is a version in the range {range}"));
+                let none = || {
+                    BundleError::NotFound(format!(
+                        "no tag is a version of three numbers, such as 1.4.0, in the range {range}"
+                    ))
+                };
                 (repository, highest.ok_or_else(none)?.1)
             }
             Place::Registry(repository, Selector::Tag(tag)) => (repository, tag.clone()),

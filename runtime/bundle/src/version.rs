@@ -38,9 +38,18 @@ impl Version {
         self.text.replace('+', "_")
     }
 
-    /// The version that a tag stands for, if any.
+    /// The tag by which ranges find this version, if that is not [`Version::tag`]: `7.0.0` for `7`.
+    pub(crate) fn full_tag(&self) -> Option<String> {
+        let build = self.text.split_once('+').map(|(_, build)| format!("_{build}")).unwrap_or_default();
+        Self::of_tag(&self.tag()).is_none().then(|| format!("{}{build}", self.parsed))
+    }
+
+    /// The version that a tag stands for. As in Flux, it must be a strict semantic version after an optional `v`: build
+    /// numbers, dates and commits of only digits are none.
     pub(crate) fn of_tag(tag: &str) -> Option<Self> {
-        tag.replace('_', "+").parse().ok()
+        let text = tag.replace('_', "+");
+        semver::Version::parse(text.strip_prefix('v').unwrap_or(&text)).ok()?;
+        text.parse().ok()
     }
 }
 
@@ -187,9 +196,26 @@ mod tests {
         let rising = ["0.9", "1.0.0-rc.2", "1.0.0-rc.10", "1", "v1.2", "1.10.0", "9", "10", "2026.01.05"];
         assert!(rising.windows(2).all(|pair| version(pair[0]) < version(pair[1])));
         assert_eq!(version("7"), version("v7.0.0+build.5"));
-        assert_eq!(Version::of_tag(&version("1+a").tag()).unwrap().to_string(), "1+a");
         for text in ["", "stable", "1.2.3.4", "1..2", "1.x", "-1", "1-"] {
             assert!(text.parse::<Version>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_tags_of_three_numbers_are_versions_and_every_version_has_one() {
+        for tag in ["4821937", "1.2", "v7", "2026.01.05", "20260105-1", "1.2.3.4", "vv1.2.3", "latest"] {
+            assert_eq!(Version::of_tag(tag), None, "{tag}");
+        }
+        for (text, full) in [
+            ("1.2.3", None),
+            ("v1.2.3-rc.1+b", None),
+            ("7", Some("7.0.0")),
+            ("v1.2-rc.1+b", Some("1.2.0-rc.1_b")),
+            ("2026.01.05", Some("2026.1.5")),
+        ] {
+            let version = version(text);
+            assert_eq!(version.full_tag().as_deref(), full);
+            assert_eq!(Version::of_tag(full.unwrap_or(&version.tag())), Some(version));
         }
     }
 

@@ -8,3 +8,8 @@ pub(crate) fn print(text: &str) {
     // If this fails, there is no way left to report it.
     drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
 }
+
+/// Writes a warning to standard error.
+pub(crate) fn warn(text: &str) {
+    drop(writeln!(std::io::stderr().lock(), "sampan: warning: {text}"));
+}

@@ -13,6 +13,10 @@ pub(crate) struct State {
     pub(crate) ignores_ranges: bool,
     /// The `Authorization` header that is required.
     pub(crate) authorization: Option<&'static str>,
+    /// Whether requests need a token, and uploads one that may push: others get 403 and no new challenge.
+    pub(crate) wants_tokens: bool,
+    /// Whether manifests with other media types than OCI's own are rejected, as by GitLab's registry.
+    pub(crate) knows_only_oci: bool,
     /// How many more bytes of content are sent before connections are cut.
     pub(crate) budget: Option<usize>,
     /// The bytes of content that were sent.
@@ -78,6 +82,27 @@ fn respond(
 ) -> (u16, String, Vec<u8>) {
     if state.authorization.is_some() && headers.get("authorization").copied() != state.authorization {
         return (401, "www-authenticate: Basic realm=\"test\"\r\n".to_owned(), Vec::new());
+    }
+    if state.wants_tokens {
+        if path.starts_with("/token") {
+            let token = if path.contains("push") { "push" } else { "pull" };
+            return (200, String::new(), serde_json::json!({ "token": token }).to_string().into_bytes());
+        }
+        let Some(token) = headers.get("authorization") else {
+            let challenge =
+                format!("Bearer realm=\"http://{}/token\",scope=\"repository:shop:pull\"", headers["host"]);
+            return (401, format!("www-authenticate: {challenge}\r\n"), Vec::new());
+        };
+        if ["POST", "PUT"].contains(&method) && *token != "Bearer push" {
+            return (403, String::new(), Vec::new());
+        }
+    }
+    if state.knows_only_oci && method == "PUT" && path.contains("/manifests/") {
+        let text = String::from_utf8_lossy(&body);
+        if text.split("\"mediaType\":\"").skip(1).any(|rest| !rest.starts_with("application/vnd.oci.image."))
+        {
+            return (400, String::new(), br#"{"errors": [{"code": "MANIFEST_INVALID"}]}"#.to_vec());
+        }
     }
     if method == "POST" {
         return (202, "location: /upload?state=1\r\n".to_owned(), Vec::new());

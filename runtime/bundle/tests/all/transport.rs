@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sampan_bundle::{Access, Bundle, BundleError, Selector, Source};
+use sampan_bundle::{Access, Bundle, BundleError, MediaTypes, Selector, Source};
 use sampan_cri::PullCredentials;
 use sampan_images::{Registries, Registry, Timeouts};
 
@@ -27,7 +27,7 @@ fn registry() -> Registry {
 async fn publish(server: &Server, kind: Kind, file: &Path) -> String {
     if kind == Kind::Registry {
         let url = format!("oci://{}/shop:stable", server.address);
-        Box::pin(sampan_bundle::push(file, &url, &registry(), &Access::default())).await.unwrap();
+        Box::pin(sampan_bundle::push(file, &url, None, &registry(), &Access::default())).await.unwrap();
         return url;
     }
     server.state().ignores_ranges = kind == Kind::WebWithoutRanges;
@@ -103,18 +103,56 @@ async fn a_range_follows_the_highest_version_and_promotion_uploads_nothing() {
     let mut pushed = Vec::new();
     for version in ["1.9.0", "1.10.0", "1.11.0-rc.1", "2.0.0"] {
         pushed.push(
-            Box::pin(sampan_bundle::push(&vendor.make(version), &url, &registry, &access)).await.unwrap(),
+            Box::pin(sampan_bundle::push(&vendor.make(version), &url, None, &registry, &access))
+                .await
+                .unwrap(),
         );
     }
     assert!(pushed[0].uploaded > LARGE as u64 && pushed[1].uploaded < LARGE as u64 / 10);
     let stable = format!("{url}:stable");
     let promoted =
-        Box::pin(sampan_bundle::promote(&pushed[1].url, &stable, &registry, &access)).await.unwrap();
+        Box::pin(sampan_bundle::promote(&pushed[1].urls[0], &stable, &registry, &access)).await.unwrap();
     assert_eq!((promoted.digest, promoted.uploaded), (pushed[1].digest, 0));
     let range = Selector::Semver("1.x".parse().unwrap());
     for selector in [range, Selector::Tag("stable".to_owned()), Selector::Digest(promoted.digest)] {
         let source = Source::new(&url, selector, &registry, &access).unwrap();
         let offer = source.offer(&source.resolve(None).await.unwrap(), &vendor.keys).await.unwrap();
         assert_eq!(offer.contents().version, "1.10.0".parse().ok());
+    }
+}
+
+#[tokio::test]
+async fn a_range_finds_a_version_of_one_number_and_no_build_number() {
+    let (vendor, server, access) = (Vendor::new(), Server::start(), Access::default());
+    let url = format!("oci://{}/shop", server.address);
+    for (version, address) in [("6", format!("{url}:4821937")), ("7", url.clone())] {
+        Box::pin(sampan_bundle::push(&vendor.make(version), &address, None, &registry(), &access))
+            .await
+            .unwrap();
+    }
+    let found = source(&url, Selector::Semver(">=1".parse().unwrap())).resolve(None).await.unwrap();
+    assert_eq!(found.tag.as_deref(), Some("7.0.0"));
+    assert_eq!(source(&url, Selector::Tag("7".to_owned())).resolve(None).await.unwrap().digest, found.digest);
+}
+
+#[tokio::test]
+async fn a_registry_with_tokens_and_an_allow_list_of_media_types_takes_a_push_and_a_promotion() {
+    for (knows_only_oci, asked, wanted) in [
+        (false, None, Some(MediaTypes::Sampan)),
+        (false, Some(MediaTypes::Oci), Some(MediaTypes::Oci)),
+        (true, None, Some(MediaTypes::Oci)),
+        (true, Some(MediaTypes::Sampan), None),
+    ] {
+        let (vendor, server, access) = (Vendor::new(), Server::start(), Access::default());
+        server.state().wants_tokens = true;
+        server.state().knows_only_oci = knows_only_oci;
+        let [canary, stable] = ["canary", "stable"].map(|tag| format!("oci://{}/shop:{tag}", server.address));
+        let pushed =
+            Box::pin(sampan_bundle::push(&vendor.make("1"), &canary, asked, &registry(), &access)).await;
+        assert_eq!(pushed.as_ref().ok().map(|pushed| pushed.media_types), wanted, "{pushed:?}");
+        if wanted.is_some() {
+            Box::pin(sampan_bundle::promote(&canary, &stable, &registry(), &access)).await.unwrap();
+            fetch(&vendor, &stable).await.unwrap().verify().unwrap();
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use sampan_bundle::Version;
+use sampan_bundle::{MediaTypes, Version};
 use sampan_wasm::artifact::Processor;
 
 use super::{ApplyOptions, DataDirArgs};
@@ -100,6 +100,10 @@ pub(crate) struct PushArgs {
     /// One or more of oci://REGISTRY/REPOSITORY:TAG; without a tag, the bundle's version is the tag
     #[arg(value_name = "ADDRESS", required = true)]
     pub(crate) addresses: Vec<String>,
+    /// The media types: sampan, or oci, which GitLab's registry accepts and sampan 0.4 cannot read
+    /// [default: sampan, unless the registry rejects them]
+    #[arg(long, value_name = "TYPES", value_parser = media_types)]
+    pub(crate) media_types: Option<MediaTypes>,
     /// Allow a registry without TLS on another machine
     #[arg(long)]
     pub(crate) insecure_registry: bool,
@@ -108,4 +112,12 @@ pub(crate) struct PushArgs {
     pub(crate) private_registry: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) data: DataDirArgs,
+}
+
+fn media_types(text: &str) -> Result<MediaTypes, &'static str> {
+    match text {
+        "sampan" => Ok(MediaTypes::Sampan),
+        "oci" => Ok(MediaTypes::Oci),
+        _ => Err("expected sampan or oci"),
+    }
 }

@@ -5,7 +5,7 @@ use std::io::BufReader;
 use std::path::Path;
 use std::process::ExitCode;
 
-use sampan_bundle::{Access, Contents, PublicKey};
+use sampan_bundle::{Access, Contents, MediaTypes, PublicKey};
 
 use super::{bundle_apply, image};
 use crate::args::{BundleArgs, BundleCommand, PushArgs};
@@ -52,18 +52,34 @@ fn push(args: &PushArgs) -> Result<(), CommandError> {
     for address in &args.addresses {
         let access = Access { insecure: args.insecure_registry, ..bundle::access(address) };
         let pushed = match args.file.to_str().filter(|source| source.starts_with("oci://")) {
+            Some(_) if args.media_types.is_some() => {
+                return Err(CommandError::new(
+                    "--media-types is for a bundle's file; another tag keeps the media types",
+                ));
+            }
             Some(source) => {
                 runtime.block_on(Box::pin(sampan_bundle::promote(source, address, &registry, &access)))
             }
-            None => runtime.block_on(Box::pin(sampan_bundle::push(&args.file, address, &registry, &access))),
+            None => runtime.block_on(Box::pin(sampan_bundle::push(
+                &args.file,
+                address,
+                args.media_types,
+                &registry,
+                &access,
+            ))),
         };
         let pushed = pushed.doing(|| format!("failed to push {} to {address}", args.file.display()))?;
-        super::print(&format!(
-            "{}@{}, {} uploaded\n",
-            pushed.url,
-            pushed.digest,
-            image::size(pushed.uploaded)
-        ));
+        let mut uploaded = pushed.uploaded;
+        for url in &pushed.urls {
+            let size = image::size(std::mem::take(&mut uploaded));
+            super::print(&format!("{url}@{}, {size} uploaded\n", pushed.digest));
+        }
+        if args.media_types.is_none() && pushed.media_types == MediaTypes::Oci {
+            crate::output::warn(&format!(
+                "{address} has the media types of an OCI image instead of sampan's own, which some registries reject; \
+                 sites need sampan 0.5 or later to read it"
+            ));
+        }
     }
     Ok(())
 }

@@ -161,7 +161,11 @@ async fn a_pushed_bundle_comes_back_from_a_real_registry() {
         "{pushed}"
     );
     ok(bundle(directory.path(), &format!("push {url}:canary {url}:stable")).output().unwrap());
-    for selector in [Selector::Tag("stable".to_owned()), Selector::Semver(">=2".parse().unwrap())] {
+    ok(bundle(directory.path(), &format!("push shop.bundle {url}:image --media-types oci"))
+        .output()
+        .unwrap());
+    let tags = ["stable", "image"].map(|tag| Selector::Tag(tag.to_owned()));
+    for selector in tags.into_iter().chain([Selector::Semver(">=2".parse().unwrap())]) {
         let source = Source::new(&url, selector, &client(), &Access::default()).unwrap();
         let offer = source.offer(&source.resolve(None).await.unwrap(), &keys).await.unwrap();
         let store = Store::new(&directory.path().join("store"));

@@ -25,6 +25,30 @@ pub(super) enum Challenge {
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
+/// What a client does in a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Intent {
+    Pull,
+    /// The first token must allow pushing: some registries refuse another one without a new challenge.
+    Push,
+}
+
+/// The scope of the token to request: the challenge's, with the actions of the intent.
+fn scope(challenged: Option<&str>, repository: &str, intent: Intent) -> String {
+    let named = challenged.map_or_else(|| format!("repository:{repository}:pull"), str::to_owned);
+    if intent == Intent::Pull {
+        return named;
+    }
+    // A proxy may know the repository by another name.
+    let for_push = |scope: &str| {
+        let (resource, actions) = scope.rsplit_once(':').filter(|_| scope.starts_with("repository:"))?;
+        let others = actions.split(',').filter(|action| !["pull", "push", ""].contains(action));
+        Some(format!("{resource}:{}", Vec::from_iter(["pull", "push"].into_iter().chain(others)).join(",")))
+    };
+    let scopes: Vec<String> = named.split(' ').filter_map(for_push).collect();
+    if scopes.is_empty() { format!("repository:{repository}:pull,push") } else { scopes.join(" ") }
+}
+
 /// The challenge in the headers of a 401 response; a token is preferred if there is a choice.
 pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
     let values = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
@@ -97,7 +121,7 @@ pub(super) async fn authorization(
     http: &Http,
     challenge: &Challenge,
     credentials: Option<&PullCredentials>,
-    repository: &str,
+    (repository, intent): (&str, Intent),
     secure: bool,
 ) -> Result<HeaderValue, Failure> {
     match (challenge, credentials) {
@@ -114,7 +138,7 @@ pub(super) async fn authorization(
                 );
                 return Err(Failure::Refused(why));
             }
-            let scope = scope.clone().unwrap_or_else(|| format!("repository:{repository}:pull"));
+            let scope = self::scope(scope.as_deref(), repository, intent);
             let token = token(http, realm, service.as_deref(), &scope, credentials).await?;
             sensitive(&format!("Bearer {token}"))
         }
@@ -216,6 +240,20 @@ async fn token(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_push_asks_for_a_token_that_may_push_whatever_the_challenge_names() {
+        for (challenged, intent, wanted) in [
+            (None, Intent::Pull, "repository:shop:pull"),
+            (Some("repository:a/shop:pull"), Intent::Pull, "repository:a/shop:pull"),
+            (None, Intent::Push, "repository:shop:pull,push"),
+            (Some("repository:h:5000/shop:pull"), Intent::Push, "repository:h:5000/shop:pull,push"),
+            (Some("repository:shop:push,delete"), Intent::Push, "repository:shop:pull,push,delete"),
+            (Some("*"), Intent::Push, "repository:shop:pull,push"),
+        ] {
+            assert_eq!(scope(challenged, "shop", intent), wanted);
+        }
+    }
 
     #[test]
     fn credentials_follow_a_redirect_only_within_their_server() {

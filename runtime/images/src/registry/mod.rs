@@ -108,6 +108,8 @@ enum Failure {
     NotFound,
     /// Its response cannot be used.
     Refused(String),
+    /// It does not accept content that was sent to it.
+    Rejected(String),
     /// A blob differs from its digest or size.
     Mismatch(String),
     /// The image cannot run here, from any registry.
@@ -127,6 +129,7 @@ impl std::fmt::Display for Failure {
             | Self::RateLimited(why)
             | Self::Denied(why)
             | Self::Refused(why)
+            | Self::Rejected(why)
             | Self::Unsupported(why)
             | Self::Mismatch(why)
             | Self::DiskFull(why)

@@ -40,6 +40,9 @@ pub enum TransferError {
     /// The response, or the settings for the server, cannot be used.
     #[error("{0}")]
     Refused(String),
+    /// The registry does not accept the content that was sent, such as a manifest with media types that it does not know.
+    #[error("{0}")]
+    Rejected(String),
     /// This machine's disk has no space for the content.
     #[error("{0}")]
     DiskFull(String),
@@ -57,6 +60,7 @@ impl Failure {
             Self::NotFound => TransferError::NotFound(why),
             Self::Mismatch(_) => TransferError::Mismatch(why),
             Self::NoTls | Self::Refused(_) | Self::Unsupported(_) => TransferError::Refused(why),
+            Self::Rejected(_) => TransferError::Rejected(why),
             Self::DiskFull(_) => TransferError::DiskFull(why),
             Self::Disk(_) => TransferError::Disk(why),
         }
@@ -87,7 +91,9 @@ impl Failures {
         let is_local = matches!(failure, Failure::Disk(_) | Failure::DiskFull(_));
         let decides = match &self.deciding {
             // Other credentials have got further.
-            Some((_, Failure::NotFound)) if matches!(failure, Failure::Denied(_)) => false,
+            Some((_, Failure::NotFound | Failure::Rejected(_))) if matches!(failure, Failure::Denied(_)) => {
+                false
+            }
             Some((earlier, _)) => is_local || index > *earlier,
             None => true,
         };
@@ -138,7 +144,7 @@ impl Registry {
         Ok(Repository::new(&http, endpoints, access))
     }
 
-    /// A client for the repository itself, without its mirrors.
+    /// A client for the repository itself, without its mirrors, whose tokens may push.
     pub fn writable_repository(
         &self,
         reference: &Reference,
@@ -147,7 +153,9 @@ impl Registry {
         let http = self.http(access)?;
         let mut endpoints = http.registries().endpoints(reference).map_err(TransferError::Refused)?;
         endpoints.retain(|endpoint| endpoint.mirrors.is_none());
-        Ok(Repository::new(&http, endpoints, access))
+        let mut repository = Repository::new(&http, endpoints, access);
+        repository.sessions.iter_mut().for_each(Session::prepare_for_push);
+        Ok(repository)
     }
 }
 

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use url::{Origin, Url};
 
 use super::Failure;
-use super::auth;
+use super::auth::{self, Intent};
 use super::config::Endpoint;
 use super::http::{Http, Payload, REDIRECTS, body, redirect};
 use crate::Digest;
@@ -46,6 +46,7 @@ pub(super) struct Session {
     http: Arc<Http>,
     endpoint: Endpoint,
     credentials: Option<PullCredentials>,
+    intent: Intent,
     /// The `Authorization` header for each host that has asked for one.
     authorization: Mutex<HashMap<Origin, HeaderValue>>,
     /// Whether the registry has responded without TLS, and may.
@@ -58,9 +59,15 @@ impl Session {
             http,
             endpoint,
             credentials,
+            intent: Intent::Pull,
             authorization: Mutex::default(),
             is_plain: AtomicBool::new(false),
         }
+    }
+
+    /// Makes the session ask for tokens that may push.
+    pub(super) fn prepare_for_push(&mut self) {
+        self.intent = Intent::Push;
     }
 
     /// The registry and the repository.
@@ -187,8 +194,11 @@ impl Session {
                     };
                     // The credentials are the registry's: a host to which it redirects gets an anonymous token.
                     let own = self.as_served(&self.endpoint.base);
-                    let credentials = self.credentials.as_ref().filter(|_| from.origin() == own.origin());
-                    let (repository, secure) = (&self.endpoint.repository, own.scheme() == "https");
+                    let is_own = from.origin() == own.origin();
+                    let credentials = self.credentials.as_ref().filter(|_| is_own);
+                    let intent = if is_own { self.intent } else { Intent::Pull };
+                    let (repository, secure) =
+                        ((self.endpoint.repository.as_str(), intent), own.scheme() == "https");
                     let answer =
                         auth::authorization(&self.http, &challenge, credentials, repository, secure).await?;
                     self.authorization.lock().insert(from.origin(), answer);
@@ -208,6 +218,9 @@ impl Session {
                 {
                     tries += 1;
                     tokio::time::sleep(self.pause(response.headers(), tries)).await;
+                }
+                StatusCode::BAD_REQUEST | StatusCode::UNSUPPORTED_MEDIA_TYPE if method == Method::PUT => {
+                    return Err(Failure::Rejected(self.refusal(response).await.to_string()));
                 }
                 _ => return Err(self.refusal(response).await),
             }
