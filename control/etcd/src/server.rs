@@ -49,8 +49,9 @@ pub enum ServeError {
     },
 }
 
-/// Decides by its certificate chain whether a client may do everything; the error says why not.
-pub type Admit = Arc<dyn Fn(&[CertificateDer<'_>]) -> Result<(), String> + Send + Sync>;
+/// Decides by its certificate chain whether a client may do everything; the error says why not. Returns the client's
+/// connection, which it may wrap in order to end it later.
+pub type Admit = Arc<dyn Fn(&[CertificateDer<'_>], BoxedStream) -> Result<BoxedStream, String> + Send + Sync>;
 
 /// How connections are secured.
 #[derive(Clone)]
@@ -185,8 +186,8 @@ async fn secure(tcp: TcpStream, security: Security) -> Result<BoxedStream, Strin
             let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await;
             let tls = tls.map_err(|error| error.to_string())?;
             let (_, session) = tls.get_ref();
-            admit(session.peer_certificates().ok_or("the client presented no certificate")?)?;
-            Ok(Box::new(tls))
+            let chain = session.peer_certificates().ok_or("the client presented no certificate")?.to_vec();
+            admit(&chain, Box::new(tls))
         }
     }
 }

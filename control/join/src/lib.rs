@@ -3,11 +3,13 @@
 //! A machine has one key for as long as it is part of the cluster ([`MachineKey`]). It enrols with a
 //! token ([`enroll`]), and from then on its key is its proof ([`Renewer`]). [`JoinService`] is the
 //! server's side: routes below `/sampan/v1/`, to be mounted by the API server, and the work that
-//! goes with them. [`AdminClient`] asks the same routes as an administrator.
+//! goes with them. [`RevocationService`] lists and revokes users' certificates. [`AdminClient`] asks the same
+//! routes as an administrator.
 //!
 //! In the store, below `/sampan/`: `tokens/<id>` (a salted hash), `restricted-tokens/<id>` (the same with
 //! [`TokenOptions`]), `join-requests/<id>/<key>`, `identities/<role>/<name>` (a key), `node-labels/<name>`,
-//! `label-enforcers/<key>`, `removed/<key>`, and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
+//! `label-enforcers/<key>`, `removed/<key>`, `revoked/<name>`, `revocation-continuity`, `client-certificates/<key>-<serial>`,
+//! and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
 
 mod client;
 mod error;
@@ -22,17 +24,17 @@ mod wire;
 #[cfg(feature = "testing")]
 pub use client::update_addresses;
 pub use client::{
-    AdminClient, Enrollment, Joined, RenewFrom, Renewal, Renewer, Snapshot, UniqueName, enroll, enroll_as,
-    join_members, joined, joined_name, measure_skew, prepare_server, removal, renew,
+    AdminClient, Enrollment, Joined, RenewFrom, Renewal, Renewer, Snapshot, UniqueName, certificates_in,
+    enroll, enroll_as, join_members, joined, joined_name, measure_skew, prepare_server, removal, renew,
 };
 pub use error::JoinError;
 pub use key::{KEY_FILE, KeyId, KeyIdError, MachineKey};
 pub use membership::{Member, MemberState, Membership, MembershipError, format_member_id};
 pub use rotation::{Holder, Observed, Phase, Step, plan};
 pub use sampan_pki::MachineRole;
-pub use server::{FIRST_TOKEN_TTL, JoinConfig, JoinService, SEALED_PREFIX, SealingKeys};
+pub use server::{FIRST_TOKEN_TTL, JoinConfig, JoinService, RevocationService, SEALED_PREFIX, SealingKeys};
 pub use token::{JoinToken, TokenError, TokenRole};
 pub use wire::{
-    CreatedToken, Decision, JoinRequest, NODE_INDEX, NewToken, RemovedNode, RoleCertificate, RotationStatus,
-    TokenInfo, TokenOptions,
+    CertificateList, CreatedToken, Decision, JoinRequest, ListedCertificate, NODE_INDEX, NewToken,
+    RemovedNode, Revoke, RoleCertificate, RotationStatus, TokenInfo, TokenOptions,
 };

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use sampan_pki::{MachineRole, Succession};
+use jiff::Timestamp;
+use sampan_pki::{ClientCertificate, MachineRole, Revocation, Succession};
 use serde::{Deserialize, Serialize};
 
 use crate::{KeyId, Member, TokenRole};
@@ -31,6 +32,47 @@ pub(crate) struct Authority {
 pub(crate) struct Time {
     /// Milliseconds since 1970.
     pub unix_millis: i64,
+}
+
+/// `GET /sampan/v1/client-certificates`: the users' certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificateList {
+    /// The server's time, or a later one if a clock was wrong: all certificates were issued before it.
+    pub now: Timestamp,
+    /// The recorded certificates.
+    pub certificates: Vec<ListedCertificate>,
+    /// The revocations that also apply to certificates that are not recorded.
+    pub revocations: Vec<Revocation>,
+    /// When the database was restored on a machine that knew no revocations, while that still matters.
+    pub restored_without_revocations: Option<Timestamp>,
+}
+
+/// A user's certificate with its state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedCertificate {
+    /// The certificate.
+    #[serde(flatten)]
+    pub certificate: ClientCertificate,
+    /// When it was revoked.
+    pub revoked: Option<Timestamp>,
+}
+
+/// `POST /sampan/v1/revocations`: which users' certificates to revoke.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum Revoke {
+    /// Those over recorded keys, each given by its first digits.
+    Keys(Vec<String>),
+    /// Those over the keys of these certificates, PEM. Certificates of other clusters are skipped.
+    Certificates(Vec<String>),
+    /// Those that were issued before a time.
+    Issued {
+        /// The only user to whom it applies; `None` for all.
+        user: Option<String>,
+        /// The time.
+        before: Timestamp,
+    },
 }
 
 /// `POST /sampan/v1/enroll`: a machine asks to become part of the cluster.

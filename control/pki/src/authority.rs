@@ -72,6 +72,8 @@ pub enum Subject<'a> {
         user: &'a str,
         /// Groups.
         groups: &'a [&'a str],
+        /// The time of issue that the certificate states.
+        issued: Timestamp,
     },
     /// A machine of the cluster, which both opens and accepts connections.
     Machine {
@@ -149,10 +151,14 @@ impl Authority {
         validity: Validity,
     ) -> Result<String, PkiError> {
         let bad = |source| PkiError::Certificate { what: "a new certificate".to_owned(), source };
-        let params = leaf_params(subject, validity).map_err(bad)?;
+        let mut params = leaf_params(subject, validity).map_err(bad)?;
+        if let Subject::Client { issued, .. } = subject {
+            params.serial_number =
+                Some(crate::client::serial(*issued, &key.subject_public_key_info()).into());
+        }
         let certificate = params.signed_by(key, &self.issuer).map_err(bad)?;
         match subject {
-            Subject::Client { user, groups } => {
+            Subject::Client { user, groups, .. } => {
                 crate::subject::replace(certificate.der(), user, groups, self.issuer.key()).map_err(bad)
             }
             Subject::Server { .. } | Subject::Machine { .. } => Ok(certificate.pem()),

@@ -58,6 +58,31 @@ impl Vault {
 
     /// Writes a text that only its owner may read: the old text or the new one is there at any time.
     pub(crate) fn write_private(&self, name: &str, text: &str) -> Result<(), PkiError> {
+        self.write(name, text, 0o600)
+    }
+
+    /// Writes a text without secrets, which a server can read even if root has written it for the server's user.
+    pub(crate) fn write_public(&self, name: &str, text: &str) -> Result<(), PkiError> {
+        self.write(name, text, 0o644)
+    }
+
+    /// The names in a directory that begin with a prefix.
+    pub(crate) fn names(&self, prefix: &str) -> Vec<String> {
+        let Self::Directory(dir) = self else { return Vec::new() };
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        names.filter(|name| name.starts_with(prefix)).collect()
+    }
+
+    /// Removes a text that does no harm if it stays.
+    pub(crate) fn remove(&self, name: &str) {
+        match self {
+            Self::Memory(texts) => drop(texts.lock().remove(name)),
+            Self::Directory(dir) => drop(std::fs::remove_file(dir.join(name))),
+        }
+    }
+
+    fn write(&self, name: &str, text: &str, mode: u32) -> Result<(), PkiError> {
         match self {
             Self::Memory(texts) => {
                 texts.lock().insert(name.to_owned(), text.to_owned());
@@ -65,7 +90,7 @@ impl Vault {
             }
             Self::Directory(dir) => {
                 let path = dir.join(name);
-                file::replace_private(&path, text.as_bytes()).map_err(|source| file_error(&path, source))
+                file::replace(&path, text.as_bytes(), mode).map_err(|source| file_error(&path, source))
             }
         }
     }

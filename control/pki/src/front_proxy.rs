@@ -33,6 +33,6 @@ impl FrontProxy {
 
     /// Issues a certificate to a server that forwards requests.
     pub fn client(&self, now: Timestamp, life: SignedDuration) -> Result<Identity, PkiError> {
-        self.0.issue(&Subject::Client { user: FRONT_PROXY, groups: &[] }, now, life)
+        self.0.issue(&Subject::Client { user: FRONT_PROXY, groups: &[], issued: now }, now, life)
     }
 }

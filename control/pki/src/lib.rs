@@ -1,19 +1,24 @@
 //! The cluster's own keys and certificates: two authorities (one for servers, one for clients), the
-//! serving certificate, the administrator's, and the key that signs service account tokens.
+//! serving certificate, the administrator's, the key that signs service account tokens, and revocations.
 //!
 //! [`Pki::load_or_create`] is idempotent: what exists and is good stays, what is missing or damaged is made,
 //! what is about to expire or does not name this machine any more is made anew. Private files are
 //! 0600 in a directory of 0700, and each is replaced atomically. Nothing here knows HTTP.
 
 mod authority;
+mod client;
 mod files;
 mod front_proxy;
 pub mod groups;
 mod kubeconfig;
+mod ledger;
+mod revocable;
+mod revocation;
 mod roots;
 mod serving;
 mod stored;
 mod subject;
+mod users;
 mod verifier;
 
 use std::path::Path;
@@ -27,8 +32,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use authority::{Identity, Subject, not_after};
+pub use client::ClientCertificate;
 pub use front_proxy::{FRONT_PROXY, FrontProxy};
 pub use kubeconfig::kubeconfig;
+pub use ledger::{Ledger, REVOCATIONS_FILE, stored_revocations};
+pub use revocable::Revocable;
+pub use revocation::{Revocation, RevocationList, Revoked};
 pub use roots::{Authorities, Root, Stage, Succession, fingerprint};
 pub use serving::ServingNames;
 pub use stored::{TOKEN_KEY_FILE, has_token_key, shared_files, stored_admin_kubeconfig, user_kubeconfig};
@@ -38,8 +47,8 @@ use authority::{Authority, Validity};
 use files::Vault;
 use serving::ReloadableCertificate;
 use stored::{
-    ADMIN, CLIENT_FILE, SERVER_FILE, issue_admin, load_or_create_authorities, load_or_create_key,
-    load_or_issue_admin, write_authorities,
+    ADMIN, CLIENT_FILE, SERVER_FILE, load_or_create_authorities, load_or_create_key, load_or_issue_admin,
+    write_authorities,
 };
 use verifier::LiveVerifier;
 
@@ -133,7 +142,9 @@ pub struct Pki {
     token_key: KeyPair,
     names: RwLock<ServingNames>,
     life: Life,
-    vault: Vault,
+    vault: Arc<Vault>,
+    ledger: Ledger,
+    publish: Mutex<Option<users::Publish>>,
     changes: watch::Sender<TrustBundle>,
     /// One change at a time.
     writer: Mutex<()>,
@@ -184,14 +195,16 @@ impl Pki {
     }
 
     fn open(vault: Vault, names: ServingNames, life: Life) -> Result<Self, PkiError> {
-        let now = Timestamp::now();
+        let (now, vault) = (Timestamp::now(), Arc::new(vault));
+        let ledger = Ledger::open(Arc::clone(&vault));
         let current = Current::new(load_or_create_authorities(&vault, now)?)?;
         let identity = serving::load_or_issue(&vault, &current.server, &names, (now, life.0))?;
         let bundle = current.bundle();
-        Ok(Self {
+        let admin = load_or_issue_admin(&vault, &current.client, &ledger.revocations(), (now, life.0))?;
+        let pki = Self {
             serving: Arc::new(ReloadableCertificate::new(&identity)?),
             clients: Arc::new(LiveVerifier::new(&bundle.client_pem)?),
-            admin: RwLock::new(load_or_issue_admin(&vault, &current.client, (now, life.0))?),
+            admin: RwLock::new(admin),
             token_key: load_or_create_key(&vault, TOKEN_KEY_FILE)?,
             current: RwLock::new(current),
             names: RwLock::new(names),
@@ -199,7 +212,11 @@ impl Pki {
             vault,
             changes: watch::Sender::new(bundle),
             writer: Mutex::default(),
-        })
+            ledger,
+            publish: Mutex::default(),
+        };
+        pki.observe_admin();
+        Ok(pki)
     }
 
     /// The certificates of the authorities that sign servers, PEM, the one that signs now first:
@@ -237,32 +254,6 @@ impl Pki {
     /// A kubeconfig for the administrator.
     pub fn admin_kubeconfig(&self, server: &str) -> String {
         kubeconfig(server, &self.ca_pem(), ADMIN, &self.admin())
-    }
-
-    /// A new client certificate.
-    #[cfg(feature = "testing")]
-    pub fn issue_client(&self, user: &str, groups: &[&str]) -> Result<Identity, PkiError> {
-        self.client_authority().issue(&Subject::Client { user, groups }, self.now(), self.life.0)
-    }
-
-    /// A new certificate (PEM) for the user and groups that `request` (a PKCS #10 request, PEM) names, over the
-    /// key whose possession it proves; valid for `life`, or as long as others where that is shorter.
-    ///
-    /// Errors: the request does not parse, its signature is not by its key, it names no user, or the group of
-    /// those who may do everything.
-    pub fn issue_requested(&self, request: &str, life: Option<SignedDuration>) -> Result<String, PkiError> {
-        let bad = |source| PkiError::Certificate { what: "the certificate request".to_owned(), source };
-        let key = rcgen::CertificateSigningRequestParams::from_pem(request).map_err(bad)?.public_key;
-        let refuse = |why: &str| PkiError::Unusable { what: why.to_owned() };
-        let (user, groups) = subject::requested(request)
-            .ok_or_else(|| refuse("the certificate request names no user (CN)"))?;
-        let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
-        if groups.contains(&groups::MASTERS) {
-            return Err(refuse("certificates of system:masters are not signed on request"));
-        }
-        let subject = Subject::Client { user: &user, groups: &groups };
-        let life = life.map_or(self.life.0, |life| life.min(self.life.0));
-        self.client_authority().certify(&subject, &key, Validity::starting(self.now(), life))
     }
 
     /// A new certificate (PEM) for a machine, over the key whose possession `request` (a PKCS #10
@@ -325,7 +316,7 @@ impl Pki {
         }
         let admin = self.admin();
         if authority::expires_soon(&admin.certificate_pem, now, self.life.0)? || !client.signed(&admin) {
-            *self.admin.write() = issue_admin(&self.vault, &client, (now, self.life.0))?;
+            self.replace_admin(now)?;
             renewed = true;
         }
         Ok(renewed)

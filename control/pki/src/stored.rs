@@ -9,7 +9,7 @@ use crate::authority::{self, Authority};
 use crate::files::Vault;
 use crate::kubeconfig::kubeconfig;
 use crate::roots::{Authorities, Root};
-use crate::{Identity, PkiError, Subject};
+use crate::{ClientCertificate, Identity, PkiError, RevocationList, Subject, ledger};
 
 /// The administrator's user name in certificates.
 pub(crate) const ADMIN: &str = "kubernetes-admin";
@@ -117,7 +117,8 @@ pub fn stored_admin_kubeconfig(dir: &Path, server: &str) -> Result<String, PkiEr
     Ok(kubeconfig(server, &ca, ADMIN, &admin))
 }
 
-/// A kubeconfig with a new certificate for a user, valid for `life` and signed by the authority in `dir`.
+/// A kubeconfig with a new certificate for a user, valid for `life` and signed by the authority in `dir`. A file
+/// there tells the server to record it.
 ///
 /// Errors: `dir` lacks the cluster's authorities, or they cannot be read.
 pub fn user_kubeconfig(
@@ -136,7 +137,9 @@ pub fn user_kubeconfig(
     let first = Authorities::from_identities(read(SERVER_FILE)?, read(CLIENT_FILE)?);
     let authorities = read_changed_authorities(&vault)?.unwrap_or(first);
     let authority = crate::roots::authority(authorities.signing_client()?, CLIENT_FILE)?;
-    let identity = authority.issue(&Subject::Client { user, groups }, now, life)?;
+    let issued = ledger::read(&vault).ok().flatten().unwrap_or_default().time_of_issue(user, now);
+    let identity = authority.issue(&Subject::Client { user, groups, issued }, now, life)?;
+    ledger::note_issued(&vault, &identity.certificate_pem);
     Ok(kubeconfig(server, &authorities.server_pem(), user, &identity))
 }
 
@@ -160,26 +163,35 @@ pub(crate) fn load_or_create_key(vault: &Vault, file: &str) -> Result<KeyPair, P
     Ok(key)
 }
 
+pub(crate) fn is_revoked(identity: &Identity, revocations: &RevocationList) -> bool {
+    let certificate = ClientCertificate::from_pem(&identity.certificate_pem).ok().flatten();
+    certificate.is_some_and(|certificate| revocations.find(&certificate).is_some())
+}
+
 pub(crate) fn load_or_issue_admin(
     vault: &Vault,
     authority: &Authority,
+    revocations: &RevocationList,
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
     if let Some(found) = vault.read_identity("admin")?
         && authority.signed(&found)
+        && !is_revoked(&found, revocations)
         && !authority::expires_soon(&found.certificate_pem, now, life)?
     {
         return Ok(found);
     }
-    issue_admin(vault, authority, (now, life))
+    issue_admin(vault, authority, revocations, (now, life))
 }
 
 pub(crate) fn issue_admin(
     vault: &Vault,
     authority: &Authority,
+    revocations: &RevocationList,
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
-    let subject = Subject::Client { user: ADMIN, groups: &[crate::groups::MASTERS] };
+    let issued = revocations.time_of_issue(ADMIN, now);
+    let subject = Subject::Client { user: ADMIN, groups: &[crate::groups::MASTERS], issued };
     let identity = authority.issue(&subject, now, life)?;
     vault.write_identity("admin", &identity)?;
     Ok(identity)

@@ -117,6 +117,9 @@ pub(crate) fn put(
             check_stopped(data_dir)?;
             let aside = move_aside(data_dir).doing(unusable)?;
             place(data_dir, wanted).doing(unusable)?;
+            if is_same_cluster(&held, wanted) {
+                keep_revocations(&aside, data_dir).doing(unusable)?;
+            }
             Ok(format!(
                 "the cluster's keys are those of the snapshot; the others, and their database, were moved to {}\n",
                 aside.display()
@@ -127,6 +130,21 @@ pub(crate) fn put(
             place(data_dir, wanted).doing(unusable)?;
             Ok("the cluster's keys are in place\n".to_owned())
         }
+    }
+}
+
+/// Whether two sets of files are of one cluster: a rotation of its CAs leaves the other keys as they are.
+fn is_same_cluster(held: &KeyFiles, wanted: &KeyFiles) -> bool {
+    wanted.iter().any(|file| held.iter().any(|other| other == file))
+}
+
+/// Copies the revocations from the files that were moved aside.
+fn keep_revocations(aside: &Path, data_dir: &Path) -> std::io::Result<()> {
+    let name = Path::new("tls").join(sampan_pki::REVOCATIONS_FILE);
+    match std::fs::read(aside.join(&name)) {
+        Ok(content) => file::replace_private(&data_dir.join(name), &content),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
@@ -219,6 +237,20 @@ mod tests {
             compare(&files(&[("server-ca.key", "b")]), &wanted),
             Finding::Other("server-ca.key".into())
         );
+    }
+
+    #[test]
+    fn replaced_keys_leave_the_revocations_only_to_the_same_cluster() {
+        for (token_key, is_kept) in [("same", true), ("other", false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let revocations = directory.path().join("tls").join(sampan_pki::REVOCATIONS_FILE);
+            put(directory.path(), &files(&[("client-ca.key", "new"), ("service-account.key", "same")]), None)
+                .unwrap();
+            std::fs::write(&revocations, "[]").unwrap();
+            let older = files(&[("client-ca.key", "old"), ("service-account.key", token_key)]);
+            put(directory.path(), &older, Some(OnOtherKeys::Replace)).unwrap();
+            assert_eq!(revocations.exists(), is_kept);
+        }
     }
 
     #[test]

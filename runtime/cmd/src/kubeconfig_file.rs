@@ -1,4 +1,4 @@
-//! The administrator's kubeconfig, written when the API is ready.
+//! The administrator's kubeconfig, written when the API is ready, and again with each new certificate.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -22,6 +22,16 @@ pub(crate) fn write(settings: &Settings, url: &str, text: &str) -> Result<(), Co
     replace(path, text, settings.kubeconfig_mode).doing(cannot)?;
     let note = settings.node.data_dir.join(SERVER_FILE);
     replace(&note, url, 0o600).doing(|| format!("{} cannot be written", note.display()))
+}
+
+/// Rewrites the kubeconfig whenever the administrator's certificate is renewed, or replaced after its revocation.
+pub(crate) fn keep_current(settings: &Settings, url: &str, pki: &sampan_pki::Pki) {
+    let (path, mode, url) = (settings.kubeconfig.clone(), settings.kubeconfig_mode, url.to_owned());
+    pki.publish_admin(move |pki| {
+        if let Err(error) = replace(&path, &pki.admin_kubeconfig(&url), mode) {
+            tracing::error!(%error, path = %path.display(), "failed to rewrite the kubeconfig; 'sampan kubeconfig' prints the new one");
+        }
+    });
 }
 
 /// Replaces a file atomically, unless it has the same text already.

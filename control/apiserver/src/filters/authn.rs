@@ -22,13 +22,15 @@ pub(crate) enum Caller {
     Local(Arc<UserInfo>),
     /// From the network, perhaps with a certificate that our authority signed.
     Network(Option<Arc<UserInfo>>),
+    /// From the network, with this user's certificate, which was revoked before the connection began; and the reason.
+    Revoked(Arc<UserInfo>, String),
 }
 
 impl Caller {
     /// The user that a request claims to come from, for the audit log of refused requests.
     pub(super) fn claimed(&self) -> UserInfo {
         match self {
-            Self::Local(user) | Self::Network(Some(user)) => (**user).clone(),
+            Self::Local(user) | Self::Network(Some(user)) | Self::Revoked(user, _) => (**user).clone(),
             Self::Network(None) => UserInfo::default(),
         }
     }
@@ -50,6 +52,7 @@ pub(super) async fn authenticate(
                 Some(why) => Err(Status::failure(401, "Unauthorized", why)),
             };
         }
+        Caller::Revoked(_, why) => return Err(Status::failure(401, "Unauthorized", why)),
         Caller::Network(None) => {}
     }
     let given = headers.get(AUTHORIZATION).and_then(|v| v.to_str().ok()).unwrap_or_default();

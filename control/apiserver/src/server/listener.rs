@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use rustls::pki_types::CertificateDer;
+use sampan_http::BoxedStream;
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_pki::groups::MACHINES;
 use sampan_util::hex;
@@ -24,7 +25,7 @@ use crate::body::Body;
 use crate::filters::{self, Caller};
 use crate::server::ApiServer;
 use crate::state::ServerState;
-use sampan_pki::Pki;
+use sampan_pki::{ClientCertificate, Pki, Revocable};
 
 const HANDSHAKE: Duration = Duration::from_secs(10);
 const HEADERS: Duration = Duration::from_secs(32);
@@ -121,8 +122,16 @@ async fn connection(
         return Ok(());
     }
     let state = server.state;
-    let (caller, http2) = peer(&stream);
+    let pki = server.pki;
+    let (caller, of_user, http2) = peer(&stream, &pki);
     let certificate = crate::metrics::ClientCertificate::of(stream.get_ref().1.peer_certificates());
+    let stream = Batched::new(stream, http2);
+    let stream: BoxedStream = match (&caller, of_user) {
+        (Caller::Network(Some(_)), Some(of_user)) => {
+            Box::new(Revocable::new(stream, || pki.ledger().revoked(of_user.clone())))
+        }
+        _ => Box::new(stream),
+    };
     let revoked = revoked(Arc::clone(&state), caller.clone());
     let service: Service = Box::new(move |request| {
         certificate.count_request();
@@ -133,7 +142,6 @@ async fn connection(
         let responding = filters::handle(Arc::clone(&state), caller.clone(), request);
         Box::pin(responding.map(|response| response.map(sampan_http::body)))
     });
-    let stream = Box::new(Batched::new(stream, http2));
     let drained = shutdown.cancelled().then(|()| tokio::time::sleep(DRAIN));
     tokio::select! {
         ended = settings(http2).serve(stream, service, Box::pin(shutdown.cancelled())) => return Ok(ended?),
@@ -168,12 +176,21 @@ fn settings(http2: bool) -> Server {
     server
 }
 
-/// The peer's identity, and whether HTTP/2 was agreed on.
-fn peer(stream: &TlsStream<TcpStream>) -> (Caller, bool) {
+/// The peer's identity, its certificate if that is a user's, and whether HTTP/2 was agreed on.
+fn peer(stream: &TlsStream<TcpStream>, pki: &Pki) -> (Caller, Option<ClientCertificate>, bool) {
     let (_, session) = stream.get_ref();
     let http2 = session.alpn_protocol() == Some(b"h2");
-    let user = session.peer_certificates().and_then(|chain| chain.first()).and_then(certificate_user);
-    (Caller::Network(user.map(Arc::new)), http2)
+    let leaf = session.peer_certificates().and_then(|chain| chain.first());
+    let of_user = leaf.and_then(ClientCertificate::from_der);
+    let refusal = of_user.as_ref().and_then(|certificate| {
+        pki.ledger().observe(certificate);
+        pki.ledger().refusal(certificate)
+    });
+    let caller = match (leaf.and_then(certificate_user).map(Arc::new), refusal) {
+        (Some(user), Some(why)) => Caller::Revoked(user, why),
+        (user, _) => Caller::Network(user),
+    };
+    (caller, of_user, http2)
 }
 
 /// The user that a client certificate names. The caller has checked that our authority signed it.

@@ -99,8 +99,8 @@ async fn elsewhere_clients_must_show_a_certificate_that_may() {
     let allowed = admin.clone();
     let admit: Admit =
         Arc::new(
-            move |shown: &[CertificateDer<'_>]| {
-                if shown == allowed { Ok(()) } else { Err("it is no administrator's".to_owned()) }
+            move |shown: &[CertificateDer<'_>], stream| {
+                if shown == allowed { Ok(stream) } else { Err("it is no administrator's".to_owned()) }
             },
         );
     let listener =

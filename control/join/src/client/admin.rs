@@ -1,4 +1,4 @@
-//! An administrator's requests: tokens, members, authorities, snapshots.
+//! An administrator's requests: tokens, members, certificates, authorities, snapshots.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,23 +16,33 @@ use tokio_util::io::StreamReader;
 
 use super::https::{Https, Proof};
 use crate::wire::{
-    CreatedToken, Decision, JoinRequest, NewRestrictedToken, NewToken, RemovedNode, RotationStatus,
-    TokenInfo, TokenOptions,
+    CertificateList, CreatedToken, Decision, JoinRequest, ListedCertificate, NewRestrictedToken, NewToken,
+    RemovedNode, Revoke, RotationStatus, TokenInfo, TokenOptions,
 };
 use crate::{JoinError, Member, MemberState};
 
 const NO_BODY: Option<&()> = None;
+const OPTIONS: &str = "tokens with options";
 
 /// Sends an administrator's requests to a server, one for each method.
 pub struct AdminClient {
     https: Https,
+    ca_pem: String,
+    identity: Identity,
 }
 
 impl AdminClient {
     /// `server` is `https://HOST:6443`, `ca_pem` the authorities to trust, `identity` an
     /// administrator's.
     pub fn new(server: &str, ca_pem: &str, identity: &Identity) -> Result<Self, JoinError> {
-        Ok(Self { https: Https::new(server, Proof::AuthorityAndName(ca_pem), Some(identity))? })
+        let https = Https::new(server, Proof::AuthorityAndName(ca_pem), Some(identity))?;
+        Ok(Self { https, ca_pem: ca_pem.to_owned(), identity: identity.clone() })
+    }
+
+    /// The same administrator's client for another server of the cluster.
+    pub fn of_member(&self, member: &Member) -> Result<Self, JoinError> {
+        let address = member.addresses.first().map_or("", String::as_str);
+        Self::new(&format!("https://{address}"), &self.ca_pem, &self.identity)
     }
 
     /// The server and the administrator of a kubeconfig's current context. Certificates must be
@@ -84,12 +94,15 @@ impl AdminClient {
             return self.create_token(wanted).await;
         }
         let wanted = NewRestrictedToken { token: wanted.clone(), options: options.clone() };
-        self.https.json(Method::POST, "/sampan/v1/restricted-tokens", Some(&wanted)).await.map_err(too_old)
+        self.https
+            .json(Method::POST, "/sampan/v1/restricted-tokens", Some(&wanted))
+            .await
+            .map_err(too_old(OPTIONS))
     }
 
     /// The machines that have asked for approval and have not joined yet, the oldest request first.
     pub async fn join_requests(&self) -> Result<Vec<JoinRequest>, JoinError> {
-        self.https.json(Method::GET, "/sampan/v1/join-requests", NO_BODY).await.map_err(too_old)
+        self.https.json(Method::GET, "/sampan/v1/join-requests", NO_BODY).await.map_err(too_old(OPTIONS))
     }
 
     /// Approves or denies the request of a machine, given by its name or the beginning of its key.
@@ -128,6 +141,19 @@ impl AdminClient {
     /// Refuses a node's key from now on, by the node's name. The Node object stays.
     pub async fn remove_node(&self, node: &str) -> Result<RemovedNode, JoinError> {
         self.https.json(Method::DELETE, &format!("/sampan/v1/nodes/{}", segment(node)?), NO_BODY).await
+    }
+
+    /// The users' certificates. A server that responds enforces all that was revoked before; one that is too old for that
+    /// refuses with 404.
+    pub async fn certificates(&self) -> Result<CertificateList, JoinError> {
+        let listed = self.https.json(Method::GET, "/sampan/v1/client-certificates", NO_BODY).await;
+        listed.map_err(too_old("listing and revoking certificates"))
+    }
+
+    /// Revokes users' certificates, and returns the recorded ones among them. If this client's own is one, the connection
+    /// ends without a response; the request can be repeated.
+    pub async fn revoke(&self, wanted: &Revoke) -> Result<Vec<ListedCertificate>, JoinError> {
+        self.https.json(Method::POST, "/sampan/v1/revocations", Some(wanted)).await
     }
 
     /// Begins a change of the cluster's authorities.
@@ -170,12 +196,11 @@ impl AsyncRead for Snapshot {
 }
 
 /// Explains the error of a server that lacks a route.
-fn too_old(error: JoinError) -> JoinError {
-    match error {
+fn too_old(feature: &str) -> impl Fn(JoinError) -> JoinError {
+    move |error| match error {
         JoinError::Refused { code: 404, .. } => JoinError::Refused {
             code: 404,
-            message: "the running server does not support tokens with options; upgrade and restart it"
-                .to_owned(),
+            message: format!("the running server does not support {feature}; upgrade and restart it"),
         },
         error => error,
     }

@@ -1,6 +1,7 @@
 //! The clients' side: a machine that joins or renews its certificates, and administrators.
 
 mod admin;
+mod certificate_file;
 mod enroll;
 mod https;
 mod layout;
@@ -8,6 +9,7 @@ mod renewer;
 mod trust;
 
 pub use admin::{AdminClient, Snapshot};
+pub use certificate_file::certificates_in;
 #[cfg(feature = "testing")]
 pub use enroll::update_addresses;
 pub use enroll::{Enrollment, UniqueName, enroll, enroll_as, join_members, measure_skew, removal, renew};

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use sampan_api::names::is_dns1123_subdomain;
 use sampan_api::status::Status;
-use sampan_pki::{MachineRole, PkiError};
+use sampan_pki::{ClientCertificate, MachineRole, PkiError};
 
 use super::admission::Candidate;
 use super::identities::{Applicant, Proof};
@@ -38,6 +38,7 @@ pub(super) async fn enroll(
         }
     };
     let key = check(&wanted.name, &wanted.roles, &wanted.addresses, &wanted.request)?;
+    check_not_revoked(inner, key)?;
     if wanted.unique_names.len() > MAX_UNIQUE_NAMES {
         return Err(Status::bad_request(format!("a machine may offer at most {MAX_UNIQUE_NAMES} names")));
     }
@@ -62,6 +63,7 @@ pub(super) async fn enroll(
 /// it shows certificates of ours over the same key (in a cluster that was restored from before).
 pub(super) async fn renew(inner: &Inner, wanted: RenewRequest) -> Result<Membership, Status> {
     let key = check(&wanted.name, &wanted.roles, &wanted.addresses, &wanted.request)?;
+    check_not_revoked(inner, key)?;
     let machine = Applicant {
         name: &wanted.name,
         roles: &wanted.roles,
@@ -92,6 +94,16 @@ fn check(name: &str, roles: &[MachineRole], addresses: &[String], request: &str)
         .ok_or_else(|| Status::bad_request("the certificate request is not signed with an ECDSA P-256 key"))
 }
 
+/// Refuses a key that was revoked as a user's.
+fn check_not_revoked(inner: &Inner, key: KeyId) -> Result<(), Status> {
+    match inner.config.pki.ledger().revocations().of_key(&key.to_string()) {
+        Some(entry) => {
+            Err(Status::failure(403, "Forbidden", format!("this key was revoked on {:.0}", entry.at)))
+        }
+        None => Ok(()),
+    }
+}
+
 fn check_name(name: &str) -> Result<(), Status> {
     match is_dns1123_subdomain(name).first() {
         None => Ok(()),
@@ -101,7 +113,7 @@ fn check_name(name: &str) -> Result<(), Status> {
     }
 }
 
-/// Whether a machine shows, for each role, a certificate of ours over its key and with its name.
+/// Whether a machine shows, for each role, a machine's certificate of ours over its key and with its name.
 fn shows_own(inner: &Inner, machine: &Applicant<'_>, shown: &[String]) -> bool {
     machine.roles.iter().all(|role| {
         let user = role.user(machine.name);
@@ -109,6 +121,7 @@ fn shows_own(inner: &Inner, machine: &Applicant<'_>, shown: &[String]) -> bool {
             crate::client::certificate_subject(pem)
                 .is_some_and(|(name, key)| name == user && key == machine.key)
                 && inner.config.pki.has_signed(pem).unwrap_or(false)
+                && matches!(ClientCertificate::from_pem(pem), Ok(None))
         })
     })
 }

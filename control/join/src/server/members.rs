@@ -93,7 +93,7 @@ pub(super) async fn remove(inner: &Inner, user: &UserInfo, wanted: &str) -> Resu
             None => return Err(missing),
         },
     };
-    inner.identities.remove(MachineRole::Server, &found.name, found.key, inner.now()).await?;
+    inner.remove_machine(MachineRole::Server, &found.name, found.key).await?;
     tracing::info!(name = found.name, "a member was removed");
     Ok(found)
 }
@@ -112,7 +112,7 @@ pub(super) async fn remove_node(inner: &Inner, user: &UserInfo, name: &str) -> R
         let message = format!("{name:?} is a server; remove it with 'sampan member remove {name}'");
         return Err(Status::failure(409, "Conflict", message));
     }
-    inner.identities.remove(MachineRole::Node, name, owner.key, inner.now()).await?;
+    inner.remove_machine(MachineRole::Node, name, owner.key).await?;
     tracing::info!(name, key = %owner.key, "a node's key was removed");
     Ok(RemovedNode { name: name.to_owned(), key: owner.key })
 }

@@ -14,6 +14,7 @@ mod limiter;
 mod members;
 mod ranges;
 mod records;
+mod revocations;
 mod revoked;
 mod routes;
 mod snapshot;
@@ -28,7 +29,7 @@ use jiff::{SignedDuration, Timestamp};
 use revoked::Revoked;
 use sampan_api::status::Status;
 use sampan_apiserver::Revocations;
-use sampan_pki::{Moment, Pki, Time};
+use sampan_pki::{Moment, Pki, Revocation, Time};
 use sampan_store::Storage;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,8 @@ use identities::Identities;
 use limiter::Limiter;
 use records::Records;
 use tokens::Tokens;
+
+pub use revocations::RevocationService;
 
 /// Keys below this prefix hold private keys: the store must seal their values.
 pub const SEALED_PREFIX: &str = "/sampan/pki/";
@@ -143,7 +146,7 @@ impl JoinService {
         let inner = Inner {
             tokens: Tokens::new(records.clone()),
             identities: Identities::new(records.clone()),
-            revoked: Revoked::new(records.clone()),
+            revoked: Revoked::new(records.clone(), Arc::clone(&config.pki)),
             records,
             strangers: Limiter::new(),
             token_turn: Mutex::default(),
@@ -269,6 +272,32 @@ impl Inner {
             .and_then(|root| sampan_pki::fingerprint(&root.certificate_pem))
             .map_err(|error| Status::internal(error.to_string()))?;
         self.tokens.create(&authority, wanted, options, self.now()).await
+    }
+
+    async fn revoke_token(&self, id: &str) -> Result<TokenInfo, Status> {
+        let entry = Revocation { revoked: sampan_pki::Revoked::Token { id: id.to_owned() }, at: self.now() };
+        let revoked = self.tokens.revoke(id, &entry).await?;
+        self.remember(entry);
+        Ok(revoked)
+    }
+
+    /// Refuses a machine's key from now on, and frees its name.
+    async fn remove_machine(&self, role: MachineRole, name: &str, key: KeyId) -> Result<(), Status> {
+        let at = self.now();
+        self.identities.remove(role, name, key, at).await?;
+        let revoked = sampan_pki::Revoked::Machine { key: key.to_string(), name: name.to_owned() };
+        self.remember(Revocation { revoked, at });
+        Ok(())
+    }
+
+    /// Puts a stored revocation on this machine's disk before the administrator is told of it: a restore may come next.
+    fn remember(&self, entry: Revocation) {
+        if let Err(error) = self.config.pki.revoke(vec![entry]) {
+            tracing::error!(
+                error = sampan_util::error::chain(&error),
+                "failed to save a revocation beside the database"
+            );
+        }
     }
 
     async fn list_tokens(&self) -> Result<Vec<TokenInfo>, Status> {

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use parking_lot::RwLock;
 use sampan_api::status::Status;
 use sampan_apiserver::Revocations;
+use sampan_pki::{Pki, Revocation};
 use sampan_store::{KeyValue, RangeRequest, Revision, WatchEvent, WatchRequest};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -77,13 +78,14 @@ fn user(identity: &str) -> Option<String> {
 /// See the module's description.
 pub(crate) struct Revoked {
     records: Records,
+    pki: Arc<Pki>,
     known: RwLock<Known>,
     changes: watch::Sender<u64>,
 }
 
 impl Revoked {
-    pub(crate) fn new(records: Records) -> Arc<Self> {
-        Arc::new(Self { records, known: RwLock::default(), changes: watch::Sender::new(0) })
+    pub(crate) fn new(records: Records, pki: Arc<Pki>) -> Arc<Self> {
+        Arc::new(Self { records, pki, known: RwLock::default(), changes: watch::Sender::new(0) })
     }
 
     /// Reads everything anew; returns the revision of what was read.
@@ -113,8 +115,15 @@ impl Revoked {
                 tokio::time::sleep(PAUSE).await;
             }
         };
+        let of_users = async {
+            let mut changes = self.pki.ledger().changes();
+            while changes.changed().await.is_ok() {
+                self.notify();
+            }
+        };
         tokio::select! {
             () = followed => {}
+            () = of_users => {}
             () = shutdown.cancelled() => {}
         }
     }
@@ -162,7 +171,11 @@ impl Revoked {
 
 impl Revocations for Revoked {
     fn refusal(&self, user: &str, key: &str) -> Option<String> {
-        self.known.read().refusal(user, key)
+        let (known, of_users) = (self.known.read(), self.pki.ledger().revocations());
+        // A user's certificate may have a machine's name and group, and then opens a machine's connections.
+        let as_user =
+            || of_users.of_key(key).or(of_users.of_user(user).filter(|_| !known.owners.contains_key(user)));
+        known.refusal(user, key).or_else(|| as_user().map(Revocation::refusal))
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

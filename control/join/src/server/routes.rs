@@ -110,7 +110,7 @@ async fn decide(State(inner): Shared, Path(machine): Path<String>, request: Requ
 }
 
 async fn revoke_token(State(inner): Shared, Path(id): Path<String>) -> Response<Body> {
-    answer(StatusCode::OK, inner.tokens.revoke(&id).await)
+    answer(StatusCode::OK, inner.revoke_token(&id).await)
 }
 
 async fn list_members(State(inner): Shared) -> Response<Body> {
@@ -175,7 +175,7 @@ async fn take_snapshot(State(inner): Shared) -> Response<Body> {
 }
 
 /// A request's body, which is JSON.
-async fn read<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> {
+pub(super) async fn read<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> {
     let body = axum::body::to_bytes(request.into_body(), MAX_BODY);
     let body = tokio::time::timeout(BODY_TIMEOUT, body)
         .await
@@ -189,7 +189,7 @@ async fn read<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> 
         .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))
 }
 
-fn answer<T: Serialize>(code: StatusCode, outcome: Result<T, Status>) -> Response<Body> {
+pub(super) fn answer<T: Serialize>(code: StatusCode, outcome: Result<T, Status>) -> Response<Body> {
     let text = outcome.and_then(|value| {
         serde_json::to_vec(&value)
             .map_err(|error| Status::internal(format!("failed to encode the response: {error}")))
@@ -200,7 +200,7 @@ fn answer<T: Serialize>(code: StatusCode, outcome: Result<T, Status>) -> Respons
     }
 }
 
-fn refusal(status: &Status) -> Response<Body> {
+pub(super) fn refusal(status: &Status) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // A Status is plain data: it always has a JSON.
     json(code, serde_json::to_vec(status).unwrap_or_default())

@@ -6,12 +6,12 @@
 use jiff::{SignedDuration, Timestamp};
 use sampan_api::names::{is_label_value, is_qualified_name};
 use sampan_api::status::Status;
-use sampan_pki::MachineRole;
+use sampan_pki::{MachineRole, Revocation, Revoked};
 use sampan_store::{Compare, Op};
 use serde::{Deserialize, Serialize};
 
-use super::approvals;
 use super::records::{self, Record, Records};
+use super::{approvals, revocations};
 use crate::token::{JoinToken, SealedSecret, TokenRole};
 use crate::wire::{CreatedToken, NewToken, TokenInfo, TokenOptions};
 
@@ -212,9 +212,11 @@ impl Tokens {
                 options: options.clone(),
                 uses: (!options.is_default()).then_some(0),
             };
-            // Another token may have the same id: then again.
+            // Another token may have or have had the same id: then again.
             let [plain, restricted] = keys(&token.id);
-            let free = vec![records::absent(&plain), records::absent(&restricted)];
+            let revoked = Revocation { revoked: Revoked::Token { id: token.id.clone() }, at: now };
+            let revoked = revocations::key(&revoked.name());
+            let free = vec![records::absent(&plain), records::absent(&restricted), records::absent(&revoked)];
             let key = if options.is_default() { plain } else { restricted };
             if self.records.change(free, vec![records::put(&key, &stored)?]).await? {
                 return Ok(CreatedToken { token: token.to_string(), info: stored.info(&token.id) });
@@ -229,8 +231,8 @@ impl Tokens {
         Ok(all.iter().filter(|(_, stored)| holds(stored)).map(|(id, stored)| stored.info(id)).collect())
     }
 
-    /// Revokes a token.
-    pub(crate) async fn revoke(&self, id: &str) -> Result<TokenInfo, Status> {
+    /// Deletes a token, and stores the entry that says so.
+    pub(crate) async fn revoke(&self, id: &str, entry: &Revocation) -> Result<TokenInfo, Status> {
         let missing = || {
             Status::failure(
                 404,
@@ -244,10 +246,15 @@ impl Tokens {
         loop {
             let record = self.read(id).await?.ok_or_else(missing)?;
             let stored: Stored = record.get()?.ok_or_else(missing)?;
-            if self.delete(id, &record).await? {
+            if self.records.change(vec![record.unchanged()], revocation(id, entry)?).await? {
                 return Ok(stored.info(id));
             }
         }
+    }
+
+    /// The same for a token that a restored database may have again.
+    pub(crate) async fn revoke_again(&self, id: &str, entry: &Revocation) -> Result<(), Status> {
+        self.records.change(Vec::new(), revocation(id, entry)?).await.map(drop)
     }
 
     /// Looks a token up in this server's copy of the store. A token with a wrong secret is refused here.
@@ -310,6 +317,12 @@ impl Tokens {
         let changes = vec![records::delete(&record.key), approvals::delete_all(id)];
         self.records.change(vec![record.unchanged()], changes).await
     }
+}
+
+/// The steps that revoke a token.
+fn revocation(id: &str, entry: &Revocation) -> Result<Vec<Op>, Status> {
+    let [plain, restricted] = keys(id).map(|key| records::delete(&key));
+    Ok(vec![plain, restricted, approvals::delete_all(id), revocations::put(entry)?])
 }
 
 /// Where a token without options is stored, and where one with options.
@@ -400,10 +413,11 @@ mod tests {
         assert_eq!(tokens.list(at(1060)).await.unwrap().len(), 2);
         assert_eq!(tokens.sweep(at(1060)).await.unwrap(), 0);
         assert_eq!(tokens.sweep(at(1060 + 24 * 3600)).await.unwrap(), 1);
-        tokens.revoke(&day.info.id).await.unwrap();
+        let entry = Revocation { revoked: Revoked::Token { id: day.info.id.clone() }, at: at(0) };
+        tokens.revoke(&day.info.id, &entry).await.unwrap();
         assert_eq!(tokens.list(at(1000)).await.unwrap(), [ever.info]);
         for id in [&short.info.id, &day.info.id, "../x"] {
-            assert_eq!(tokens.revoke(id).await.unwrap_err().code, 404);
+            assert_eq!(tokens.revoke(id, &entry).await.unwrap_err().code, 404);
         }
         let token: JoinToken = day.token.parse().unwrap();
         let refusal = tokens.check(&token, &[MachineRole::Node], at(1000)).await.unwrap_err();

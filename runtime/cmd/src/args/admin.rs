@@ -1,6 +1,8 @@
 //! Commands to a running server: tokens, members, certificates.
 
-use clap::{Args, Subcommand, ValueEnum};
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::DataDirArgs;
 use super::values::duration;
@@ -131,8 +133,47 @@ pub(crate) struct CertificateArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum CertificateCommand {
+    /// List the certificates of users, the administrator's too.
+    List,
+    /// Revoke users' certificates on all servers, and close their connections. A revoked administrator gets a new key.
+    Revoke(RevokeArgs),
     /// Start or continue the rotation of the cluster's CAs; the cluster keeps working meanwhile.
     RotateCa,
     /// Show the state of a CA rotation.
     Status,
+}
+
+/// `sampan certificate revoke`.
+#[derive(Args, Debug, Clone)]
+#[command(group(ArgGroup::new("which").required(true).multiple(true)))]
+pub(crate) struct RevokeArgs {
+    /// IDs, as 'sampan certificate list' shows them.
+    #[arg(group = "which", conflicts_with_all = ["file", "user", "issued_before"])]
+    pub(crate) ids: Vec<String>,
+    /// Revoke this cluster's certificates in a kubeconfig or a PEM file
+    #[arg(long, value_name = "FILE", group = "which", conflicts_with_all = ["user", "issued_before"])]
+    pub(crate) file: Option<PathBuf>,
+    /// Revoke all certificates that this user has now, listed or not; the administrator is kubernetes-admin
+    #[arg(long, value_name = "NAME", group = "which", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) user: Option<String>,
+    /// Revoke the certificates of all users, or of --user, that were issued before a time: now, 2026-03-01 or
+    /// 2026-03-01T12:00:00Z. Those of versions before 0.5 count as older than any time
+    #[arg(long, value_name = "TIME", group = "which", value_parser = issued_before)]
+    pub(crate) issued_before: Option<IssuedBefore>,
+}
+
+/// The value of `--issued-before`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IssuedBefore {
+    Now,
+    Time(jiff::Timestamp),
+}
+
+fn issued_before(text: &str) -> Result<IssuedBefore, String> {
+    if text == "now" {
+        return Ok(IssuedBefore::Now);
+    }
+    let time = text.parse::<jiff::Timestamp>().or_else(|_| format!("{text}T00:00:00Z").parse());
+    time.map(IssuedBefore::Time)
+        .map_err(|_| "expected now, a date, or a time such as 2026-03-01T12:00:00Z".to_owned())
 }

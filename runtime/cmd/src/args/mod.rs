@@ -20,8 +20,8 @@ mod upgrade;
 mod values;
 
 pub(crate) use admin::{
-    CertificateArgs, CertificateCommand, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand, TokenArgs,
-    TokenCommand, TokenRole,
+    CertificateArgs, CertificateCommand, IssuedBefore, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand,
+    RevokeArgs, TokenArgs, TokenCommand, TokenRole,
 };
 pub(crate) use bundle::{BundleArgs, BundleCommand, MakeArgs, PushArgs};
 pub(crate) use bundle_apply::ApplyOptions;
@@ -145,7 +145,7 @@ pub(crate) struct KubeconfigArgs {
     /// A group of the user; may be given several times
     #[arg(long, value_name = "NAME", requires = "user")]
     pub(crate) group: Vec<String>,
-    /// How long the user's certificate is valid; it cannot be revoked
+    /// How long the user's certificate is valid, unless 'sampan certificate revoke' ends it
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = values::interval, requires = "user")]
     pub(crate) ttl: std::time::Duration,
 }

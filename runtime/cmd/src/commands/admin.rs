@@ -33,7 +33,7 @@ pub(crate) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), C
     Ok((AdminClient::from_kubeconfig(&kubeconfig).doing(missing)?, data_dir))
 }
 
-fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, CommandError> {
+pub(super) fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -282,8 +282,10 @@ fn group_level(members: &[MemberState]) -> String {
 }
 
 pub(super) fn certificate(args: CertificateArgs) -> Result<ExitCode, CommandError> {
-    let (client, _) = client(args.data.data_dir)?;
+    let (client, data_dir) = client(args.data.data_dir)?;
     let status = match args.command {
+        CertificateCommand::List => return super::certificates::list(&data_dir),
+        CertificateCommand::Revoke(args) => return super::certificates::revoke(&data_dir, args),
         CertificateCommand::RotateCa => block(client.rotate_authorities())?,
         CertificateCommand::Status => block(client.authorities())?,
     };

@@ -31,5 +31,8 @@ pub(super) fn run(args: KubeconfigArgs) -> Result<ExitCode, CommandError> {
         }
     };
     super::print(&text.doing(missing)?);
+    if args.user.is_some() {
+        super::certificates::record(&data_dir);
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod agent;
 mod bundle;
 mod bundle_apply;
+mod certificates;
 mod check;
 mod cluster;
 mod completions;

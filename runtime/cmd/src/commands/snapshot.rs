@@ -185,10 +185,32 @@ fn without_keys(text: &str) -> String {
 
 fn restored(data_dir: &Path, one: &One, revision: Revision) -> String {
     format!(
-        "{} now holds the state of {} (revision {revision}), as a new cluster of this server alone; what it held before was moved aside within it\n",
+        "{} now holds the state of {} (revision {revision}), as a new cluster of this server alone; what it held before was moved aside within it\n{}",
         data_dir.join("db").display(),
-        one.text
+        one.text,
+        revocations(&data_dir.join("tls"))
     )
+}
+
+/// Says which revocations outlast the restore, and which cannot.
+fn revocations(tls: &Path) -> String {
+    let file = tls.join(sampan_pki::REVOCATIONS_FILE);
+    match sampan_pki::stored_revocations(tls) {
+        Ok(Some(known)) => format!(
+            "The server keeps the {} revocations of certificates, join tokens and machines in {}.\nWARNING: what was \
+             revoked while this server was off, or after that file was copied here, is valid again, and so are bindings, \
+             service accounts and Secrets with tokens that were deleted after the snapshot: revoke and delete them again.\n",
+            known.iter().count(),
+            file.display()
+        ),
+        Ok(None) | Err(_) => format!(
+            "WARNING: this machine does not know what was revoked after the snapshot: such certificates, join tokens and \
+             machines are valid again, and so are deleted bindings, service accounts and Secrets with tokens. Before the \
+             start, copy {} from a former server. Otherwise revoke them again; 'sampan certificate revoke \
+             --issued-before now' revokes all users' certificates.\n",
+            file.display()
+        ),
+    }
 }
 
 fn describe(summary: &Summary) -> String {

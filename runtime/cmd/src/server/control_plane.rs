@@ -72,6 +72,7 @@ impl ControlPlane {
         let store = Arc::clone(&setup.store);
         config.figures = Some(Arc::new(move || super::figures::text(&store)));
         config.figures = config.figures.take().map(|figures| with_traffic(figures, setup));
+        let revocations = super::revocations::start(components, setup).await?;
         let (mut join, mut tunnels) = (None, None);
         match &setup.machines {
             None => config.nodes = Some(Arc::new(local.clone())),
@@ -89,6 +90,7 @@ impl ControlPlane {
                 (join, tunnels) = (Some(service), Some(nodes));
             }
         }
+        config.extension = Some(revocations.router(config.extension.take()));
         let api = ApiServer::new(config).await.doing(|| "the API server cannot start".to_owned())?;
         if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
             let content = crate::content::serve(&settings.node, &api, &tunnels);

@@ -10,6 +10,8 @@ use sampan_etcd::{
     ClusterView, DbSize, EtcdServer, Leadership, LeadershipStream, Lessor, Listener, LogPosition, MemberView,
     Options, Security, ViewError,
 };
+use sampan_http::BoxedStream;
+use sampan_pki::{ClientCertificate, Pki, Revocable};
 use sampan_raft::RaftStore;
 use tokio_stream::wrappers::WatchStream;
 
@@ -60,7 +62,11 @@ async fn serve(
         Security::Plaintext
     } else {
         let config = setup.pki.server_config().doing(mend)?;
-        Security::MutualTls { config: Arc::new(config), admit: Arc::new(admit) }
+        let pki = Arc::clone(&setup.pki);
+        Security::MutualTls {
+            config: Arc::new(config),
+            admit: Arc::new(move |chain, stream| admit(&pki, chain, stream)),
+        }
     };
     let listener = Listener::bind(address, security).await.doing(mend)?;
     tracing::info!(address = %listener.local_address(), "the etcd API is served");
@@ -73,12 +79,16 @@ async fn serve(
     Ok(())
 }
 
-/// Admits clients whose certificate makes them administrators; the chain was verified before.
-fn admit(chain: &[CertificateDer<'_>]) -> Result<(), String> {
+/// Admits clients whose certificate makes them administrators, until it is revoked; the chain was verified before.
+fn admit(pki: &Pki, chain: &[CertificateDer<'_>], stream: BoxedStream) -> Result<BoxedStream, String> {
     let leaf = chain.first().ok_or("a client certificate is needed")?;
-    match sampan_apiserver::certificate_user(leaf) {
-        Some(user) if user.in_group(MASTERS) => Ok(()),
-        _ => Err(format!("the client certificate is not in the group {MASTERS}")),
+    let certificate = ClientCertificate::from_der(leaf)
+        .filter(|certificate| certificate.groups.iter().any(|group| group == MASTERS))
+        .ok_or_else(|| format!("the client certificate is not in the group {MASTERS}"))?;
+    pki.ledger().observe(&certificate);
+    match pki.ledger().refusal(&certificate) {
+        Some(refusal) => Err(refusal),
+        None => Ok(Box::new(Revocable::new(stream, || pki.ledger().revoked(certificate.clone())))),
     }
 }
 

@@ -18,6 +18,7 @@ mod lost_keys;
 mod names;
 mod own_node;
 mod peers;
+mod revocations;
 mod setup;
 mod snapshots;
 mod waiting;
@@ -216,6 +217,7 @@ async fn attach(
     crate::auto_restore::announce(settings, &control_plane.api);
     let url = names::url(settings, port);
     kubeconfig_file::write(settings, &url, &setup.pki.admin_kubeconfig(&url))?;
+    kubeconfig_file::keep_current(settings, &url, &setup.pki);
     announce::ready(settings, &url, control_plane.join.as_ref()).await
 }
 

@@ -58,6 +58,7 @@ mod releases;
 mod releases_registry;
 mod request;
 mod restart;
+mod revocation;
 mod scaling;
 mod sdk;
 mod self_upgrade;
