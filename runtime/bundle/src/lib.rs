@@ -22,7 +22,7 @@ pub use contents::{COMPILED, CompiledCode, Contents, Entry, IMAGES, LINUX, MANIF
 pub use error::BundleError;
 pub use hooks::{DeletePolicy, Hook, HookEvent};
 pub use keys::{PrivateKey, PublicKey, generate};
-pub use oci::{Pushed, promote, push};
+pub use oci::{MediaTypes, Pushed, promote, push};
 pub use sampan_images::{Access, Digest, LinuxImage, LinuxPlatform};
 pub use source::{Offer, Revision, Selector, Source};
 pub use store::{Bundle, Store};

@@ -14,3 +14,8 @@ pub(crate) fn note(text: &str) {
     // If this fails, there is no way left to report it.
     drop(writeln!(std::io::stderr(), "sampan: {text}"));
 }
+
+/// Writes a warning to standard error.
+pub(crate) fn warn(text: &str) {
+    note(&format!("warning: {text}"));
+}

@@ -61,6 +61,7 @@ mod releases_registry;
 mod request;
 mod restart;
 mod restores;
+mod revocation;
 mod scaling;
 mod sdk;
 mod self_upgrade;
