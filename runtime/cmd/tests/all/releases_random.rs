@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, TEST_TIMEOUT, sampan};
+use crate::cluster::TEST_TIMEOUT;
+use crate::machine::Machine;
 use crate::releases::{RELEASE, Site, Vendor};
 use crate::releases_charts::{CORE, claim, directory, object, template};
 use crate::request::Request;
+use crate::unattended::gateway;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";
 
@@ -32,7 +34,7 @@ struct Game {
     state: u64,
     version: u32,
     vendor: Vendor,
-    server: Cluster,
+    server: Machine,
     site: Site,
     /// The bytes that were written to each claim.
     written: BTreeMap<String, Vec<u8>>,
@@ -63,18 +65,12 @@ impl Game {
     }
 
     async fn start(&mut self) {
-        self.server.resume().await;
+        self.server.start().await;
         self.site = Site(self.server.client().await);
     }
 
-    fn snapshot(&self, arguments: &[&str]) {
-        let mut command = sampan();
-        command.arg("snapshot").args(arguments).arg(self.vendor.path("snapshot"));
-        let output = command.arg("--data-dir").arg(self.server.data_dir()).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
-
     async fn play(&mut self, step: Step) {
+        let snapshot = self.vendor.path("snapshot").display().to_string();
         match step {
             Step::Break => {
                 let nowhere = json!({"spec": {"template": {"spec": {"nodeSelector": {"no": "node"}}}}});
@@ -87,12 +83,12 @@ impl Game {
             }
             Step::Restore => {
                 self.server.stop();
-                self.snapshot(&["restore"]);
+                self.server.ok(&["snapshot", "restore", &snapshot]);
                 self.start().await;
             }
             Step::Release | Step::BadRelease | Step::Kill => {
                 self.site.configure(json!({"minReady": "0s", "readyTimeout": "5m"})).await;
-                self.snapshot(&["save", "--force"]);
+                self.server.ok(&["snapshot", "save", "--force", &snapshot]);
                 self.release(step).await;
             }
         }
@@ -174,7 +170,8 @@ async fn no_sequence_of_releases_loses_data_or_shows_a_broken_application_as_rea
     let seeds = std::env::var("RELEASE_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
     let (from, to) = seeds.split_once("..").unwrap();
     for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
-        let server = Cluster::start().await;
+        let mut server = gateway(&[]);
+        server.start().await;
         let site = Site(server.client().await);
         let mut game =
             Game { state: seed, version: 0, vendor: Vendor::new(), server, site, written: BTreeMap::new() };
