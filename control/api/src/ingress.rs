@@ -84,6 +84,13 @@ const ACTING: &[&str] = &[
     "allowlist-source-range",
     "app-root",
     "backend-protocol",
+    "canary",
+    "canary-by-cookie",
+    "canary-by-header",
+    "canary-by-header-pattern",
+    "canary-by-header-value",
+    "canary-weight",
+    "canary-weight-total",
     "denylist-source-range",
     "enable-access-log",
     "force-ssl-redirect",
@@ -227,6 +234,7 @@ mod tests {
     fn annotations_have_an_effect_or_cause_a_warning() {
         for (name, value, expected) in [
             ("rewrite-target", "/", Effect::Acts),
+            ("canary-weight", "10", Effect::Acts),
             ("proxy-buffering", "off", Effect::Needless),
             ("auth-url", "http://a", Effect::Closes),
             ("ssl-passthrough", "true", Effect::Closes),

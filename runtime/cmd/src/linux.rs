@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use sampan_cri::{ContainerRuntime, ImageService, RuntimeError};
 use sampan_linux::{Both, BothImages, Client, Config, Found, LinuxImages, LinuxRuntime, Rotation};
-use sampan_network::{Cidrs, PodNetwork, cni, masquerade};
+use sampan_network::{Cidrs, PodNetwork, Policies, cni, masquerade};
 use serde_json::Value;
 
 use self::installed::Installed;
 use crate::error::{CommandError, Doing};
 use crate::features::LINUX_CONTAINERS;
+use crate::services::HostPortClients;
 use crate::settings::NodeSettings;
 
 /// The folders of network configurations and plugins if the runtime does not report them.
@@ -70,10 +71,11 @@ pub(crate) async fn beside(
     settings: &NodeSettings,
     network: &PodNetwork,
     cluster: Cidrs,
+    policies: &Policies,
 ) -> Result<Runtime, CommandError> {
     let Some(found) = find(settings) else { return Ok(wasm) };
     if const { LINUX_CONTAINERS.is_built } {
-        return combine(wasm, &found, settings, network, cluster).boxed().await;
+        return combine(wasm, &found, settings, network, cluster, policies).boxed().await;
     }
     tracing::info!(socket = %found.path().display(), "no Linux containers: {}", LINUX_CONTAINERS.missing());
     Ok(wasm)
@@ -102,6 +104,7 @@ async fn combine(
     settings: &NodeSettings,
     network: &PodNetwork,
     cluster: Cidrs,
+    policies: &Policies,
 ) -> Result<Runtime, CommandError> {
     let socket = found.path().display().to_string();
     let Some(gateway) = network.reserve_gateway() else {
@@ -117,6 +120,7 @@ async fn combine(
             directory: installed::directory(&settings.data_dir),
             keeps_running: settings.keeps_pods,
             host_addresses: network.host_port_addresses(),
+            host_port_policy: Arc::new(HostPortClients(policies.clone())),
             rotation: Rotation {
                 max_bytes: settings.pods.logs.max_bytes,
                 max_files: settings.pods.logs.max_files,

@@ -82,6 +82,7 @@ pub(crate) async fn start(
     resolver::follow(components, api.client.clone(), names.clone());
     let addresses = watch::channel(BTreeSet::from_iter(network.node_addresses()));
     let policies = Policies::new(&settings.name, place.cluster_cidr, network.net(), addresses.1.clone());
+    policies.set_node_addresses(network.host_port_addresses());
     let cluster = Arc::new(ClusterNetwork::new(
         &settings.name,
         place,
@@ -116,7 +117,7 @@ pub(crate) async fn start(
     components.start("watches", WATCH_STOP_TIMEOUT, |shutdown| informers.run(shutdown));
     let max_pods = most_pods(settings, &runtime);
     let (runtime, images) =
-        linux::beside((Arc::new(runtime), images), settings, &network, place.cluster_cidr).await?;
+        linux::beside((Arc::new(runtime), images), settings, &network, place.cluster_cidr, &policies).await?;
     let images = settings.registries.require_signatures(images, &settings.data_dir);
     if images.has_linux() {
         cluster.expect_linux_pods();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -15,15 +15,16 @@ use sampan_client::{EventType, ObjectKey, Recorder, SharedInformers};
 use sampan_cri::{DnsConfig, PodRef};
 use sampan_ingress::{Counts, IngressConfig, IngressProxy, Ports};
 use sampan_network::dns::{LookupError, Resolver};
+use sampan_network::policy::Acceptance;
 use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::proxy::UNPRIVILEGED;
 use sampan_network::remote::RemotePods;
-use sampan_network::service::{CachedSlice, PortName, Protocol};
+use sampan_network::service::{self, CachedSlice, Endpoint, PortName, Protocol};
 use sampan_network::{
     Announcer, Family, FarPods, LocalHandler, LocalPods, Overlay, PodNetwork, Policies, Proxy, ProxyConfig,
     ServiceRange, StandIn, own_addresses,
 };
-use sampan_wasm::{HostNetwork, MadeBy, ResolveError, Transport, WasmRuntime};
+use sampan_wasm::{HostNetwork, ResolveError, Transport, WasmRuntime};
 use tokio::sync::watch;
 
 use crate::components::Components;
@@ -34,6 +35,8 @@ use crate::settings::NodeSettings;
 
 /// After a change of the policies, further changes within this time are handled together with it.
 const BETWEEN: Duration = Duration::from_millis(500);
+/// The time between two warnings about a policy that cannot be enforced.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the proxy may take to close its sockets.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,6 +53,8 @@ pub(crate) struct ClusterNetwork {
     proxy: OnceLock<Proxy>,
     /// Set in clusters of several machines.
     far: OnceLock<FarPods>,
+    /// When the last warning about a policy was logged.
+    warned: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl ClusterNetwork {
@@ -79,6 +84,7 @@ impl ClusterNetwork {
             dns: DnsSocket::default(),
             proxy: OnceLock::new(),
             far: OnceLock::new(),
+            warned: parking_lot::Mutex::default(),
         }
     }
 
@@ -139,35 +145,52 @@ impl sampan_wasm::PodConnectivity for ClusterNetwork {
     }
 
     fn may_connect(&self, pod: &PodRef, remote: SocketAddr, by: Transport) -> bool {
-        let protocol = match by {
-            Transport::Tcp => Protocol::Tcp,
-            Transport::Udp => Protocol::Udp,
-        };
         let meant = self.far.get().map_or(remote, |far| far.meant(remote));
         let is_allowed = if self.services.contains(remote.ip()) {
             // For connections, the proxy checks the policies when it selects the endpoint.
             by == Transport::Tcp || self.proxy.get().is_none_or(|proxy| proxy.may_send(&key(pod), remote))
         } else {
-            self.may_reach(&key(pod), meant, protocol)
+            self.may_reach(&key(pod), meant, protocol(by))
         };
         is_allowed && !PodNetwork::is_ipv6_stand_in(remote.ip()) && self.host.may_connect(pod, remote, by)
     }
 
-    fn may_accept(&self, pod: &PodRef, remote: SocketAddr) -> bool {
-        self.host.may_accept(pod, remote) && self.policies.may_accept(&key(pod), remote.ip())
+    fn may_connect_from_host(&self, remote: SocketAddr, by: Transport) -> bool {
+        self.proxy.get().is_none_or(|proxy| proxy.may_reach_from_host(remote, protocol(by)))
     }
 
-    async fn until_forbidden(&self, pod: &PodRef, remote: SocketAddr, made_by: MadeBy) {
+    fn record_datagram_socket(&self, port: u16) {
+        if let Some(proxy) = self.proxy.get() {
+            proxy.record_pod_socket(port);
+        }
+    }
+
+    fn may_accept(&self, pod: &PodRef, remote: SocketAddr, by: Transport, ports: &[u16]) -> bool {
         let pod = key(pod);
-        let remote = match made_by {
-            MadeBy::Remote => remote,
-            MadeBy::Pod => self.far.get().map_or(remote, |far| far.meant(remote)),
-        };
-        let allowed = |policies: &Policies| match made_by {
-            MadeBy::Remote => policies.may_accept(&pod, remote.ip()),
-            MadeBy::Pod => self.services.contains(remote.ip()) || self.may_reach(&pod, remote, Protocol::Tcp),
-        };
+        match (self.policies.may_accept(&pod, remote.ip(), protocol(by), ports), by) {
+            (Acceptance::Allowed, _) => true,
+            (Acceptance::Denied, _) => false,
+            (Acceptance::DependsOnPort, Transport::Tcp) => {
+                let mut sockets = sockets::connected_to(remote);
+                sockets.retain(|local| self.policies.own_pod(local.ip()).as_ref() == Some(&pod));
+                !sockets.is_empty() && sockets.iter().all(|local| self.accepts_at(&pod, remote, *local))
+            }
+            (Acceptance::DependsOnPort, Transport::Udp) => {
+                self.warn_about_ports(&pod, remote);
+                false
+            }
+        }
+    }
+
+    async fn until_forbidden(&self, pod: &PodRef, remote: SocketAddr) {
+        let (pod, remote) = (key(pod), self.far.get().map_or(remote, |far| far.meant(remote)));
+        let allowed =
+            |_: &Policies| self.services.contains(remote.ip()) || self.may_reach(&pod, remote, Protocol::Tcp);
         self.policies.until_forbidden(allowed).await;
+    }
+
+    async fn until_client_forbidden(&self, pod: &PodRef, remote: SocketAddr, port: u16) {
+        self.policies.until_forbidden(|_| self.may_accept(pod, remote, Transport::Tcp, &[port])).await;
     }
 }
 
@@ -178,6 +201,22 @@ impl ClusterNetwork {
             && self.proxy.get().is_none_or(|proxy| proxy.may_enter(pod, to, protocol))
     }
 
+    /// Whether the policies allow a connection to the pod's socket that is bound to `local`.
+    fn accepts_at(&self, pod: &ObjectKey, remote: SocketAddr, local: SocketAddr) -> bool {
+        let port = self.pods.public_address(local).port();
+        self.policies.may_accept(pod, remote.ip(), Protocol::Tcp, &[port]) == Acceptance::Allowed
+    }
+
+    /// Logs, at most once a minute, that a pod's datagrams are dropped because their port is not known.
+    fn warn_about_ports(&self, pod: &ObjectKey, client: SocketAddr) {
+        let mut warned = self.warned.lock();
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(%pod, %client, "network policies allow a client only some UDP ports of a WebAssembly pod, \
+                which cannot be enforced at the pod's address: its datagrams are dropped; use a Service");
+        }
+    }
+
     /// Whether the policies now forbid an existing direct connection of a container. The proxy closes the connections
     /// that it forwards by itself.
     fn is_forbidden(&self, connection: Connection) -> bool {
@@ -186,7 +225,7 @@ impl ClusterNetwork {
             return false;
         };
         if accepted {
-            return !self.policies.may_accept(&pod, remote.ip());
+            return !self.accepts_at(&pod, remote, local);
         }
         let meant = self.far.get().map_or(remote, |far| far.meant(remote));
         !self.services.contains(remote.ip()) && !self.policies.may_connect(&pod, meant, Protocol::Tcp)
@@ -212,6 +251,36 @@ impl ClusterNetwork {
 
 fn key(pod: &PodRef) -> ObjectKey {
     ObjectKey::new(pod.namespace.as_str(), pod.name.as_str())
+}
+
+fn protocol(transport: Transport) -> Protocol {
+    match transport {
+        Transport::Tcp => Protocol::Tcp,
+        Transport::Udp => Protocol::Udp,
+    }
+}
+
+/// Applies the network policies to the host ports of Linux pods.
+pub(crate) struct HostPortClients(pub(crate) Policies);
+
+impl std::fmt::Debug for HostPortClients {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HostPortClients").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl sampan_linux::HostPortPolicy for HostPortClients {
+    async fn allows(&self, client: IpAddr, pod: SocketAddr, by: Transport) -> bool {
+        // Linux pods outlive the node's process, so their ports open before the policies have been read.
+        self.0.usable().await;
+        self.0.may_pass(client, &Endpoint { address: pod, place: service::Place::Here }, protocol(by))
+    }
+
+    async fn until_forbidden(&self, client: IpAddr, pod: SocketAddr, by: Transport) {
+        let to = Endpoint { address: pod, place: service::Place::Here };
+        self.0.until_forbidden(|policies| policies.may_pass(client, &to, protocol(by))).await;
+    }
 }
 
 /// The HTTP handlers of this node's runtime.
@@ -322,8 +391,16 @@ pub(crate) fn start(
         client: around.client,
     };
     let ingresses = IngressProxy::new(config, informers).doing(|| "ingresses cannot be served".to_owned())?;
-    components.start("ingresses", STOP_TIMEOUT, |shutdown| ingresses.run(shutdown));
+    start_ingresses(components, ingresses, around.network.policies.clone());
     Ok(())
+}
+
+/// Serves ingresses once the network policies have been read.
+fn start_ingresses(components: &mut Components, ingresses: IngressProxy, policies: Policies) {
+    components.start("ingresses", STOP_TIMEOUT, |shutdown| async move {
+        shutdown.run_until_cancelled(policies.known()).await;
+        ingresses.run(shutdown).await;
+    });
 }
 
 /// Lets the proxy fetch the endpoints that it uses. The shared informer has only those that DNS and the kubelet need.

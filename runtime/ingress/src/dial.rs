@@ -18,7 +18,7 @@ use super::pool::{Pool, Shared, Single, Target};
 use super::settings::{BackendProtocol, Settings};
 use sampan_network::Proxy;
 use sampan_network::remote::BoxedStream;
-use sampan_network::service::{Endpoint, ServicePort, Via};
+use sampan_network::service::{Endpoint, Protocol, ServicePort, Via};
 
 /// Why a backend did not respond.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +26,9 @@ pub(super) enum Failure {
     /// The service has no endpoint.
     #[error("the service has no endpoints")]
     NoEndpoint,
+    /// Network policies keep this node from all endpoints.
+    #[error("network policies deny access to all endpoints")]
+    Denied,
     /// No endpoint could be reached.
     #[error("no endpoint can be reached")]
     Unreachable(#[source] io::Error),
@@ -53,7 +56,7 @@ impl Failure {
     /// The status for the client.
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Self::NoEndpoint => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoEndpoint | Self::Denied => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unreachable(_) | Self::Broken(_) => StatusCode::BAD_GATEWAY,
             Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -108,7 +111,7 @@ impl Dialler {
         params: &ConnectParams<'_>,
         request: Request<Upload>,
     ) -> Result<Response<Download>, Failure> {
-        let mut failed = None;
+        let (mut failed, mut is_denied) = (None, false);
         // A handler would get the error of a body that is too large, and respond in the ingress's place.
         let is_plain = params.speaks == BackendProtocol::Http
             && !params.is_upgrade
@@ -116,6 +119,10 @@ impl Dialler {
         let mut request = request.map(sampan_http::body);
         let verified_by = params.settings.backend_tls.as_ref().map(|tls| tls.id);
         for endpoint in params.port.choose(Via::Shortcut, params.client, Instant::now()) {
+            if !self.proxy.machine_may_reach(&endpoint, Protocol::Tcp) {
+                is_denied = true;
+                continue;
+            }
             if is_plain && let Some(handler) = self.proxy.handler(&endpoint) {
                 let response =
                     handler(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
@@ -144,6 +151,10 @@ impl Dialler {
                 },
                 Err(error) => failed = Some(error),
             }
+        }
+        if is_denied && failed.is_none() {
+            self.proxy.report_denied(params.port);
+            return Err(Failure::Denied);
         }
         Err(Failure::of_last(failed))
     }

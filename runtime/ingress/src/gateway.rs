@@ -14,8 +14,9 @@ use sampan_network::service::PortRef;
 
 use super::backend_tls::BackendTlsCache;
 use super::headers::{is_hop_by_hop, remove_lookalikes};
+use super::host::Extent;
 use super::path;
-use super::routes::{Backend, Matcher, PATTERN_SIZE, Route};
+use super::routes::{Backend, HostMatch, Matcher, PATTERN_SIZE, Route};
 use super::settings::{BackendProtocol, Settings};
 
 /// All rules, the most specific first.
@@ -140,11 +141,25 @@ impl CompiledRule {
                 backend: Backend::Service(service, PortRef::Number(backend.port)),
                 settings,
                 ingress: route.clone(),
+                canary: None,
             });
             (backend.weight, to)
         });
         let backends = backends.collect();
         Some(Self { path, headers, parameters, backends, route, rule })
+    }
+
+    /// How much of a request's host and path the rule names.
+    pub(super) fn extent(&self) -> (HostMatch, Extent) {
+        let host = match self.rule.host.as_bytes() {
+            [] => HostMatch::Any,
+            [b'*', ..] => HostMatch::Wildcard,
+            _ => HostMatch::Name,
+        };
+        match &self.rule.path {
+            Path::Exact(path) | Path::Prefix(path) => (host, Extent::of_path(path)),
+            Path::Pattern(pattern) => (host, Extent::of_pattern(pattern)),
+        }
     }
 
     fn is_for(&self, parts: &request::Parts, path: &str, host: &str) -> bool {

@@ -7,13 +7,18 @@
 //! nothing listens. Gateways of Gateway API are served in the same way, from a table that a controller makes
 //! ([`gateway`]).
 
+mod access;
+#[cfg(test)]
+mod access_tests;
 mod backend_tls;
 mod body;
+mod canary;
 mod certificates;
 mod counts;
 mod dial;
 mod gateway;
 mod headers;
+mod host;
 mod limits;
 mod listen;
 mod path;
@@ -26,6 +31,7 @@ mod serve;
 mod settings;
 #[cfg(test)]
 mod socket_tests;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -55,6 +61,7 @@ pub use limits::Limits;
 pub use routes::{Backend, Route, Routes};
 pub use settings::{BackendProtocol, Redirect, Settings};
 
+use access::Https;
 use certificates::Certificates;
 use dial::Dialler;
 use limits::Limiter;
@@ -125,9 +132,12 @@ impl Inner {
         }
     }
 
-    /// The port for HTTPS, if it is open.
-    fn tls_port(&self) -> Option<u16> {
-        Some(self.tls_port.load(Relaxed)).filter(|port| *port != 0)
+    fn https(&self) -> Https {
+        match (self.ports.https, self.tls_port.load(Relaxed)) {
+            (0, _) => Https::Off,
+            (_, 0) => Https::Unavailable,
+            (_, port) => Https::At(port),
+        }
     }
 }
 
@@ -189,6 +199,10 @@ impl IngressProxy {
     /// Serves until `shutdown`; requests in progress may then end.
     pub async fn run(mut self, shutdown: CancellationToken) {
         sampan_util::spawn(self.follow_gateways().run(shutdown.clone()));
+        // With only some of the ingresses, an open rule could get the requests of a restricted one.
+        shutdown
+            .run_until_cancelled(async { self.ingresses.synced().await && self.classes.synced().await })
+            .await;
         let mut listeners = Listeners::default();
         let mut serves = false;
         loop {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
 };
-use http::{Request, Response, StatusCode, Uri, request};
+use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
 use sampan_client::ObjectKey;
@@ -15,16 +15,17 @@ use sampan_resources::InFlight;
 use sampan_util::error::chain;
 
 use super::Inner;
+use super::access::{Decision, Query, decide};
 use super::body::{Download, Progress, Upload};
 use super::dial::{ConnectParams, Failure};
 use super::gateway::CompiledRule;
 use super::headers::{self, Client};
 use super::limits::Permit;
 use super::path::Normalized;
-use super::routes::{Backend, Route, Routes, Selected};
-use super::settings::{BackendProtocol, Redirect, Settings};
+use super::routes::{Backend, Route, Selected};
+use super::settings::{BackendProtocol, Settings};
 use sampan_network::proxy::both_ways;
-use sampan_network::service::ServicePort;
+use sampan_network::service::{ServicePort, Via};
 
 /// Counts a request against the limits of its service and its client, until its response has ended.
 pub(super) type InProgress = Arc<(InFlight, Permit)>;
@@ -36,32 +37,50 @@ impl Inner {
         let written = headers::host(&parts).unwrap_or_default().to_owned();
         let host = headers::bare(&written);
         let routes = Arc::clone(&self.certificates.routes.read());
-        let route = match routes.select(&mut parts, &host, client.tls) {
-            Some(Selected::Ingress(route)) => route,
-            Some(Selected::Gateway(rule)) => {
-                let response = Box::pin(self.by_gateway(rule, parts, body, (&written, client))).await;
-                self.counts.add(&rule.route, response.status());
-                return response;
-            }
+        let selected = routes.select(&mut parts, &host, client.tls);
+        let (selected, owner, is_logged) = match selected {
+            Some(selected @ Selected::Ingress(route)) => (selected, &route.ingress, route.settings.logged),
+            Some(selected @ Selected::Gateway(rule)) => (selected, &rule.route, false),
             unmatched => {
                 let code = if unmatched.is_some() { StatusCode::NOT_FOUND } else { StatusCode::BAD_REQUEST };
                 self.counts.add(&ObjectKey::new("", ""), code);
                 return status(code);
             }
         };
-        let logged =
-            route.settings.logged.then(|| (Instant::now(), format!("{} {}", parts.method, parts.uri)));
-        let response = match self.own_response(&parts.uri, &host, &routes, route, client) {
-            Some(own) => own,
-            None => self.forward_request((route, None), parts, body, (&written, client)).await,
+        let logged = is_logged.then(|| (Instant::now(), format!("{} {}", parts.method, parts.uri)));
+        let query = Query {
+            parts: &parts,
+            host: &host,
+            client: client.address,
+            tls: client.tls,
+            https: self.https(),
+        };
+        let response = match (decide(&routes, selected, &query, chance), selected) {
+            (Decision::Refuse(code), _) => status(code),
+            (Decision::Redirect(code, to), _) => redirect(code, &to),
+            (_, Selected::None) => status(StatusCode::NOT_FOUND),
+            (_, Selected::Gateway(rule)) => {
+                Box::pin(self.by_gateway(rule, parts, body, (&written, client))).await
+            }
+            (decision, Selected::Ingress(main)) => {
+                let route = match decision {
+                    Decision::Canary(canary) if Box::pin(self.has_endpoints(canary)).await => canary,
+                    _ => main,
+                };
+                self.forward_request((route, None), parts, body, (&written, client)).await
+            }
         };
         if let Some((begun, asked)) = logged {
-            let (ingress, status, client) = (&route.ingress, response.status().as_u16(), client.address);
+            let (ingress, status, client) = (owner, response.status().as_u16(), client.address);
             let milliseconds = begun.elapsed().as_millis();
             tracing::info!(%ingress, %client, host, asked, status, milliseconds, "request");
         }
-        self.counts.add(&route.ingress, response.status());
+        self.counts.add(owner, response.status());
         response
+    }
+
+    async fn has_endpoints(&self, route: &Route) -> bool {
+        self.backend(route).await.is_some_and(|port| !port.endpoints(Via::Shortcut).is_empty())
     }
 
     /// Responds to a request as a rule of the Gateway API says.
@@ -74,44 +93,13 @@ impl Inner {
     ) -> Response<Download> {
         let mut response = if let Some((code, to)) = rule.redirect(&parts, written, client.tls) {
             redirect(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), &to)
-        } else if let Some(route) = rule.backend(getrandom::u32().unwrap_or_default()) {
+        } else if let Some(route) = rule.backend(chance()) {
             self.forward_request((route, Some(rule)), parts, body, (written, client)).await
         } else {
             status(StatusCode::INTERNAL_SERVER_ERROR)
         };
         rule.change_response(response.headers_mut());
         response
-    }
-
-    /// The proxy's own response, if the rule's settings refuse or redirect a request.
-    fn own_response(
-        &self,
-        uri: &Uri,
-        host: &str,
-        routes: &Routes,
-        route: &Route,
-        client: &Client,
-    ) -> Option<Response<Download>> {
-        let settings = &*route.settings;
-        if settings.closed {
-            return Some(status(StatusCode::SERVICE_UNAVAILABLE));
-        }
-        if !settings.admits(client.address.to_canonical()) {
-            return Some(status(StatusCode::FORBIDDEN));
-        }
-        let has_tls = settings.to_tls && routes.certificate(host).is_some();
-        if !client.tls
-            && (has_tls || settings.always_to_tls)
-            && let Some(port) = self.tls_port()
-        {
-            let port = if port == 443 { String::new() } else { format!(":{port}") };
-            let target = uri.path_and_query().map_or("/", |target| target.as_str());
-            return Some(redirect(StatusCode::PERMANENT_REDIRECT, &format!("https://{host}{port}{target}")));
-        }
-        if let Some(Redirect { to, status }) = &settings.redirect {
-            return Some(redirect(StatusCode::from_u16(*status).unwrap_or(StatusCode::FOUND), to));
-        }
-        settings.root.as_ref().filter(|_| uri.path() == "/").map(|root| redirect(StatusCode::FOUND, root))
     }
 
     async fn forward_request(
@@ -203,6 +191,10 @@ impl Inner {
             found => found,
         }
     }
+}
+
+fn chance() -> u32 {
+    getrandom::u32().unwrap_or_default()
 }
 
 fn speaks(settings: &Settings, port: &ServicePort, parts: &request::Parts) -> BackendProtocol {

@@ -1,21 +1,23 @@
 //! [`Routes`]: finds the backend for a request by its host and path, and the secret with a host's certificate.
 //! It is built from all ingresses when one changes. Pure.
 
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::request;
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
-use regex::{Regex, RegexBuilder};
+use k8s_openapi::api::networking::v1::Ingress;
+use regex::Regex;
 use sampan_api::gateway::{Certificate, Table};
 use sampan_api::ingress::{CLASS_ANNOTATION, Class, is_served};
 use sampan_client::ObjectKey;
 use sampan_network::service::PortRef;
 
+use super::canary::Canary;
 use super::gateway::{CompiledRule, Gateways};
+use super::host::{Extent, Host, split_literal};
 use super::path::{self, Normalized};
 use super::settings::Settings;
+use super::table;
 
 /// The largest size of a compiled regular expression, in bytes.
 pub(super) const PATTERN_SIZE: usize = 1 << 20;
@@ -36,6 +38,8 @@ pub(super) enum Matcher {
     Exact(String),
     /// The request's path begins with the same elements; stored without a slash at the end.
     Prefix(String),
+    /// The request's path begins with this text.
+    StartsWith(String),
     /// The request's path begins with a match of this regular expression, regardless of case.
     Pattern(Regex),
 }
@@ -43,9 +47,7 @@ pub(super) enum Matcher {
 impl Matcher {
     /// Stands for a regular expression that cannot be compiled: matches the paths below the directory with which it begins.
     pub(super) fn literal_start(pattern: &str) -> Self {
-        let literal =
-            pattern.trim_start_matches('^').split(|c| ".*+?([{|\\$".contains(c)).next().unwrap_or_default();
-        Self::prefix(literal.rsplit_once('/').map_or("", |(directory, _)| directory))
+        Self::prefix(split_literal(pattern).0.rsplit_once('/').map_or("", |(directory, _)| directory))
     }
 
     /// Matches the paths at and below a rule's path.
@@ -59,6 +61,7 @@ impl Matcher {
             Self::Prefix(wanted) => path
                 .strip_prefix(wanted.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            Self::StartsWith(wanted) => path.starts_with(wanted.as_str()),
             Self::Pattern(pattern) => pattern.is_match(path),
         }
     }
@@ -67,6 +70,7 @@ impl Matcher {
 /// One rule.
 #[derive(Clone, Debug)]
 pub struct Route {
+    /// Gives the groups for a rewrite.
     pub(super) matcher: Matcher,
     /// The backend.
     pub backend: Backend,
@@ -74,9 +78,18 @@ pub struct Route {
     pub settings: Arc<Settings>,
     /// The rule's ingress.
     pub ingress: ObjectKey,
+    pub(super) canary: Option<Arc<Canary>>,
 }
 
 impl Route {
+    /// Sets the matcher, also for the requests of the canary.
+    pub(super) fn set_matcher(&mut self, matcher: Matcher) {
+        if let Some(canary) = &mut self.canary {
+            Arc::make_mut(canary).route.matcher = matcher.clone();
+        }
+        self.matcher = matcher;
+    }
+
     /// The path that the backend sees, if the rule rewrites it. Both are percent-encoded.
     pub fn rewritten(&self, path: &str) -> Option<String> {
         let target = self.settings.rewrite.as_ref()?;
@@ -126,12 +139,12 @@ fn braced(target: &str) -> String {
     out
 }
 
-/// The rules of a host, the most specific first.
-#[derive(Debug, Default)]
-struct Host {
-    routes: Vec<Route>,
-    /// The rule for all other paths.
-    default: Option<Route>,
+/// How exactly a rule names a request's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum HostMatch {
+    Any,
+    Wildcard,
+    Name,
 }
 
 /// The routing table: the rules and certificates of all ingresses and gateways, by host.
@@ -139,9 +152,10 @@ struct Host {
 pub struct Routes {
     /// By host name; a wildcard begins with `*.`; the empty name means any host.
     hosts: HashMap<String, Host>,
-    default: Option<Route>,
     /// The secrets with certificates, by host in the same form.
     certificates: HashMap<String, ObjectKey>,
+    /// For each host of an ingress's rules, the ingress's first secret: it may cover a host that it does not list.
+    unlisted: HashMap<String, ObjectKey>,
     /// Pairs of a secret and an ingress that names it.
     users: Vec<(ObjectKey, ObjectKey)>,
     /// The certificate for all hosts that have none of their own.
@@ -173,17 +187,11 @@ fn served<'a>(ingresses: &'a [Arc<Ingress>], classes: &[Class]) -> Vec<&'a Ingre
 impl Routes {
     /// Builds the table from all ingresses of the cluster.
     pub fn new(ingresses: &[Arc<Ingress>], classes: &[Class]) -> Self {
-        let mut routes = Self::default();
-        for ingress in served(ingresses, classes) {
-            routes.add(ingress);
-        }
-        for host in routes.hosts.values_mut() {
-            // The sort is stable: of equal rules the older one stays first.
-            host.routes.sort_by_key(|route| match &route.matcher {
-                Matcher::Exact(path) => (Reverse(path.len()), 0),
-                Matcher::Pattern(pattern) => (Reverse(pattern.as_str().len()), 1),
-                Matcher::Prefix(path) => (Reverse(path.len()), 2),
-            });
+        let ingresses = served(ingresses, classes);
+        let (hosts, errors) = table::hosts(&ingresses);
+        let mut routes = Self { hosts, errors, ..Self::default() };
+        for ingress in ingresses {
+            routes.add_certificates(ingress);
         }
         routes
     }
@@ -204,67 +212,23 @@ impl Routes {
 
     /// Whether there is nothing to serve.
     pub fn is_empty(&self) -> bool {
-        self.hosts.is_empty() && self.default.is_none() && self.gateways.is_empty()
+        self.hosts.is_empty() && self.gateways.is_empty()
     }
 
-    fn add(&mut self, ingress: &Ingress) {
+    fn add_certificates(&mut self, ingress: &Ingress) {
         let Some(spec) = &ingress.spec else { return };
         let key = ObjectKey::of(ingress);
-        let (settings, wrong) =
-            Settings::read(ingress.metadata.annotations.as_ref().unwrap_or(&Default::default()));
-        self.errors.extend(wrong.into_iter().map(|text| (key.clone(), text)));
-        let settings = Arc::new(settings);
-        let route = |matcher, backend| Route {
-            matcher,
-            backend,
-            settings: Arc::clone(&settings),
-            ingress: key.clone(),
-        };
-        let default = spec
-            .default_backend
-            .as_ref()
-            .map(|found| route(Matcher::Prefix(String::new()), backend(&key.namespace, found)));
-        let mut hosts = Vec::new();
-        for rule in spec.rules.iter().flatten() {
-            let name = rule.host.clone().unwrap_or_default().to_ascii_lowercase();
-            let host = self.hosts.entry(name.clone()).or_default();
-            hosts.push(name);
-            for path in rule.http.iter().flat_map(|http| &http.paths) {
-                match matcher(path, &settings) {
-                    // As in ingress-nginx, a target that equals the rule's path rewrites nothing.
-                    Ok(matcher) if settings.rewrite.is_some() && settings.rewrite == path.path => {
-                        let settings = Arc::new(Settings { rewrite: None, ..Settings::clone(&settings) });
-                        host.routes.push(Route {
-                            settings,
-                            ..route(matcher, backend(&key.namespace, &path.backend))
-                        });
-                    }
-                    Ok(matcher) => host.routes.push(route(matcher, backend(&key.namespace, &path.backend))),
-                    Err(text) => {
-                        self.errors.push((key.clone(), text));
-                        // The requests of a restricted rule must not fall to another rule.
-                        if settings.is_restricted() {
-                            let matcher = Matcher::literal_start(path.path.as_deref().unwrap_or_default());
-                            host.routes.push(route(matcher, Backend::Object));
-                        }
-                    }
-                }
-            }
-            if host.default.is_none() {
-                host.default.clone_from(&default);
-            }
-        }
-        if self.default.is_none() {
-            self.default = default;
-        }
+        let hosts: Vec<String> = spec.rules.iter().flatten().map(table::host_of).collect();
         for tls in spec.tls.iter().flatten() {
             let Some(secret) = tls.secret_name.as_ref().filter(|name| !name.is_empty()) else { continue };
-            let named = tls.hosts.as_ref().filter(|named| !named.is_empty());
-            for host in named.unwrap_or(&hosts) {
-                let secret = ObjectKey::new(key.namespace.clone(), secret.as_str());
-                self.certificates.entry(host.to_ascii_lowercase()).or_insert(secret);
+            let secret = ObjectKey::new(key.namespace.clone(), secret.as_str());
+            for host in tls.hosts.as_ref().filter(|named| !named.is_empty()).unwrap_or(&hosts) {
+                self.certificates.entry(host.to_ascii_lowercase()).or_insert_with(|| secret.clone());
             }
-            self.users.push((ObjectKey::new(key.namespace.clone(), secret.as_str()), key.clone()));
+            for host in &hosts {
+                self.unlisted.entry(host.clone()).or_insert_with(|| secret.clone());
+            }
+            self.users.push((secret, key.clone()));
         }
     }
 
@@ -292,10 +256,36 @@ impl Routes {
 
     /// The rule of an ingress for a normalised path. `host` is without port, in lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<&Route> {
-        let hosts = look_up(&self.hosts, host).or_else(|| self.hosts.get(""));
-        let Some(host) = hosts else { return self.default.as_ref() };
-        let route = host.routes.iter().find(|route| route.matcher.matches(path));
-        route.or(host.default.as_ref()).or(self.default.as_ref())
+        self.host(host)?.1.find(path)
+    }
+
+    /// The rules for a host, and how exactly they name it.
+    fn host(&self, name: &str) -> Option<(HostMatch, &Host)> {
+        let any = || Some((HostMatch::Any, self.hosts.get("")?));
+        let exactness = if self.hosts.contains_key(name) { HostMatch::Name } else { HostMatch::Wildcard };
+        look_up(&self.hosts, name).map(|host| (exactness, host)).or_else(any)
+    }
+
+    /// The rules of ingresses whose restrictions apply to a request, the selected one included. A gateway's rule takes
+    /// precedence, but lifts no restriction of a rule that is more specific.
+    pub(super) fn restrictions(&self, selected: Selected<'_>, host: &str, path: &str) -> Vec<&Route> {
+        let Some((exactness, host)) = self.host(host) else { return Vec::new() };
+        let applies = |own: &Extent| {
+            let Selected::Gateway(rule) = selected else { return true };
+            let (by_host, by_path) = rule.extent();
+            let (own, other) = ((exactness, own.literal), (by_host, by_path.literal));
+            !by_path.names_more && own.0 >= other.0 && own.1 >= other.1 && own != other
+        };
+        host.restrictions(path)
+            .into_iter()
+            .filter(|(extent, _)| applies(extent))
+            .map(|(_, route)| route)
+            .collect()
+    }
+
+    /// Whether a host is meant to be served over TLS, be it with a self-signed certificate.
+    pub(super) fn has_tls(&self, host: &str) -> bool {
+        self.certificate(host).is_some() || self.host(host).is_some_and(|(_, host)| host.has_tls)
     }
 
     /// The secret with a host's certificate.
@@ -303,10 +293,10 @@ impl Routes {
         look_up(&self.certificates, host)
     }
 
-    /// The secret with the certificate for TLS connections to a host: the host's own, or else the one for all other
-    /// hosts.
+    /// The secret with the certificate for TLS connections to a host: the host's own, else the one for all other
+    /// hosts, else one of its ingress.
     pub(super) fn shown(&self, host: &str) -> Option<&ObjectKey> {
-        self.certificate(host).or(self.rest.as_ref())
+        self.certificate(host).or(self.rest.as_ref()).or_else(|| look_up(&self.unlisted, host))
     }
 
     /// The ingresses that name a secret.
@@ -316,7 +306,7 @@ impl Routes {
 
     /// The secrets with certificates.
     pub fn secrets(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.certificates.values().chain(&self.rest)
+        self.certificates.values().chain(&self.rest).chain(self.unlisted.values())
     }
 }
 
@@ -326,33 +316,6 @@ fn look_up<'a, T>(hosts: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
         let (_, rest) = host.split_once('.')?;
         hosts.get(&format!("*.{rest}"))
     })
-}
-
-fn matcher(path: &HTTPIngressPath, settings: &Settings) -> Result<Matcher, String> {
-    let text = path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
-    if path.path_type == "Exact" {
-        return Ok(Matcher::Exact(path::of_rule(text)));
-    }
-    if settings.patterns || settings.rewrite.is_some() {
-        let pattern = RegexBuilder::new(&format!("^{text}"))
-            .case_insensitive(true)
-            .dot_matches_new_line(true)
-            .size_limit(PATTERN_SIZE)
-            .build();
-        return pattern.map(Matcher::Pattern).map_err(|_| format!("invalid regular expression {text:?}"));
-    }
-    Ok(Matcher::prefix(text))
-}
-
-fn backend(namespace: &str, found: &IngressBackend) -> Backend {
-    let Some(service) = &found.service else { return Backend::Object };
-    let port = service.port.as_ref();
-    let number = port.and_then(|port| port.number).and_then(|number| u16::try_from(number).ok());
-    let port = match number.filter(|number| *number != 0) {
-        Some(number) => PortRef::Number(number),
-        None => PortRef::Name(port.and_then(|port| port.name.clone()).unwrap_or_default()),
-    };
-    Backend::Service(ObjectKey::new(namespace, service.name.as_str()), port)
 }
 
 #[cfg(test)]
@@ -408,6 +371,9 @@ mod tests {
             ("Prefix", vec!["/", "/aaa", "/aaa/bbb"], "/ccc", "/"),
             ("Prefix", vec!["/aaa"], "/ccc", ""),
             ("ImplementationSpecific", vec!["/aaa"], "/aaa/b", "/aaa"),
+            ("ImplementationSpecific", vec!["/", "/aaa"], "/aaa.php", "/aaa"),
+            ("ImplementationSpecific", vec!["/", "/aaa"], "/AAA", "/"),
+            ("ImplementationSpecific", vec!["/", "/aaa/"], "/aaa", "/aaa/"),
         ] {
             let all = paths.iter().map(|one| path(one, kind, one)).collect();
             let routes = Routes::new(&[ingress("i", json!({}), rules(&[("a.b", all)]))], &[]);
@@ -431,7 +397,8 @@ mod tests {
             ("z.y.b.c", "/a", "any"),
             ("b.c", "/a", "any"),
             ("", "/a", "any"),
-            ("x.b.c", "/other", "rest"),
+            ("x.b.c", "/other", ""),
+            ("b.c", "/other", "rest"),
         ] {
             assert_eq!(found(&routes, host, path), expected, "{host} {path}");
         }
@@ -439,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ingress_default_backend_is_for_its_own_hosts_first() {
+    fn an_ingress_default_backend_is_only_for_its_own_hosts() {
         let with_default = |host: &str, service: &str| {
             let mut spec = rules(&[(host, vec![path("/a", "Prefix", "a")])]);
             spec["defaultBackend"] = json!({"service": {"name": service, "port": {"number": 80}}});
@@ -454,7 +421,7 @@ mod tests {
         );
         assert_eq!(found(&routes, "i.b", "/"), "i");
         assert_eq!(found(&routes, "j.b", "/"), "j");
-        assert_eq!(found(&routes, "k.b", "/"), "i");
+        assert_eq!(found(&routes, "k.b", "/"), "");
     }
 
     #[test]

@@ -46,9 +46,9 @@ pub struct Settings {
     pub rewrite: Option<String>,
     /// Whether rules' paths are regular expressions.
     pub patterns: bool,
-    /// Whether HTTP requests are redirected to HTTPS if the host has a certificate.
+    /// Whether HTTP requests are redirected to HTTPS if the host has TLS.
     pub to_tls: bool,
-    /// Whether HTTP requests are redirected to HTTPS even if the host has no certificate here.
+    /// Whether HTTP requests are redirected to HTTPS even if the host has no TLS here.
     pub always_to_tls: bool,
     /// The largest request body in bytes.
     pub largest_body: Option<u64>,
@@ -166,6 +166,11 @@ impl Settings {
         (self.clients.is_empty() || is_in(&self.clients)) && !is_in(&self.denied)
     }
 
+    /// Whether the ingress's own paths are regular expressions.
+    pub(super) fn has_patterns(&self) -> bool {
+        self.patterns || self.rewrite.is_some()
+    }
+
     /// Whether some clients are refused.
     pub(super) fn is_restricted(&self) -> bool {
         self.closed || !self.clients.is_empty() || !self.denied.is_empty()
@@ -180,10 +185,11 @@ fn range(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
-fn flag(text: &str) -> Option<bool> {
+/// Parses a boolean as Go does.
+pub(super) fn flag(text: &str) -> Option<bool> {
     match text {
-        "true" => Some(true),
-        "false" => Some(false),
+        "true" | "True" | "TRUE" | "t" | "T" | "1" => Some(true),
+        "false" | "False" | "FALSE" | "f" | "F" | "0" => Some(false),
         _ => None,
     }
 }

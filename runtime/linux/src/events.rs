@@ -81,7 +81,7 @@ async fn look(runtime: &Inner, seen: &mut States) {
         logs::rotate(runtime, container).await;
     }
     let leads = running().map(|container| (container.id.clone(), convert::leads(container))).collect();
-    runtime.host_ports.set(&runtime.config.host_addresses.borrow(), leads);
+    runtime.host_ports.set(&runtime.config.host_addresses.borrow(), leads, &runtime.config.host_port_policy);
     for (id, change) in changes(seen, &listed) {
         let (Ok(container), Some(found)) =
             (runtime.container_id(&id).await, listed.iter().find(|found| found.id == id))

@@ -1,6 +1,6 @@
 //! Ports of the machine that lead to containers (`hostPort`). The node listens on sockets, and forwards connections
 //! and datagrams to the pod. The sockets are open while the container runs; the node opens them again after its own
-//! restart.
+//! restart. The pod sees the node as its client, so the network policies are applied here ([`HostPortPolicy`]).
 //!
 //! The machine's addresses are bound one by one: a socket on the wildcard address would block the port for pods whose
 //! addresses are local to the machine.
@@ -10,13 +10,40 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, RuntimeError, SandboxConfig};
+use sampan_resources::ports::Transport;
 use sampan_util::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
+
+/// Decides which clients may use host ports.
+#[async_trait]
+pub trait HostPortPolicy: std::fmt::Debug + Send + Sync + 'static {
+    /// Whether a client may reach a pod's address and port.
+    async fn allows(&self, client: IpAddr, pod: SocketAddr, by: Transport) -> bool;
+
+    /// Returns when that is no longer so.
+    async fn until_forbidden(&self, client: IpAddr, pod: SocketAddr, by: Transport);
+}
+
+/// Refuses all clients: for a runtime that is not used to serve pods.
+#[derive(Debug)]
+pub struct NoClients;
+
+#[async_trait]
+impl HostPortPolicy for NoClients {
+    async fn allows(&self, _: IpAddr, _: SocketAddr, _: Transport) -> bool {
+        false
+    }
+
+    async fn until_forbidden(&self, _: IpAddr, _: SocketAddr, _: Transport) {}
+}
+
+type Policy = Arc<dyn HostPortPolicy>;
 
 /// A port of the machine, its target, and its `hostIP`, which containers of earlier versions do not record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +113,7 @@ pub(crate) fn of(sandbox: &SandboxConfig, config: &ContainerConfig) -> Result<Le
 impl HostPorts {
     /// Opens the missing ports of running containers, and closes those of others. If the machine's addresses have
     /// changed, all ports are opened anew.
-    pub(crate) fn set(&self, at: &[IpAddr], running: Vec<(String, Leads)>) {
+    pub(crate) fn set(&self, at: &[IpAddr], running: Vec<(String, Leads)>, policy: &Policy) {
         let mut open = self.open.lock();
         open.retain(|id, sockets| sockets.at == at && running.iter().any(|(other, _)| other == id));
         for (id, leads) in running {
@@ -96,10 +123,14 @@ impl HostPorts {
             let sockets =
                 &mut open.entry(id).or_insert(Sockets { at: at.to_vec(), tasks: JoinSet::new() }).tasks;
             for (from, pod) in leads.tcp.iter().flat_map(|lead| lead.pairs(at)) {
-                sockets.spawn(async move { serve(bound(from, TcpListener::bind).await, pod).await });
+                let policy = policy.clone();
+                sockets.spawn(async move { serve(bound(from, TcpListener::bind).await, pod, policy).await });
             }
             for (from, pod) in leads.udp.iter().flat_map(|lead| lead.pairs(at)) {
-                sockets.spawn(async move { relay(Arc::new(bound(from, UdpSocket::bind).await), pod).await });
+                let policy = policy.clone();
+                sockets.spawn(async move {
+                    relay(Arc::new(bound(from, UdpSocket::bind).await), pod, policy).await
+                });
             }
         }
     }
@@ -122,13 +153,16 @@ async fn bound<S, F: Future<Output = std::io::Result<S>>>(
     }
 }
 
-async fn serve(listener: TcpListener, pod: SocketAddr) {
+async fn serve(listener: TcpListener, pod: SocketAddr, policy: Policy) {
     let (mut connections, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((client, _)) => match share.take(2) {
-                    Some(sockets) => drop(connections.spawn(carry(client, pod, sockets))),
+                Ok((client, from)) if !policy.allows(from.ip(), pod, Transport::Tcp).await => {
+                    drop(client.set_zero_linger());
+                }
+                Ok((client, from)) => match share.take(2) {
+                    Some(sockets) => drop(connections.spawn(carry(client, from.ip(), pod, policy.clone(), sockets))),
                     None if share.is_report_due() => {
                         tracing::warn!(%pod, "a host port refuses clients: it has used up its share of open files");
                     }
@@ -144,20 +178,29 @@ async fn serve(listener: TcpListener, pod: SocketAddr) {
     }
 }
 
-async fn carry(mut client: TcpStream, pod: SocketAddr, _sockets: sampan_resources::Lease) {
+async fn carry(
+    mut client: TcpStream,
+    from: IpAddr,
+    pod: SocketAddr,
+    policy: Policy,
+    _sockets: sampan_resources::Lease,
+) {
     let carried = async {
         let mut to = TcpStream::connect(pod).await?;
         client.set_nodelay(true)?;
         to.set_nodelay(true)?;
         copy_bidirectional(&mut client, &mut to).await
     };
-    if let Err(error) = carried.await {
-        tracing::debug!(%pod, %error, "a connection to a host port ended early");
+    tokio::select! {
+        () = policy.until_forbidden(from, pod, Transport::Tcp) => {}
+        carried = carried => if let Err(error) = carried {
+            tracing::debug!(%pod, %error, "a connection to a host port ended early");
+        },
     }
 }
 
 /// Forwards datagrams to the pod. Each client has its own socket to the pod, over which the pod's responses return.
-async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr) {
+async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr, policy: Policy) {
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
     let (mut answers, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
     let mut buffer = vec![0; LONGEST];
@@ -166,6 +209,9 @@ async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr) {
             received = socket.recv_from(&mut buffer) => {
                 // An error means that an earlier response did not reach its client.
                 let Ok((length, client)) = received else { continue };
+                if !policy.allows(client.ip(), pod, Transport::Udp).await {
+                    continue;
+                }
                 let known = clients.get(&client).cloned();
                 if known.is_none() && clients.len() >= CLIENTS {
                     continue;
@@ -178,7 +224,14 @@ async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr) {
                         let new = Arc::new(new);
                         clients.insert(client, new.clone());
                         let answering = answer(socket.clone(), new.clone(), client);
-                        answers.spawn(async move { (answering.await, descriptor) });
+                        let policy = policy.clone();
+                        answers.spawn(async move {
+                            tokio::select! {
+                                () = answering => {}
+                                () = policy.until_forbidden(client.ip(), pod, Transport::Udp) => {}
+                            }
+                            (client, descriptor)
+                        });
                         new
                     }
                 };
@@ -197,20 +250,56 @@ async fn towards(pod: SocketAddr) -> std::io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Forwards the pod's responses to a client, until there were none for a while. Returns the client's address.
-async fn answer(to: Arc<UdpSocket>, from: Arc<UdpSocket>, client: SocketAddr) -> SocketAddr {
+/// Forwards the pod's responses to a client, until there were none for a while.
+async fn answer(to: Arc<UdpSocket>, from: Arc<UdpSocket>, client: SocketAddr) {
     let mut buffer = vec![0; LONGEST];
     while let Ok(Ok(length)) = tokio::time::timeout(SILENCE, from.recv(&mut buffer)).await {
         drop(to.send_to(buffer.get(..length).unwrap_or_default(), client).await);
     }
-    client
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::sync::watch;
 
     use super::*;
+
+    /// Allows all clients while its value is true.
+    #[derive(Debug)]
+    struct Switch(watch::Receiver<bool>);
+
+    #[async_trait]
+    impl HostPortPolicy for Switch {
+        async fn allows(&self, _: IpAddr, _: SocketAddr, _: Transport) -> bool {
+            *self.0.borrow()
+        }
+
+        async fn until_forbidden(&self, _: IpAddr, _: SocketAddr, _: Transport) {
+            drop(self.0.clone().wait_for(|open| !open).await);
+        }
+    }
+
+    fn switch() -> (watch::Sender<bool>, Policy) {
+        let (open, is_open) = watch::channel(true);
+        (open, Arc::new(Switch(is_open)))
+    }
+
+    #[tokio::test]
+    async fn a_policy_ends_connections_and_refuses_new_ones() {
+        let (pod, port) = (
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        );
+        let (at, (open, policy)) = (port.local_addr().unwrap(), switch());
+        tokio::spawn(serve(port, pod.local_addr().unwrap(), policy));
+        let mut client = TcpStream::connect(at).await.unwrap();
+        let _accepted = pod.accept().await.unwrap();
+        open.send_replace(false);
+        assert!(client.read_u8().await.is_err());
+        let refused = async { TcpStream::connect(at).await?.read_u8().await };
+        assert_eq!(refused.await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    }
 
     #[test]
     fn the_ports_of_an_earlier_versions_container_are_read() {
@@ -228,17 +317,17 @@ mod tests {
             }
         });
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let (ports, at) = (HostPorts::default(), [free.ip()]);
+        let (ports, at, (_open, policy)) = (HostPorts::default(), [free.ip()], switch());
         for _ in 0..2 {
             let leads = Leads { tcp: vec![Lead(free.port(), lead, None)], ..Leads::default() };
-            ports.set(&at, vec![("a".into(), leads)]);
+            ports.set(&at, vec![("a".into(), leads)], &policy);
             // The task that opens the port runs next.
             tokio::task::yield_now().await;
             let mut text = String::new();
             TcpStream::connect(free).await.unwrap().read_to_string(&mut text).await.unwrap();
             assert_eq!(text, "hello");
         }
-        ports.set(&at, vec![]);
+        ports.set(&at, vec![], &policy);
         // The task that closes the port may run a little later.
         while TcpStream::connect(free).await.is_ok() {
             tokio::task::yield_now().await;
@@ -256,9 +345,9 @@ mod tests {
             }
         });
         let free = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let ports = HostPorts::default();
+        let (ports, (_open, policy)) = (HostPorts::default(), switch());
         let leads = Leads { udp: vec![Lead(free.port(), lead, None)], ..Leads::default() };
-        ports.set(&[free.ip()], vec![("a".into(), leads)]);
+        ports.set(&[free.ip()], vec![("a".into(), leads)], &policy);
         tokio::task::yield_now().await;
         let clients =
             [UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap()];

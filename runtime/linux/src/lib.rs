@@ -38,6 +38,7 @@ pub use both_images::BothImages;
 pub use cgroups::remove_class_cgroups;
 pub use client::Client;
 pub use find::{Found, find, is_installed};
+pub use host_ports::{HostPortPolicy, NoClients};
 pub use images::LinuxImages;
 pub use load::WriteArchive;
 pub use logs::Rotation;

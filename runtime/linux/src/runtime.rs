@@ -20,7 +20,7 @@ use crate::calls::{ANSWER, Inner, WORK};
 use crate::cgroups::Cgroups;
 use crate::client::{Client, within};
 use crate::convert::{self, raw};
-use crate::host_ports::{self, HostPorts};
+use crate::host_ports::{self, HostPortPolicy, HostPorts};
 use crate::logs::{self, Rotation};
 use crate::proto::cri;
 use crate::{events, exec, features, hosts, images, inside, users};
@@ -37,6 +37,8 @@ pub struct Config {
     pub keeps_running: bool,
     /// The machine's addresses, for host ports.
     pub host_addresses: tokio::sync::watch::Receiver<Vec<IpAddr>>,
+    /// Decides which clients may use them.
+    pub host_port_policy: Arc<dyn HostPortPolicy>,
     /// When logs are rotated.
     pub rotation: Rotation,
 }

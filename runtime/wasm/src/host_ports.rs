@@ -1,6 +1,7 @@
 //! The addresses of a container's ports: the pod's own, and the node's for host
 //! ports. A host port of a handler is one more listening socket of the handler; for a command
-//! the node has a socket that forwards connections to the pod.
+//! the node has a socket that forwards connections to the pod. The pod sees the node as their client, so the network
+//! policies are applied here.
 //!
 //! The node's addresses are bound one by one: on a node without privileges, a socket on the wildcard address
 //! would block the port for every pod.
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::account::Account;
+use crate::container::Container;
 use crate::net::PodNet;
 
 /// The port of a handler that declares no ports.
@@ -52,6 +53,14 @@ pub(crate) fn of_handler(ports: &[ContainerPort], net: &PodNet, node: &[IpAddr])
 /// The node's addresses for a port's `hostPort`.
 fn on_node(port: &ContainerPort, node: &[IpAddr]) -> Vec<SocketAddr> {
     addresses(port.host_ip.as_ref().map_or(node, std::slice::from_ref), port.host_port)
+}
+
+/// The container's port behind an address of its pod, or of the node.
+pub(crate) fn container_port(ports: &[ContainerPort], net: &PodNet, at: SocketAddr) -> u16 {
+    let leads_there =
+        |port: &&ContainerPort| port.protocol == "TCP" && on_node(port, &[at.ip()]).contains(&at);
+    let host_port = ports.iter().find(leads_there).filter(|_| !net.addresses().contains(&at.ip()));
+    host_port.map_or(at.port(), |port| port.container_port)
 }
 
 fn addresses(at: &[IpAddr], ports: impl IntoIterator<Item = u16>) -> Vec<SocketAddr> {
@@ -96,13 +105,17 @@ pub(crate) struct Forwards {
 ///
 /// # Errors
 /// When an address is not available; then nothing is forwarded.
-pub(crate) fn forward(pairs: &[(SocketAddr, SocketAddr)], account: &Arc<Account>) -> io::Result<Forwards> {
-    let bound = pairs.iter().map(|(from, to)| Ok((bind(*from)?, *to)));
+pub(crate) fn forward(
+    pairs: &[(SocketAddr, SocketAddr)],
+    container: &Arc<Container>,
+) -> io::Result<Forwards> {
+    let bound = pairs.iter().map(|(from, to)| Ok((bind(*from)?, *from, *to)));
     let forwards = Forwards { stop: CancellationToken::new(), tasks: TaskTracker::new() };
-    for (listener, target) in bound.collect::<io::Result<Vec<_>>>()? {
-        let (stop, tasks, account) = (forwards.stop.clone(), forwards.tasks.clone(), account.clone());
+    for (listener, from, target) in bound.collect::<io::Result<Vec<_>>>()? {
+        let (stop, tasks, container) = (forwards.stop.clone(), forwards.tasks.clone(), container.clone());
+        let port = container_port(&container.config.ports, &container.net, from);
         forwards.tasks.spawn(async move {
-            stop.run_until_cancelled(accept(listener, target, &account, &stop, &tasks)).await;
+            stop.run_until_cancelled(accept(listener, (target, port), &container, &stop, &tasks)).await;
         });
     }
     Ok(forwards)
@@ -119,21 +132,26 @@ impl Forwards {
 
 async fn accept(
     listener: TcpListener,
-    target: SocketAddr,
-    account: &Account,
+    (target, port): (SocketAddr, u16),
+    container: &Container,
     stop: &CancellationToken,
     tasks: &TaskTracker,
 ) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, client)) if !container.net.admits(client, port) => drop(stream.set_zero_linger()),
+            Ok((stream, client)) => {
                 // At the container's cap, the connection is closed.
-                let Ok(sockets) = account.take_descriptors(2) else { continue };
-                let stop = stop.clone();
+                let Ok(sockets) = container.account.take_descriptors(2) else { continue };
+                let (stop, net) = (stop.clone(), container.net.clone());
                 tasks.spawn(async move {
                     let _sockets = sockets;
-                    if let Some(Err(error)) = stop.run_until_cancelled(carry(stream, target)).await {
-                        tracing::debug!(%target, %error, "a forwarded connection ended early");
+                    tokio::select! {
+                        () = stop.cancelled() => {}
+                        () = net.until_client_forbidden(client, port) => {}
+                        carried = carry(stream, target) => if let Err(error) = carried {
+                            tracing::debug!(%target, %error, "a forwarded connection ended early");
+                        },
                     }
                 });
             }
@@ -195,6 +213,14 @@ mod tests {
             texts(&of_handler(&[port(80, Some(80), "TCP")], &net(true), &node)),
             ["127.0.0.1:80", "192.0.2.1:80"]
         );
+    }
+
+    #[test]
+    fn policies_see_the_containers_port_behind_a_host_port() {
+        let ports = [port(80, Some(81), "TCP"), port(81, None, "TCP"), port(53, Some(82), "UDP")];
+        for (at, expected) in [("192.0.2.1:81", 80), ("127.42.0.7:81", 81), ("192.0.2.1:82", 82)] {
+            assert_eq!(container_port(&ports, &net(false), at.parse().unwrap()), expected, "{at}");
+        }
     }
 
     #[test]

@@ -68,8 +68,7 @@ impl LaterAddresses {
     fn forward(&self, address: IpAddr) -> Option<Forwards> {
         let pair =
             |port: &u16| (SocketAddr::new(address, *port), SocketAddr::from((Ipv4Addr::LOCALHOST, *port)));
-        let forwards =
-            host_ports::forward(&self.ports.iter().map(pair).collect::<Vec<_>>(), &self.container.account);
+        let forwards = host_ports::forward(&self.ports.iter().map(pair).collect::<Vec<_>>(), &self.container);
         forwards
             .inspect_err(
                 |error| tracing::warn!(%error, "a host port cannot be opened on the node's new address"),

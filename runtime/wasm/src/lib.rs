@@ -54,7 +54,7 @@ pub use artifact::compile_child_main;
 pub use handler::{HandlerCall, HandlerSettings};
 pub use image_store::{ImageStore, OpenError};
 pub use logs::Rotation;
-pub use net::{HostNetwork, MadeBy, PodConnectivity, ResolveError, Transport};
+pub use net::{HostNetwork, PodConnectivity, ResolveError, Transport};
 pub use node::NodeFacts;
 pub use program::image_warnings;
 pub use runtime::{ArtifactSource, RuntimeConfig, WasmRuntime};

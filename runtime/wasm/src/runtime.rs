@@ -239,7 +239,7 @@ impl WasmRuntime {
         let Some(handler) = self.inner.handler_addresses.find(to) else { return Err(connection) };
         // A socket belongs to the tokio runtime in which it is registered.
         let _entered = self.inner.threads.http().enter();
-        handler.take(connection, client)
+        handler.take(connection, client, to.port())
     }
 
     /// The HTTP handler that listens at `to`, for one request without a connection.

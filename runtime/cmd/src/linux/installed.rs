@@ -119,6 +119,7 @@ async fn remove_from_runtime(data_dir: &Path) -> Result<Option<Installed>, Comma
         directory: directory(data_dir),
         keeps_running: false,
         host_addresses: tokio::sync::watch::channel(Vec::new()).1,
+        host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
         rotation: Rotation { max_bytes: u64::MAX, max_files: 1 },
     };
     let cannot = || {

@@ -54,6 +54,7 @@ pub(crate) fn config(folder: &Path) -> Config {
         directory: folder.join("linux"),
         keeps_running: true,
         host_addresses: tokio::sync::watch::channel(vec![]).1,
+        host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
         rotation: Rotation { max_bytes: 10 << 20, max_files: 5 },
     }
 }

@@ -176,7 +176,8 @@ fn table(pods: IpNet, mark: u32, queue: &[u8]) -> Vec<Message> {
 struct Asked {
     from: IpAddr,
     to: IpAddr,
-    protocol: Protocol,
+    /// `None`: SCTP, or a protocol without ports.
+    protocol: Option<Protocol>,
     /// The destination port; `None` if the protocol has no ports.
     port: Option<u16>,
 }
@@ -186,11 +187,12 @@ impl Asked {
         let packet::Header { from, to, protocol, payload, .. } = packet::header(packet)?;
         let port = packet::field(payload, 2).map(u16::from_be_bytes);
         let (protocol, port) = match protocol {
-            6 => (Protocol::Tcp, port),
-            17 => (Protocol::Udp, port),
+            6 => (Some(Protocol::Tcp), Some(port?)),
+            17 => (Some(Protocol::Udp), Some(port?)),
+            132 => (None, Some(port?)),
             // An extension header would hide the port.
             0 | 43 | 44 | 60 if from.is_ipv6() => return None,
-            _ => (Protocol::Tcp, None),
+            _ => (None, None),
         };
         Some(Self { from, to, protocol, port })
     }
@@ -290,9 +292,12 @@ mod tests {
     #[test]
     fn a_packet_says_what_its_connection_is() {
         for (from, to) in [("10.42.0.2", "10.42.1.3"), ("fd42::2", "fd42::3")] {
-            for (number, protocol, port) in
-                [(6, Protocol::Tcp, Some(80)), (17, Protocol::Udp, Some(80)), (1, Protocol::Tcp, None)]
-            {
+            for (number, protocol, port) in [
+                (6, Some(Protocol::Tcp), Some(80)),
+                (17, Some(Protocol::Udp), Some(80)),
+                (132, None, Some(80)),
+                (1, None, None),
+            ] {
                 let expected = Asked { from: from.parse().unwrap(), to: to.parse().unwrap(), protocol, port };
                 assert_eq!(Asked::read(&packet(from, to, number)), Some(expected));
             }

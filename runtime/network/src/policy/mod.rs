@@ -4,7 +4,7 @@
 //! proxy checks every connection that it forwards, the pods' runtime checks those that pods open and accept
 //! directly, and both check open connections again when the table has changed ([`Policies::until_forbidden`]). The
 //! rules of both ends are checked where a connection begins, because a pod's node does not always see for which pod of another
-//! node it is. Pods and namespaces are only watched while there is a policy.
+//! node it is. A machine is exempt only from the policies of its own pods. Pods and namespaces are only watched while there is a policy.
 
 pub mod guard;
 mod pods;
@@ -18,8 +18,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -40,6 +40,17 @@ use table::{Party, PolicyTable};
 /// The time to wait for further changes before the table is rebuilt.
 const SETTLE: Duration = Duration::from_millis(20);
 
+/// Whether a pod accepts a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acceptance {
+    /// It does.
+    Allowed,
+    /// It does not.
+    Denied,
+    /// It does at some of the ports in question, and not at others.
+    DependsOnPort,
+}
+
 /// Checks connections against the network policies. Cheap to clone.
 #[derive(Clone)]
 pub struct Policies(Arc<Inner>);
@@ -50,6 +61,8 @@ struct Inner {
     own_pods: Cidrs,
     /// The machine's own addresses.
     addresses: watch::Receiver<BTreeSet<IpAddr>>,
+    /// Those of them that the node reports.
+    node_addresses: OnceLock<watch::Receiver<Vec<IpAddr>>>,
     /// The ports at which the machine serves ingresses.
     ingress_ports: RwLock<Vec<u16>>,
     /// Maps the pods' addresses to the loopback addresses that stand for them on some machines, and back.
@@ -84,11 +97,18 @@ impl Policies {
             node: node.to_owned(),
             own_pods,
             addresses,
+            node_addresses: OnceLock::new(),
             ingress_ports: RwLock::default(),
             table: RwLock::new(None),
             version: watch::Sender::new(0),
             known: watch::Sender::new(false),
         }))
+    }
+
+    /// Names the addresses that the node reports, by which the policies of other nodes' pods know it. Only the first call
+    /// has an effect.
+    pub fn set_node_addresses(&self, addresses: watch::Receiver<Vec<IpAddr>>) {
+        drop(self.0.node_addresses.set(addresses));
     }
 
     /// Names the ports at which this machine serves ingresses. They lead to other pods, so egress rules apply to them as
@@ -127,15 +147,32 @@ impl Policies {
         self.table().is_none()
     }
 
-    /// Whether the proxy may forward a client's connection to an endpoint of a service.
+    /// Whether an address is this machine's, and there are policies.
+    pub(crate) fn is_machine(&self, address: IpAddr) -> bool {
+        self.table().is_some_and(|table| matches!(self.0.party(&table, address), Party::Machine))
+    }
+
+    /// Whether a client's connection may be forwarded to an endpoint of a service, or to the pod behind a host port.
     pub fn may_pass(&self, client: IpAddr, to: &Endpoint, protocol: Protocol) -> bool {
         let Some(table) = self.table() else { return true };
         let (from, address) = (self.0.party(&table, client), to.address.ip());
-        let party = match &to.place {
-            Place::Node(node) => table.pod_at(node, address).map_or(Party::Outside(address), Party::Pod),
-            Place::Here | Place::Unknown => self.0.party(&table, address),
+        let (party, port) = match &to.place {
+            Place::Node(node) => {
+                (table.pod_at(node, address).map_or(Party::Outside(address), Party::Pod), to.address.port())
+            }
+            Place::Here | Place::Unknown => self.0.destination(&table, to.address, protocol),
         };
-        table.allows(from, party, Family::of(client), protocol, Some(to.address.port()))
+        let family = Family::of(client.to_canonical());
+        match (from, party) {
+            (Party::Machine, Party::Pod(pod)) if pod.node != self.0.node => table.allows(
+                Party::OtherNode(&self.0.public_addresses()),
+                party,
+                family,
+                protocol,
+                Some(port),
+            ),
+            _ => table.allows(from, party, family, protocol, Some(port)),
+        }
     }
 
     /// Whether a pod of this node may connect to an address that is not a service's.
@@ -146,11 +183,30 @@ impl Policies {
         table.allows(Party::Pod(from), party, Family::of(to.ip()), protocol, Some(port))
     }
 
-    /// Whether a pod of this node accepts connections from an address, whatever the port.
-    pub fn may_accept(&self, pod: &ObjectKey, from: IpAddr) -> bool {
-        let Some(table) = self.table() else { return true };
-        let Some(to) = table.pod(pod) else { return true };
-        table.allows(self.0.party(&table, from), Party::Pod(to), Family::of(from), Protocol::Tcp, None)
+    /// Whether a pod of this node accepts a connection or a datagram that has arrived at one of these ports.
+    pub fn may_accept(&self, pod: &ObjectKey, from: IpAddr, protocol: Protocol, ports: &[u16]) -> Acceptance {
+        let Some(table) = self.table() else { return Acceptance::Allowed };
+        let Some(to) = table.pod(pod) else { return Acceptance::Allowed };
+        let (client, family) = (self.0.party(&table, from), Family::of(from.to_canonical()));
+        let allows = |port: &u16| table.allows(client, Party::Pod(to), family, protocol, Some(*port));
+        // Port 0 stands for those that the kernel chooses: only rules without port numbers match it.
+        let ports = if ports.is_empty() { &[0] } else { ports };
+        if !ports.iter().any(allows) {
+            Acceptance::Denied
+        } else if matches!(client, Party::Pod(_)) || ports.iter().all(allows) {
+            // The node of a pod has checked the port.
+            Acceptance::Allowed
+        } else {
+            Acceptance::DependsOnPort
+        }
+    }
+
+    /// Returns when there is a table to decide by, or no need of one. Unlike [`Policies::known`], it does not wait while
+    /// a table is being replaced.
+    pub async fn usable(&self) {
+        if self.is_empty() {
+            self.known().await;
+        }
     }
 
     /// Returns when the cluster's policies have been read. Before that, no pod may start and no connection may be
@@ -160,15 +216,22 @@ impl Policies {
         drop(self.0.known.subscribe().wait_for(|known| *known).await);
     }
 
-    /// Whether the policies allow a connection between two addresses, which may belong to pods of any node.
-    pub fn may_travel(&self, from: IpAddr, to: IpAddr, protocol: Protocol, port: Option<u16>) -> bool {
+    /// Whether the policies allow a connection between two addresses, which may belong to pods of any node. A port
+    /// without a protocol is one of SCTP.
+    pub fn may_travel(
+        &self,
+        from: IpAddr,
+        to: IpAddr,
+        protocol: Option<Protocol>,
+        port: Option<u16>,
+    ) -> bool {
         let Some(table) = self.table() else { return true };
-        let (party, port) = match port {
-            Some(port) => {
+        let (party, port) = match protocol.zip(port) {
+            Some((protocol, port)) => {
                 let (party, port) = self.0.destination(&table, SocketAddr::new(to, port), protocol);
                 (party, Some(port))
             }
-            None => (self.0.party(&table, to), None),
+            None => (self.0.party(&table, to), port),
         };
         table.allows(self.0.party(&table, from), party, Family::of(to), protocol, port)
     }
@@ -277,6 +340,13 @@ impl Inner {
         *held = table;
         drop(held);
         self.version.send_modify(|version| *version += 1);
+    }
+
+    /// The addresses that stand for this machine at pods of other nodes: the node's, and the first of its range. Those of
+    /// further interfaces do not: a rule for a local network must not admit all that the node forwards.
+    fn public_addresses(&self) -> Vec<IpAddr> {
+        let node = self.node_addresses.get().map(|node| node.borrow().clone()).unwrap_or_default();
+        node.into_iter().filter(|address| !address.is_loopback()).chain(self.own_pods.at(1)).collect()
     }
 
     /// Who gets the connections to an address, and at which port. This machine's host ports and ingress ports are not the

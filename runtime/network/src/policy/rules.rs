@@ -58,7 +58,8 @@ enum Peer {
 
 #[derive(Debug)]
 struct Port {
-    protocol: Protocol,
+    /// `None`: SCTP.
+    protocol: Option<Protocol>,
     numbers: Numbers,
 }
 
@@ -145,15 +146,15 @@ impl Peer {
                 };
                 near && labels.matches_by(|name| peer.label(name))
             }
-            (Self::Pods { .. }, Party::Outside(_)) => false,
+            (Self::Pods { .. }, Party::OtherNode(_) | Party::Outside(_)) => false,
             (Self::Block { range, except }, peer) => {
+                let is_excepted = |address: &IpAddr| except.iter().any(|except| except.contains(address));
                 let within = |address: &IpAddr| {
-                    Family::of(*address) == family
-                        && range.contains(address)
-                        && !except.iter().any(|except| except.contains(address))
+                    Family::of(*address) == family && range.contains(address) && !is_excepted(address)
                 };
                 match peer {
                     Party::Pod(peer) => peer.addresses.iter().any(within),
+                    Party::OtherNode(all) => all.iter().any(within) && !all.iter().any(is_excepted),
                     Party::Outside(address) => within(address),
                     Party::Machine => true,
                 }
@@ -173,11 +174,7 @@ impl Port {
             }
             (Some(IntOrString::String(name)), _) => Numbers::Named(name.clone()),
         };
-        match Protocol::parse(port.protocol.as_deref()) {
-            Some(protocol) => Self { protocol, numbers },
-            // The proxy does not forward this protocol, so there are no such connections.
-            None => Self { protocol: Protocol::Tcp, numbers: Numbers::Range(1, 0) },
-        }
+        Self { protocol: Protocol::parse(port.protocol.as_deref()), numbers }
     }
 
     fn is(&self, at: &Target<'_>) -> bool {
@@ -186,7 +183,9 @@ impl Port {
             && match &self.numbers {
                 Numbers::All => true,
                 Numbers::Range(first, last) => (*first..=*last).contains(&port),
-                Numbers::Named(name) => at.pod.is_some_and(|pod| pod.has_port(name, self.protocol, port)),
+                Numbers::Named(name) => {
+                    at.pod.zip(at.protocol).is_some_and(|(pod, protocol)| pod.has_port(name, protocol, port))
+                }
             }
     }
 }

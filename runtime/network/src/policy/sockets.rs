@@ -1,5 +1,5 @@
 //! Ends connections that containers in this process have made or accepted directly, when the policies no longer allow
-//! them.
+//! them, and finds their sockets.
 //!
 //! The sockets belong to the WebAssembly runtime, which does not give access to them. But they are file descriptors
 //! of this process, so they can be found among all its descriptors by their addresses.
@@ -11,6 +11,8 @@ use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
 
 use rustix::net::{Shutdown, SocketType, getpeername, getsockname, shutdown, sockopt};
 use sampan_resources::ports::{self, Transport};
+
+use crate::service::Protocol;
 
 /// A TCP connection of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +45,7 @@ impl Connection {
 pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
     // The list is complete before the first copy is made: copies would appear in it, and be copied again.
     let numbers = crate::system::descriptors()?;
-    let sockets = || numbers.iter().filter_map(|number| copy(*number));
-    let peer = |socket: &OwnedFd| {
-        getpeername(socket).ok().flatten().and_then(|peer| SocketAddr::try_from(peer).ok())
-    };
+    let sockets = || numbers.iter().filter_map(|number| copy(*number, SocketType::STREAM));
     let listening: BTreeSet<SocketAddr> =
         sockets().filter(|(socket, _)| crate::system::is_listening(socket)).map(|(_, local)| local).collect();
     let mut ended = 0;
@@ -61,11 +60,40 @@ pub fn end(forbidden: impl Fn(Connection) -> bool) -> io::Result<usize> {
     Ok(ended)
 }
 
-/// A copy of a TCP socket's descriptor, and its address. `None` for anything else: the descriptor may have been closed.
-fn copy(number: RawFd) -> Option<(OwnedFd, SocketAddr)> {
+/// Whether this process has the socket from which a client on this machine sends.
+pub(crate) fn is_own(client: SocketAddr, protocol: Protocol) -> bool {
+    let (kind, transport) = match protocol {
+        Protocol::Tcp => (SocketType::STREAM, Transport::Tcp),
+        Protocol::Udp => (SocketType::DGRAM, Transport::Udp),
+    };
+    let is_it = |local: SocketAddr| {
+        ports::cluster_address(transport, local) == client
+            || (local.port() == client.port() && (local.ip().is_unspecified() || local.ip() == client.ip()))
+    };
+    all(kind).any(|(_, local)| is_it(local))
+}
+
+/// The addresses of this process's sockets that are connected to `remote` by TCP.
+pub fn connected_to(remote: SocketAddr) -> Vec<SocketAddr> {
+    let connected = all(SocketType::STREAM).filter(|(socket, _)| peer(socket) == Some(remote));
+    connected.map(|(_, local)| ports::cluster_address(Transport::Tcp, local)).collect()
+}
+
+/// Copies of this process's sockets of a kind, one at a time; none if they cannot be listed.
+fn all(kind: SocketType) -> impl Iterator<Item = (OwnedFd, SocketAddr)> {
+    crate::system::descriptors().unwrap_or_default().into_iter().filter_map(move |number| copy(number, kind))
+}
+
+fn peer(socket: &OwnedFd) -> Option<SocketAddr> {
+    getpeername(socket).ok().flatten()?.try_into().ok()
+}
+
+/// A copy of the descriptor of a socket of this kind, and its address. `None` for anything else: the descriptor may have
+/// been closed.
+fn copy(number: RawFd, kind: SocketType) -> Option<(OwnedFd, SocketAddr)> {
     let socket = duplicate(number)?;
     let local = getsockname(&socket).ok()?.try_into().ok()?;
-    (sockopt::socket_type(&socket) == Ok(SocketType::STREAM)).then_some((socket, local))
+    (sockopt::socket_type(&socket) == Ok(kind)).then_some((socket, local))
 }
 
 /// Duplicates whatever descriptor has this number now.
@@ -84,6 +112,19 @@ mod tests {
     use std::os::fd::AsRawFd as _;
 
     use super::*;
+
+    #[test]
+    fn sockets_are_found_by_their_addresses() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (_accepted, remote) = listener.accept().unwrap();
+        assert_eq!(connected_to(remote), [client.peer_addr().unwrap()]);
+        assert!(is_own(remote, Protocol::Tcp));
+        assert!(!is_own(SocketAddr::new([192, 0, 2, 1].into(), remote.port()), Protocol::Tcp));
+        let sender = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+        assert!(is_own(([127, 0, 0, 1], sender.local_addr().unwrap().port()).into(), Protocol::Udp));
+        assert!(!is_own(([127, 0, 0, 1], 1).into(), Protocol::Udp));
+    }
 
     #[test]
     fn connections_are_found_and_ended_by_their_addresses() {

@@ -23,7 +23,7 @@ pub(super) struct Pod {
     /// The labels of its namespace.
     namespace: Arc<Labels>,
     pub(super) addresses: Vec<IpAddr>,
-    node: String,
+    pub(super) node: String,
     ports: Vec<(String, Protocol, u16)>,
     host_ports: Vec<HostPort>,
 }
@@ -50,7 +50,10 @@ impl Pod {
         let mut addresses: Vec<IpAddr> = named.filter_map(|address| address.parse().ok()).collect();
         addresses.sort_unstable();
         addresses.dedup();
-        let ports = spec.containers.iter().flat_map(|container| container.ports.iter().flatten());
+        let sidecars = spec.init_containers.iter().flatten();
+        let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
+        let ports =
+            spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
         let host_ports = ports.clone().filter_map(|port| {
             let address = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
             Some(HostPort {
@@ -95,6 +98,8 @@ pub(super) enum Party<'a> {
     Pod(&'a Pod),
     /// This machine's own programs, to and from which its pods' connections are always allowed.
     Machine,
+    /// The same for a pod of another node, which knows the machine only by these addresses.
+    OtherNode(&'a [IpAddr]),
     /// Any other address.
     Outside(IpAddr),
 }
@@ -103,8 +108,9 @@ pub(super) enum Party<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target<'a> {
     pub(super) family: Family,
-    pub(super) protocol: Protocol,
-    /// `None` if it is unknown: then it matches any port.
+    /// `None`: SCTP, which only Linux pods use.
+    pub(super) protocol: Option<Protocol>,
+    /// `None` if it is unknown, or the protocol has no ports: then it matches any port.
     pub(super) port: Option<u16>,
     /// The pod that has it.
     pub(super) pod: Option<&'a Pod>,
@@ -196,11 +202,11 @@ impl PolicyTable {
         from: Party<'_>,
         to: Party<'_>,
         family: Family,
-        protocol: Protocol,
+        protocol: impl Into<Option<Protocol>>,
         port: Option<u16>,
     ) -> bool {
         let pod = if let Party::Pod(pod) = to { Some(pod) } else { None };
-        let at = Target { family, protocol, port, pod };
+        let at = Target { family, protocol: protocol.into(), port, pod };
         self.lets_pass(from, Direction::Out, &to, &at) && self.lets_pass(to, Direction::In, &from, &at)
     }
 
@@ -209,7 +215,7 @@ impl PolicyTable {
         let itself = match peer {
             Party::Machine => true,
             Party::Pod(peer) => peer.key == pod.key,
-            Party::Outside(_) => false,
+            Party::OtherNode(_) | Party::Outside(_) => false,
         };
         let mut isolated = false;
         for policy in self.policies.get(&pod.key.namespace).into_iter().flatten() {

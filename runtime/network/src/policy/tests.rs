@@ -128,6 +128,16 @@ fn at_which_ports() {
 }
 
 #[test]
+fn sctp_needs_a_rule_for_its_own_ports() {
+    for (protocol, port, passes) in [("SCTP", 80, true), ("SCTP", 81, false), ("TCP", 80, false)] {
+        let ingress = json!([{"ports": [{"protocol": protocol, "port": port}]}]);
+        let table = table(&[json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": ingress})]);
+        let pod = |name| Party::Pod(table.pod(&ObjectKey::new("x", name)).unwrap());
+        assert_eq!(table.allows(pod("b"), pod("a"), Family::V4, None, Some(80)), passes, "{protocol} {port}");
+    }
+}
+
+#[test]
 fn egress_rules_select_servers() {
     let out = |to: Value| json!({"podSelector": pods("a"), "policyTypes": ["Egress"], "egress": to});
     let block =
@@ -182,7 +192,9 @@ async fn an_open_connection_ends_when_it_is_forbidden() {
     assert!(policies.may_pass(client, &to, Protocol::Tcp));
     assert!(!policies.may_pass("203.0.113.1".parse().unwrap(), &to, Protocol::Tcp));
     assert!(policies.may_pass("192.0.2.9".parse().unwrap(), &to, Protocol::Tcp), "the machine itself");
-    assert!(!policies.may_accept(&ObjectKey::new("x", "a"), "203.0.113.1".parse().unwrap()));
+    let accepted =
+        policies.may_accept(&ObjectKey::new("x", "a"), [203, 0, 113, 1].into(), Protocol::Tcp, &[80]);
+    assert_eq!(accepted, Acceptance::Denied);
     policies.0.put(Some(Arc::new(table(&[from(&json!([{"podSelector": {}}]))]))));
     ended.await.unwrap();
     policies.0.put(None);
@@ -229,7 +241,7 @@ fn the_own_nodes_host_ports_and_ingress_ports_do_not_lead_past_policies() {
         let of_wasm = |port| {
             policies.may_connect(&ObjectKey::new("x", "a"), SocketAddr::new(machine, port), Protocol::Tcp)
         };
-        let of_linux = |port| policies.may_travel(client, machine, Protocol::Tcp, Some(port));
+        let of_linux = |port| policies.may_travel(client, machine, Some(Protocol::Tcp), Some(port));
         assert_eq!(
             ([22, 80, 9000].map(of_wasm), [22, 80, 9000].map(of_linux)),
             (expected, expected),
@@ -245,7 +257,8 @@ fn a_pod_with_a_loopback_address_that_is_not_watched_is_not_taken_for_the_machin
     policies.watch_few_pods();
     policies.0.put(Some(Arc::new(table(&[json!({"podSelector": {}, "policyTypes": ["Ingress"]})]))));
     for (client, expected) in [("127.0.0.1", true), ("127.42.1.254", true), ("127.42.9.2", false)] {
-        let accepted = policies.may_accept(&ObjectKey::new("x", "a"), client.parse().unwrap());
-        assert_eq!(accepted, expected, "{client}");
+        let accepted =
+            policies.may_accept(&ObjectKey::new("x", "a"), client.parse().unwrap(), Protocol::Tcp, &[80]);
+        assert_eq!(accepted == Acceptance::Allowed, expected, "{client}");
     }
 }

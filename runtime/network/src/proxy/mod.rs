@@ -8,6 +8,9 @@
 //! process gets the client's connection itself ([`LocalPods`]). WebAssembly pods call [`Proxy::route`] and connect to the
 //! endpoint directly. Where it can, the kernel forwards connections in the proxy's place ([`offload`]).
 
+mod access;
+#[cfg(test)]
+mod access_tests;
 mod conntrack;
 mod copy;
 mod demand;
@@ -54,6 +57,7 @@ use crate::service::{
 };
 use crate::threads::Threads;
 use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
+use access::NewSockets;
 pub use copy::both_ways;
 use demand::Demand;
 use fronts::Fronts;
@@ -139,6 +143,7 @@ struct Inner {
     changes: watch::Sender<()>,
     asked: Asked,
     demand: Demand,
+    new_sockets: NewSockets,
 }
 
 /// One of the proxy's sockets.
@@ -192,6 +197,7 @@ impl Proxy {
             changes: watch::Sender::new(()),
             asked: Asked::default(),
             demand: Demand::default(),
+            new_sockets: NewSockets::default(),
             config,
         };
         Ok(Self(Arc::new(inner)))
@@ -264,29 +270,6 @@ impl Proxy {
         None
     }
 
-    /// Whether the policies let a WebAssembly pod reach all endpoints behind a node port, a load balancer's port or an
-    /// external address of this machine; true for other destinations. They cannot be checked later, because the pod's
-    /// socket then has the machine's address.
-    pub fn may_enter(&self, pod: &ObjectKey, to: SocketAddr, protocol: Protocol) -> bool {
-        let config = &self.0.config;
-        if config.policies.is_empty() {
-            return true;
-        }
-        let (is_own, port) = (config.addresses.borrow().contains(&to.ip()), to.port());
-        if !is_own && !config.announced.borrow().contains(&to.ip()) {
-            return true;
-        }
-        let privileged = port.checked_sub(UNPRIVILEGED).filter(|port| *port < 1024);
-        let fronts = [Some(port), privileged].into_iter().flatten().flat_map(|port| {
-            let on_node = [At::Node(port), At::Balancer(port)].into_iter().filter(|_| is_own);
-            on_node.chain([At::External(SocketAddr::new(to.ip(), port))])
-        });
-        let table = self.0.table.read();
-        let allowed = |endpoint: &Endpoint| config.policies.may_connect(pod, endpoint.address, protocol);
-        let mut ports = fronts.filter_map(|at| table.find(&Front { protocol, at }));
-        ports.all(|port| !port.is_unfetched && port.endpoints(Via::Shortcut).iter().all(allowed))
-    }
-
     /// The address at which this machine serves a service's address. Any other address is returned unchanged.
     pub fn here(&self, address: SocketAddr) -> SocketAddr {
         let here = self.0.config.services.here(address);
@@ -326,7 +309,8 @@ impl Proxy {
     }
 
     /// Connects to an endpoint on any node. If that node has stopped responding and the service has endpoints on others,
-    /// it fails within a second, and at once if that is already known.
+    /// it fails within a second, and at once if that is already known. The stream fails when
+    /// [`Proxy::machine_may_reach`] is no longer true.
     ///
     /// # Errors
     /// See [`RemotePods`].
@@ -344,10 +328,11 @@ impl Proxy {
             }
             Err(_) => dialling.await,
         };
-        Ok(match dialled? {
+        let stream: BoxedStream = match dialled? {
             Dialled::Socket(socket) => Box::new(socket),
             Dialled::Stream(stream) => stream,
-        })
+        };
+        Ok(self.until_forbidden(stream, endpoint))
     }
 
     /// The threads that forward connections.

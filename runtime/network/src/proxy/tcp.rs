@@ -13,6 +13,7 @@ use sampan_resources::ports::{self, Transport};
 use tokio::net::TcpStream;
 use tokio_util::context::TokioContext;
 
+use super::access::Client;
 use super::copy::both_ways;
 use super::shares::PER_CONNECTION;
 use super::sockets::reset_on_close;
@@ -78,8 +79,8 @@ impl Inner {
                 None => reset_on_close(connection.as_fd()),
             };
         }
-        let policies = self.config.policies.clone();
-        let allowed = move |to: &Endpoint| policies.may_pass(client.ip(), to, Protocol::Tcp);
+        let (policies, identity) = (self.config.policies.clone(), self.identify(client, front, &port));
+        let allowed = move |to: &Endpoint| identity.may_pass(&policies, to, Protocol::Tcp);
         let mut candidates = port.choose(via, client.ip(), Instant::now()).filter(allowed);
         let Some(first) = candidates.next() else { return reset_on_close(connection.as_fd()) };
         let Some(connection) = self.hand_over(connection, client, &first) else { return };
@@ -89,7 +90,7 @@ impl Inner {
         let inner = self.clone();
         let carrying = async move {
             let _descriptors = descriptors;
-            if let Err(error) = inner.carry(connection, client, &port, first, candidates).await {
+            if let Err(error) = inner.carry(connection, (client, identity), &port, first, candidates).await {
                 tracing::debug!(service = %port.name, %client, %error, "a connection to a service ended early");
             }
         };
@@ -111,7 +112,7 @@ impl Inner {
     async fn carry(
         &self,
         mut connection: std::net::TcpStream,
-        client: SocketAddr,
+        (client, identity): (SocketAddr, Client),
         port: &ServicePort,
         first: Endpoint,
         others: impl Iterator<Item = Endpoint>,
@@ -131,7 +132,7 @@ impl Inner {
             match finished {
                 Ok(Some((Ok(pod), endpoint))) => {
                     drop(dials);
-                    return self.exchange(connection, client.ip(), pod, port, &endpoint).await;
+                    return self.exchange(connection, identity, pod, port, &endpoint).await;
                 }
                 Ok(Some((Err(error), endpoint))) => {
                     tracing::debug!(endpoint = %endpoint.address, %error, "an endpoint cannot be reached; trying the next one");
@@ -166,7 +167,7 @@ impl Inner {
     async fn exchange(
         &self,
         connection: std::net::TcpStream,
-        from: IpAddr,
+        from: Client,
         pod: Dialled,
         port: &ServicePort,
         endpoint: &Endpoint,
@@ -175,7 +176,7 @@ impl Inner {
         let mut client = TcpStream::from_std(connection)?;
         let relay = self.relays.begin(endpoint.address.ip());
         let forbidden =
-            self.config.policies.until_forbidden(|policies| policies.may_pass(from, endpoint, Protocol::Tcp));
+            self.config.policies.until_forbidden(|policies| from.may_pass(policies, endpoint, Protocol::Tcp));
         let copying = async {
             match pod {
                 Dialled::Socket(mut pod) => {

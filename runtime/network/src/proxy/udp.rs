@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use sampan_client::ObjectKey;
 use sampan_resources::Lease;
 use sampan_resources::ports::{self, Owner, Transport};
 use tokio::sync::mpsc;
 
+use super::access::Client;
 use super::copy::with_buffer;
 use super::sockets::{self, Token};
-use super::{Inner, Proxy, Socket};
+use super::{Inner, Socket};
 use crate::Family;
 use crate::remote::RemotePods;
-use crate::service::{At, Endpoint, Front, Place, Protocol, Via};
+use crate::service::{Endpoint, Front, Place, Protocol};
 
 /// How many datagrams are read from one socket before the next socket is handled.
 const DATAGRAMS_PER_TURN: usize = 64;
@@ -57,7 +57,7 @@ pub(super) struct Flows {
 /// The connection between a client and its endpoint.
 pub(super) struct Flow {
     key: Key,
-    client: IpAddr,
+    client: Client,
     front: Front,
     endpoint: SocketAddr,
     /// The service's socket, which sends the responses.
@@ -139,36 +139,7 @@ impl Flows {
     }
 }
 
-impl Proxy {
-    /// Whether the policies let a WebAssembly pod send datagrams to all endpoints of the service that this machine
-    /// serves at `to`. They cannot be checked later: a socket without an address of its own looks like the machine's.
-    pub fn may_send(&self, pod: &ObjectKey, to: SocketAddr) -> bool {
-        let policies = &self.0.config.policies;
-        if policies.is_empty() {
-            return true;
-        }
-        let table = self.0.table.read();
-        let is_moved_there = |front: &Front| {
-            front.protocol == Protocol::Udp
-                && matches!(front.at, At::Cluster(address) if self.here(address) == to)
-        };
-        let port = table
-            .find(&Front { protocol: Protocol::Udp, at: At::Cluster(to) })
-            .or_else(|| Some(table.fronts().find(|(front, _)| is_moved_there(front))?.1));
-        port.is_none_or(|port| {
-            port.endpoints(Via::Cluster)
-                .iter()
-                .all(|one| policies.may_connect(pod, one.address, Protocol::Udp))
-        })
-    }
-}
-
 impl Inner {
-    fn may_forward(&self, client: IpAddr, to: &Endpoint) -> bool {
-        // At a loopback address, the machine's own datagrams may have the service's address as their source.
-        self.config.services.contains(client) || self.config.policies.may_pass(client, to, Protocol::Udp)
-    }
-
     /// Forwards clients' datagrams to their endpoints.
     pub(super) fn forward(self: &Arc<Self>, service: &Arc<UdpSocket>, front: &Front) {
         let Ok(at) = service.local_addr() else { return };
@@ -212,10 +183,12 @@ impl Inner {
         front: &Front,
         key: Key,
     ) -> io::Result<Option<Arc<Flow>>> {
-        let client = ports::client_address(Transport::Udp, service, key.1).ip();
+        let sender = ports::client_address(Transport::Udp, service, key.1);
+        let client = sender.ip();
         let port = self.table.read().find(front).cloned();
         let Some(port) = port.filter(|port| self.admits(port, front, client)) else { return Ok(None) };
-        let allowed = |to: &Endpoint| self.may_forward(client, to);
+        let identity = self.identify(sender, front, &port);
+        let allowed = |to: &Endpoint| identity.may_pass(&self.config.policies, to, Protocol::Udp);
         let chosen = port.choose(self.via(front, client), client, Instant::now()).find(allowed);
         let Some(endpoint) = chosen else { return Ok(None) };
         let has_room = || self.flows.held.lock().len() < MAX_CLIENTS;
@@ -228,7 +201,7 @@ impl Inner {
         let (way, carrier) = self.way(&endpoint, &owner)?;
         let flow = Arc::new(Flow {
             key,
-            client,
+            client: identity,
             front: *front,
             endpoint: endpoint.address,
             service: service.clone(),
@@ -300,7 +273,7 @@ impl Inner {
     pub(super) fn still_answers(&self, flow: &Flow) -> bool {
         let (table, client) = (self.table.read(), flow.client);
         let endpoint = table.find(&flow.front).and_then(|port| port.at(flow.endpoint));
-        endpoint.is_some_and(|to| self.may_forward(client, to))
+        endpoint.is_some_and(|to| client.may_pass(&self.config.policies, to, Protocol::Udp))
     }
 }
 

@@ -17,15 +17,14 @@ use sampan_resources::Connection;
 use sampan_resources::ports::{self, Owner, Transport};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
-use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi_http::WasiBody;
 
 use super::Handler;
 use super::router::plain;
 use super::socket::Socket;
+use crate::container::Container;
 use crate::exit::Ended;
-use crate::net::MadeBy;
-use crate::net::PodNet;
+use crate::host_ports::container_port;
 
 /// How long a client may take to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
@@ -36,7 +35,8 @@ const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// The listening sockets of a container.
 pub(crate) struct Listeners {
-    sockets: Vec<TcpListener>,
+    /// Each with the container's port that it serves.
+    sockets: Vec<(TcpListener, u16)>,
     _owner: Owner,
 }
 
@@ -50,21 +50,23 @@ fn adopt(stream: std::net::TcpStream) -> io::Result<TcpStream> {
 ///
 /// # Errors
 /// When an address is not available; the error names it.
-pub(crate) fn listen(addresses: &[SocketAddr], net: &PodNet) -> io::Result<Listeners> {
-    let owner = Owner::default();
-    let listen =
-        |address: &SocketAddr| ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address));
+pub(crate) fn listen(addresses: &[SocketAddr], container: &Container) -> io::Result<Listeners> {
+    let (owner, net) = (Owner::default(), &container.net);
+    let listen = |address: &SocketAddr| {
+        let socket = ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address))?;
+        Ok((socket, container_port(&container.config.ports, net, *address)))
+    };
     Ok(Listeners { sockets: addresses.iter().map(listen).collect::<io::Result<_>>()?, _owner: owner })
 }
 
 impl Listeners {
-    /// The next connection on any of them.
-    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    /// The next connection on any of them, with its client and the container's port.
+    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr, u16)> {
         std::future::poll_fn(|cx| {
-            for listener in &self.sockets {
+            for (listener, port) in &self.sockets {
                 if let Poll::Ready(accepted) = listener.poll_accept(cx) {
                     return Poll::Ready(accepted.map(|(stream, client)| {
-                        (stream, ports::client_address(Transport::Tcp, listener, client))
+                        (stream, ports::client_address(Transport::Tcp, listener, client), *port)
                     }));
                 }
             }
@@ -74,12 +76,13 @@ impl Listeners {
     }
 
     /// Closes the sockets; returns the connections that clients have made and that were not accepted yet.
-    fn close(self) -> Vec<(TcpStream, SocketAddr)> {
+    fn close(self) -> Vec<(TcpStream, SocketAddr, u16)> {
         let mut waiting = Vec::new();
-        for listener in self.sockets.into_iter().filter_map(|listener| listener.into_std().ok()) {
+        for (listener, port) in self.sockets {
+            let Ok(listener) = listener.into_std() else { continue };
             while let Ok((stream, remote)) = listener.accept() {
                 let remote = ports::client_address(Transport::Tcp, &listener, remote);
-                waiting.extend(adopt(stream).ok().map(|stream| (stream, remote)));
+                waiting.extend(adopt(stream).ok().map(|stream| (stream, remote, port)));
             }
         }
         waiting
@@ -142,9 +145,9 @@ impl Handler {
                 reason = container.account.killed() => break Some(Ended::OutOfMemory(reason)),
                 () = container.stop.cancelled() => break None,
                 accepted = listeners.accept() => match accepted {
-                    Ok((stream, remote)) => {
+                    Ok((stream, remote, port)) => {
                         let admitted = self.admit_patiently(&mut last_admitted).await;
-                        self.connection(stream, remote, admitted);
+                        self.connection(stream, (remote, port), admitted);
                     }
                     Err(error) => {
                         // Usually the process has no free descriptors; connections that close will free some.
@@ -154,8 +157,8 @@ impl Handler {
                 },
             }
         };
-        for (stream, remote) in listeners.close() {
-            self.connection(stream, remote, self.admit());
+        for (stream, remote, port) in listeners.close() {
+            self.connection(stream, (remote, port), self.admit());
         }
         let ended = match early {
             Some(ended) => ended,
@@ -185,19 +188,25 @@ impl Handler {
         self: &Arc<Self>,
         stream: std::net::TcpStream,
         remote: SocketAddr,
+        port: u16,
     ) -> Result<(), std::net::TcpStream> {
         if self.container.is_ending() {
             return Err(stream);
         }
         match adopt(stream) {
-            Ok(stream) => self.connection(stream, remote, self.admit()),
+            Ok(stream) => self.connection(stream, (remote, port), self.admit()),
             Err(error) => tracing::warn!(%error, "a connection could not be passed to its container"),
         }
         Ok(())
     }
 
-    fn connection(self: &Arc<Self>, stream: TcpStream, remote: SocketAddr, admitted: Option<Connection>) {
-        if !self.container.net.permits(remote, SocketAddrUse::TcpAccept) {
+    fn connection(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        (remote, port): (SocketAddr, u16),
+        admitted: Option<Connection>,
+    ) {
+        if !self.container.net.admits(remote, port) {
             return;
         }
         let Some(admitted) = admitted.map(Arc::new) else {
@@ -210,7 +219,7 @@ impl Handler {
                 tokio::select! {
                     () = handler.gone.cancelled() => {}
                     () = admitted.evicted() => {}
-                    () = handler.container.net.until_forbidden(remote, MadeBy::Remote) => {}
+                    () = handler.container.net.until_client_forbidden(remote, port) => {}
                 }
             });
             let serving = pin!(account.run(handler.serve_connection(stream, remote, admitted.clone())));

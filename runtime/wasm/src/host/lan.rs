@@ -81,11 +81,13 @@ impl udp::HostSocket for Guest {
         to: String,
         payload: Vec<u8>,
     ) -> Result<Result<(), String>> {
-        let grants = self.launch.grants.clone();
+        let (grants, net) = (self.launch.grants.clone(), self.net().clone());
         let socket = &self.table().get(&socket)?.socket;
         let sent = async {
             let to = parse(&to)?;
-            if grants.is_some_and(|grants| !grants.allows_socket(to, SocketAddrUse::UdpSend)) {
+            if grants.is_some_and(|grants| !grants.allows_socket(to, SocketAddrUse::UdpSend))
+                || !net.permits(to, SocketAddrUse::UdpSend)
+            {
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
             socket.send_to(&payload, to).await

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{Broker, Error, dial, max_message_bytes};
 use crate::container::Container;
 use crate::launch::Launch;
-use crate::net::MadeBy;
 
 /// Reason codes from here on are failures.
 pub(crate) const FAILED: u8 = 0x80;
@@ -214,7 +213,7 @@ impl Wire {
             keep_alive: Duration::from_secs(broker.keep_alive.into()),
             ping_at: Instant::now() + CONNECT_TIMEOUT,
             is_alive: true,
-            forbidden: Box::pin(async move { net.until_forbidden(remote, MadeBy::Pod).await }),
+            forbidden: Box::pin(async move { net.until_forbidden(remote).await }),
             _descriptor: descriptor,
         })
     }

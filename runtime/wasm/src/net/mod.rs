@@ -87,18 +87,31 @@ pub trait PodConnectivity: Send + Sync + 'static {
     /// Whether a pod may connect or send datagrams to an address that is not its own.
     fn may_connect(&self, pod: &PodRef, remote: SocketAddr, by: Transport) -> bool;
 
-    /// Whether a pod accepts connections from an address.
-    fn may_accept(&self, pod: &PodRef, remote: SocketAddr) -> bool;
+    /// The same for a pod in the host's network.
+    fn may_connect_from_host(&self, _remote: SocketAddr, _by: Transport) -> bool {
+        true
+    }
 
-    /// Returns when the connection of a pod with `remote` is no longer allowed.
-    async fn until_forbidden(&self, _pod: &PodRef, _remote: SocketAddr, _made_by: MadeBy) {
+    /// A pod has bound a datagram socket to a port of the machine.
+    fn record_datagram_socket(&self, _port: u16) {}
+
+    /// Whether a pod accepts a connection or a datagram from an address, which has arrived at one of these ports.
+    fn may_accept(&self, pod: &PodRef, remote: SocketAddr, by: Transport, ports: &[u16]) -> bool;
+
+    /// Returns when the connection that a pod has opened to `remote` is no longer allowed.
+    async fn until_forbidden(&self, _pod: &PodRef, _remote: SocketAddr) {
+        std::future::pending().await
+    }
+
+    /// Returns when the connection that `remote` has opened to a pod's port is no longer allowed.
+    async fn until_client_forbidden(&self, _pod: &PodRef, _remote: SocketAddr, _port: u16) {
         std::future::pending().await
     }
 }
 
-/// The side that opened a connection.
+/// The side that began an exchange of datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MadeBy {
+enum MadeBy {
     /// The pod.
     Pod,
     /// The other side.
@@ -120,6 +133,9 @@ pub(crate) struct PodNet {
     /// See [`PodConnectivity::loopback_stand_in`]; set at its first use.
     stand_in: OnceLock<Option<IpAddr>>,
     loopback_ports: view::LoopbackPorts,
+    /// The ports at which guests have listened. WASI's check of a client does not say at which one it has arrived.
+    tcp_ports: view::ServedPorts,
+    udp_ports: view::ServedPorts,
     /// Whether a datagram socket has been bound to one of the pod's addresses.
     sends_from_own_address: AtomicBool,
 }
@@ -140,6 +156,8 @@ impl PodNet {
             exchanges: exchanges::Exchanges::default(),
             stand_in: OnceLock::new(),
             loopback_ports: view::LoopbackPorts::default(),
+            tcp_ports: view::ServedPorts::default(),
+            udp_ports: view::ServedPorts::default(),
             sends_from_own_address: AtomicBool::new(false),
         }
     }
@@ -268,8 +286,16 @@ impl PodNet {
     #[must_use]
     pub(crate) fn permits(&self, address: SocketAddr, use_: SocketAddrUse) -> bool {
         if self.host_network {
-            return true;
+            let may_connect =
+                |by| self.namespace.is_some() || self.network.may_connect_from_host(address, by);
+            return match use_ {
+                SocketAddrUse::TcpConnect => may_connect(Transport::Tcp),
+                SocketAddrUse::UdpSend => may_connect(Transport::Udp),
+                _ => true,
+            };
         }
+        let may_accept =
+            |by, ports: &view::ServedPorts| self.network.may_accept(&self.pod, address, by, &ports.list());
         let own = self.is_own(address.ip());
         match use_ {
             // A socket that only connects or sends gets its address from the kernel.
@@ -278,7 +304,7 @@ impl PodNet {
             }
             SocketAddrUse::TcpListen => own,
             SocketAddrUse::TcpConnect => own || self.network.may_connect(&self.pod, address, Transport::Tcp),
-            SocketAddrUse::TcpAccept => own || self.network.may_accept(&self.pod, address),
+            SocketAddrUse::TcpAccept => own || may_accept(Transport::Tcp, &self.tcp_ports),
             SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive if own => true,
             SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => {
                 let sender =
@@ -291,18 +317,34 @@ impl PodNet {
                 }
                 self.exchanges.permits(address, sender, Instant::now(), |by| match by {
                     MadeBy::Pod => self.network.may_connect(&self.pod, address, Transport::Udp),
-                    MadeBy::Remote => self.network.may_accept(&self.pod, address),
+                    MadeBy::Remote => may_accept(Transport::Udp, &self.udp_ports),
                 })
             }
         }
     }
 
-    /// Returns when a connection is no longer allowed.
-    pub(crate) async fn until_forbidden(&self, remote: SocketAddr, made_by: MadeBy) {
+    /// Whether the node may serve a client at a port of the pod, or forward it there from a host port. This holds for a
+    /// pod with a network namespace too, because its host ports are outside of that.
+    pub(crate) fn admits(&self, remote: SocketAddr, port: u16) -> bool {
+        self.is_host_network()
+            || self.is_own(remote.ip())
+            || self.network.may_accept(&self.pod, remote, Transport::Tcp, &[port])
+    }
+
+    /// Returns when [`PodNet::admits`] is no longer true.
+    pub(crate) async fn until_client_forbidden(&self, remote: SocketAddr, port: u16) {
+        if self.is_host_network() || self.is_own(remote.ip()) {
+            return std::future::pending().await;
+        }
+        self.network.until_client_forbidden(&self.pod, remote, port).await;
+    }
+
+    /// Returns when a connection that the pod has opened is no longer allowed.
+    pub(crate) async fn until_forbidden(&self, remote: SocketAddr) {
         if self.host_network || self.is_own(remote.ip()) {
             return std::future::pending().await;
         }
-        self.network.until_forbidden(&self.pod, remote, made_by).await;
+        self.network.until_forbidden(&self.pod, remote).await;
     }
 
     /// Resolves a name: address literals, then the pod's own names, then the node's resolver.
@@ -345,6 +387,9 @@ impl PodNet {
                 let permitted = net.permits(address, use_)
                     && is_granted(address, use_)
                     && (!matches!(use_, SocketAddrUse::TcpAccept) || has_room());
+                if permitted && matches!(use_, SocketAddrUse::TcpListen) && !net.host_network {
+                    net.tcp_ports.add(net.network.public_address(address).port());
+                }
                 Box::pin(std::future::ready(permitted)) as Pin<Box<dyn Future<Output = bool> + Send + Sync>>
             },
         );

@@ -63,7 +63,7 @@ impl PodConnectivity for HostNetwork {
         !super::destination(remote).ip().is_loopback() || self.is_cluster(remote.ip())
     }
 
-    fn may_accept(&self, _: &PodRef, _: SocketAddr) -> bool {
+    fn may_accept(&self, _: &PodRef, _: SocketAddr, _: Transport, _: &[u16]) -> bool {
         true
     }
 }

@@ -131,7 +131,7 @@ impl PodConnectivity for Privileged {
         HostNetwork::default().may_connect(pod, remote, by)
     }
 
-    fn may_accept(&self, _: &PodRef, _: SocketAddr) -> bool {
+    fn may_accept(&self, _: &PodRef, _: SocketAddr, _: Transport, _: &[u16]) -> bool {
         true
     }
 }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sampan_resources::ports;
 use tokio::net::TcpStream;
 
@@ -34,6 +34,23 @@ impl LoopbackPorts {
 
     fn contains(&self, port: u16) -> bool {
         self.0.lock().contains(&port)
+    }
+}
+
+/// The ports of one protocol at which a pod's guests have waited for clients.
+#[derive(Default)]
+pub(super) struct ServedPorts(RwLock<Vec<u16>>);
+
+impl ServedPorts {
+    pub(super) fn add(&self, port: u16) {
+        let mut ports = self.0.write();
+        if let Err(at) = ports.binary_search(&port) {
+            ports.insert(at, port);
+        }
+    }
+
+    pub(super) fn list(&self) -> RwLockReadGuard<'_, Vec<u16>> {
+        self.0.read()
     }
 }
 
@@ -139,6 +156,13 @@ pub(super) fn after_bind(
 ) {
     if let Some(bound) = bound {
         let net = guest.net();
+        if transport == Transport::Udp && !net.host_network {
+            if named.port() != 0 {
+                net.udp_ports.add(named.port());
+            } else if is_any(target) {
+                net.network.record_datagram_socket(bound.port());
+            }
+        }
         // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
         let own = net
             .own(target.ip())

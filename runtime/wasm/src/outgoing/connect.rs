@@ -17,7 +17,7 @@ use wasmtime_wasi_http::Error;
 use super::pool::Opened;
 use super::request::Target;
 use super::{Client, dial};
-use crate::net::{MadeBy, PodNet};
+use crate::net::PodNet;
 use crate::tls::Settings;
 
 impl Client {
@@ -83,7 +83,7 @@ fn is_cluster_name(name: &str) -> bool {
 fn forbidden(net: &Arc<PodNet>, remotes: Vec<SocketAddr>) -> BoxFuture<'static, ()> {
     let watch = |remote: SocketAddr| {
         let net = net.clone();
-        async move { net.until_forbidden(remote, MadeBy::Pod).await }.boxed()
+        async move { net.until_forbidden(remote).await }.boxed()
     };
     select_all(remotes.into_iter().map(watch)).map(drop).boxed()
 }

@@ -23,7 +23,7 @@ use super::pool::{Accounting, IDLE_TIMEOUT, MAX_IDLE};
 use super::*;
 use crate::account::heap::Owner;
 use crate::fs::{Materialised, Preopen};
-use crate::net::{HostNetwork, MadeBy, PodConnectivity, Transport};
+use crate::net::{HostNetwork, PodConnectivity, Transport};
 
 /// The address of the name `upstream`.
 const UPSTREAM: &str = "127.42.9.8";
@@ -53,11 +53,11 @@ impl PodConnectivity for Node {
         remote.port() != *self.forbidden_port.borrow() && HostNetwork::default().may_connect(pod, remote, by)
     }
 
-    fn may_accept(&self, _: &PodRef, _: SocketAddr) -> bool {
+    fn may_accept(&self, _: &PodRef, _: SocketAddr, _: Transport, _: &[u16]) -> bool {
         true
     }
 
-    async fn until_forbidden(&self, _: &PodRef, remote: SocketAddr, _: MadeBy) {
+    async fn until_forbidden(&self, _: &PodRef, remote: SocketAddr) {
         let mut forbidden = self.forbidden_port.subscribe();
         drop(forbidden.wait_for(|port| *port == remote.port()).await);
     }

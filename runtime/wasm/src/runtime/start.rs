@@ -235,7 +235,7 @@ impl Inner {
         let descriptors = own_descriptors(&container, forwarded.len());
         let forwarded = {
             let _entered = self.threads.http().enter();
-            host_ports::forward(&forwarded, &container.account)
+            host_ports::forward(&forwarded, &container)
         };
         let forwarded = match forwarded {
             Ok(forwarded) => forwarded,
@@ -300,7 +300,7 @@ impl Inner {
         // A socket belongs to the tokio runtime in which it is created.
         let listeners = {
             let _entered = self.threads.http().enter();
-            listen(&addresses, &container.net)
+            listen(&addresses, &container)
         };
         let listeners = match listeners {
             Ok(listeners) => listeners,

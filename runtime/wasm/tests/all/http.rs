@@ -30,7 +30,7 @@ pub(crate) const INSTANCE: u64 = 128 << 10;
 const REUSE: &str = "sampan.dev/reuse-instances";
 
 /// Counts its requests: 201, 202, …
-const COUNTS: &str = "(call $answer (local.get $out) (i32.add (i32.const 200) (local.get $n)))";
+pub(crate) const COUNTS: &str = "(call $answer (local.get $out) (i32.add (i32.const 200) (local.get $n)))";
 
 pub(crate) async fn status(address: &str) -> u16 {
     let ask = async {

@@ -27,6 +27,7 @@ mod mqtt_tls;
 mod node;
 mod oci;
 mod outgoing;
+mod policies;
 mod programs;
 mod records;
 mod registries;

@@ -36,7 +36,7 @@ impl PodConnectivity for Cluster {
         true
     }
 
-    fn may_accept(&self, _: &PodRef, _: SocketAddr) -> bool {
+    fn may_accept(&self, _: &PodRef, _: SocketAddr, _: sampan_wasm::Transport, _: &[u16]) -> bool {
         true
     }
 }
