@@ -44,6 +44,7 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
   const ended = (pod: Json) => pod.status?.phase === "Succeeded";
   const [ofNodes, ofPods, ...ofWorkloads] = value.judged;
   const troubled = [...ofWorkloads, ofPods].flatMap(({ kind, found }) => found.all.filter(({ cause }) => cause).map((verdict) => ({ kind, verdict })));
+  const judged = (found: unknown[]) => (ofPods.found.known ? found.length : "unknown");
   const time = (event: Json) => event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp;
   const latest = [...value.warnings].sort((a, b) => time(b).localeCompare(time(a))).slice(0, 8);
   const kindOf = (about: Json) =>
@@ -53,8 +54,8 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
       <Problem error={error} />
       <div class="stats bg-base-100 border-base-300 mb-4 w-full border max-sm:grid-cols-3">
         {[
-          ["Running", value.pods.filter((pod) => !ended(pod) && ofPods.found.of(pod)?.state === "Ready").length],
-          ["Not ready", troubled.filter(({ kind }) => kind === pods).length],
+          ["Running", judged(value.pods.filter((pod) => !ended(pod) && ofPods.found.of(pod)?.state === "Ready"))],
+          ["Not ready", judged(troubled.filter(({ kind }) => kind === pods))],
           ["Ended", value.pods.filter(ended).length],
         ].map(([title, count]) => (
           <a key={title} class="stat px-4" href={address.list(pods)}>

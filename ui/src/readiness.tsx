@@ -10,7 +10,11 @@ const PASSIVE = ["configmaps", "secrets", "events"];
 export class Verdicts {
   private readonly byName: Map<string, Verdict>;
 
-  constructor(readonly all: Verdict[] = []) {
+  constructor(
+    readonly all: Verdict[] = [],
+    /** False if they could not be read. */
+    readonly known = true,
+  ) {
     this.byName = new Map(all.map((verdict) => [`${verdict.namespace}/${verdict.name}`, verdict]));
   }
 
@@ -31,7 +35,8 @@ export async function verdicts(
   const within = kind.namespaced && namespace ? `/${encodeURIComponent(namespace)}` : "";
   const query = Object.entries(selectors).flatMap(([name, value]) => (value ? [`${name}=${encodeURIComponent(value)}`] : []));
   const address = `/ui/readiness/${kind.group || "core"}/${kind.version}/${kind.plural}${within}?${query.join("&")}`;
-  return new Verdicts((await get(address, signal).catch(() => ({}) as Json)).items);
+  const found = await get(address, signal).catch(() => undefined);
+  return new Verdicts(found?.items, found !== undefined);
 }
 
 const LOOKS = {
