@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::inventory::{Applied, Inventory, union};
-use super::{Applier, Manifest, Outcome, files, order};
+use super::{Applier, Manifest, Outcome, Requested, files, order};
 
 /// The directory in the data directory.
 pub const DIRECTORY: &str = "manifests";
@@ -126,7 +126,9 @@ impl DirectorySync {
                 Err(error) => complete = self.log_error(manifest.error(error.to_string()).to_string()),
             }
         }
-        match Box::pin(self.inventory.prune(&self.applier, &wanted, &BTreeSet::new())).await {
+        match Box::pin(self.inventory.prune(&self.applier, &wanted, &BTreeSet::new(), Requested::Delete))
+            .await
+        {
             Ok(pruned) => pruned.iter().for_each(|(target, fate)| tracing::info!(%target, "{fate}")),
             Err(error) => return self.log_error(format!("failed to prune removed objects: {error}")),
         }

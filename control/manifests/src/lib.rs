@@ -25,7 +25,7 @@ pub use images::container_images;
 pub use inventory::{Applied, Inventory, superfluous, union};
 pub use order::{rank, sort};
 pub use outline::escape_like_go;
-pub use prune::{Protection, Pruned, holds_data, is_kept, mark, release_sources};
+pub use prune::{Protection, Pruned, Requested, holds_data, is_kept};
 pub use sources::{Depth, files_in, parse};
 
 impl Manifest {

@@ -12,6 +12,6 @@ mod verdict;
 mod workload;
 
 pub use object::{node_readiness, readiness};
-pub use pod::{pod_readiness, pod_trouble, restarts};
+pub use pod::{INTERRUPTED, pod_readiness, restarts};
 pub use verdict::{Readiness, SETTLE};
 pub use workload::{owns, pod_selector};

@@ -17,7 +17,7 @@ const CANNOT_RUN: [&str; 7] = [
     "PostStartHookError",
 ];
 /// The reasons of a container that ended with its node, through no fault of its own.
-const INTERRUPTED: [&str; 2] = ["Unknown", "ContainerStatusUnknown"];
+pub const INTERRUPTED: [&str; 2] = ["Unknown", "ContainerStatusUnknown"];
 
 /// What keeps a container from being ready, the least severe first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,11 +45,6 @@ pub fn pod_readiness(pod: &Value) -> Readiness {
         (Some(Trouble::Waits(cause)), _) | (None, Some(cause)) => InProgress(cause),
         (None, None) => InProgress(progress(pod)),
     }
-}
-
-/// What keeps a pod from being ready; `None` if it is ready or has succeeded.
-pub fn pod_trouble(pod: &Value) -> Option<String> {
-    pod_readiness(pod).cause().map(str::to_owned)
 }
 
 /// How often a pod's containers have restarted.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::Readiness::{self, Ready};
 use crate::object::UNSEEN;
-use crate::{pod_selector, pod_trouble, readiness, restarts};
+use crate::{pod_selector, readiness, restarts};
 
 fn waits(cause: &str) -> Readiness {
     Readiness::InProgress(cause.to_owned())
@@ -92,7 +92,6 @@ fn a_pod_is_judged_by_its_condition_and_its_containers() {
     ] {
         let pod = object("v1/Pod", json!({}), status);
         assert_eq!(readiness(&pod, &[]), expected, "{pod}");
-        assert_eq!(pod_trouble(&pod).as_deref(), expected.cause(), "{pod}");
     }
     let counts = json!([{"restartCount": 2}, {}]);
     assert_eq!(

@@ -91,6 +91,7 @@ async fn compare_starts(pods: &Api<Pod>, containerd: &Containerd, folder: &Path)
         directory: folder.join("direct"),
         keeps_running: false,
         host_addresses: tokio::sync::watch::channel(vec![]).1,
+        host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
         rotation,
     };
     let direct = LinuxRuntime::new(Client::new(&containerd.socket()), config)?;

@@ -26,5 +26,5 @@ pub use oci::{MediaTypes, Pushed, promote, push};
 pub use sampan_images::{Access, Digest, LinuxImage, LinuxPlatform};
 pub use source::{Offer, Revision, Selector, Source};
 pub use store::{Bundle, Store};
-pub use variables::{Rendered, Usage, Variables, expand, inspect, substitute};
+pub use variables::{Rendered, Usage, Variables, expand, inspect};
 pub use version::{Version, VersionRange};

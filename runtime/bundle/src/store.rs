@@ -33,6 +33,8 @@ const BUNDLES: &str = "bundles";
 const TMP: &str = "tmp";
 /// The least free disk space that must remain, in bytes.
 const SPARE: u64 = 16 << 20;
+/// A bundle that adds at most so many bytes may use the reserve: it may be the repair for a full disk.
+const SMALL: u64 = 1 << 20;
 /// How long the files of an unfinished download are kept after its last attempt.
 const PENDING_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -231,7 +233,7 @@ impl Store {
         }
         let free = rustix::fs::statvfs(self.directory.as_path())
             .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        let wanted = needed.saturating_add(self.reserve);
+        let wanted = needed.saturating_add(if needed > SMALL { self.reserve } else { SPARE });
         if needed > 0 && wanted > free {
             return Err(BundleError::DiskFull(format!(
                 "not enough disk space: the bundle needs {} MB with a reserve, and the disk has {} MB left",

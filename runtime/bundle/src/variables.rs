@@ -73,11 +73,6 @@ impl Substitution {
     }
 }
 
-/// Replaces the variables in objects.
-pub fn substitute(objects: Vec<Value>, variables: &Variables) -> Result<Rendered, BundleError> {
-    replace(objects, Some(variables))
-}
-
 fn replace(mut objects: Vec<Value>, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
     let is_definition = |object: &&Value| text(object, "/kind") == "CustomResourceDefinition";
     let definitions: Vec<Value> = objects.iter().filter(is_definition).cloned().collect();
@@ -279,6 +274,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn substitute(objects: Vec<Value>, variables: &Variables) -> Result<Rendered, BundleError> {
+        Substitution::Always.render(objects, Some(variables))
+    }
 
     fn variables() -> Variables {
         let pairs = [("N", "3"), ("ON", "true"), ("TEXT", "x\"}\nkind: Secret")];

@@ -28,8 +28,6 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The time limit for a read that needs a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 const RELEASES: &str = "/apis/sampan.dev/v1/releases";
-/// The phases of a Release whose workloads do not work. In the others, such as `RolledBack`, it is an update that does not.
-const DOWN: [&str; 2] = ["Failed", "NotReady"];
 /// How many requests are served at the same time.
 const MAX_CLIENTS: usize = 8;
 
@@ -201,7 +199,9 @@ fn unready_release(release: &serde_json::Value) -> Option<control::Release> {
             live::text(release, "/metadata/name"),
             verdict.cause()?
         ),
-        is_down: DOWN.contains(&live::text(release, "/status/phase")),
+        // In other cases, such as after a rollback, it is only an update that does not work.
+        is_down: release.pointer("/status/unready").is_some()
+            || live::text(release, "/status/phase") == "Failed",
     })
 }
 

@@ -88,8 +88,9 @@ pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
     }
 }
 
-/// Checks that a Release can get and install bundles: its URL has one that it verifies. Downloads only the table of contents.
-pub(crate) async fn probe(release: &Release, machine: &Arc<Machine>) -> Result<(), String> {
+/// Checks that a Release can get and install bundles: its URL has one that it verifies, and that is not older than
+/// the `running` version. Downloads only the table of contents.
+pub(crate) async fn probe(release: &Release, machine: &Arc<Machine>, running: &str) -> Result<(), String> {
     release.variables().await?;
     release.spec.window.next_opening(jiff::Timestamp::now()).map_err(|error| error.to_string())?;
     let follower =
@@ -98,12 +99,13 @@ pub(crate) async fn probe(release: &Release, machine: &Arc<Machine>) -> Result<(
         let source = follower.source().await?;
         follower.verify(&source, &Box::pin(source.resolve(None)).await?).await
     };
-    let (Trouble::Transient(why) | Trouble::Refused(why) | Trouble::Damaged(why)) =
-        match Box::pin(verified).await {
-            Ok(_) => return Ok(()),
-            Err(trouble) => trouble,
-        };
-    Err(why)
+    match Box::pin(verified).await {
+        Ok(offer) if offer.contents().version < running.parse().ok() && !release.spec.allow_downgrade => {
+            Err(format!("its URL has only version {}", version_of(offer.contents())))
+        }
+        Ok(_) => Ok(()),
+        Err(Trouble::Transient(why) | Trouble::Refused(why) | Trouble::Damaged(why)) => Err(why),
+    }
 }
 
 impl Follower<'_> {

@@ -34,6 +34,8 @@ pub(crate) struct Sample {
     pub(crate) delay: Option<String>,
     /// The pods for which the release is responsible, by their names.
     pub(crate) restarts: BTreeMap<String, Restarts>,
+    /// Whether some pods could not be read.
+    pub(crate) is_partial: bool,
 }
 
 /// The restarts of a pod's containers.
@@ -66,7 +68,7 @@ impl Restarts {
     pub(crate) fn of(pod: &Value) -> Self {
         let exit = last_exit(pod).unwrap_or(&Value::Null);
         let last = match (text(exit, "/reason"), exit.get("exitCode").and_then(Value::as_i64)) {
-            ("Unknown" | "ContainerStatusUnknown", _) => Exit::Reset,
+            (reason, _) if sampan_readiness::INTERRUPTED.contains(&reason) => Exit::Reset,
             ("OOMKilled", _) => Exit::Crash,
             (_, None | Some(0 | KILLED | TERMINATED)) => Exit::Clean,
             _ => Exit::Crash,
@@ -124,6 +126,31 @@ pub(crate) fn blame(object: &Value, pods: &[Value], nodes: &[Value], revision: O
     }
 }
 
+/// Keeps a release from looking ready between two crashes.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    ready_since: Option<Instant>,
+}
+
+impl Recovery {
+    /// The cause to show after a sample, if `shown` was until now: after a crash, workloads must stay ready for `min_ready`.
+    pub(crate) fn unready(
+        &mut self,
+        sample: &Sample,
+        shown: Option<&String>,
+        min_ready: Duration,
+        now: Instant,
+    ) -> Option<String> {
+        if sample.unready.is_some() {
+            self.ready_since = None;
+            return sample.unready.clone();
+        }
+        let has_crashed = sample.restarts.values().any(|restarts| restarts.last == Exit::Crash);
+        let ready_for = now - *self.ready_since.get_or_insert(now);
+        shown.filter(|_| has_crashed && ready_for < min_ready).cloned()
+    }
+}
+
 /// The time limits of a trial.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
@@ -145,6 +172,9 @@ pub(crate) struct Trial {
     /// The clock when it began to watch.
     before: Clock,
     begun: Instant,
+    /// The last sample, and how much of the time until then was spent waiting for nodes.
+    seen: Option<Instant>,
+    delayed: Duration,
     last_disturbed: Option<Instant>,
     ready_since: Option<Instant>,
     restarts: BTreeMap<String, Restarts>,
@@ -154,12 +184,20 @@ impl Trial {
     /// Begins a trial, or continues the one with this clock.
     pub(crate) fn new(mut before: Clock, now: Instant) -> Self {
         before.seconds += if before.starts > 0 { CLOCK_STEP } else { 0 };
-        Self { before, begun: now, last_disturbed: None, ready_since: None, restarts: BTreeMap::new() }
+        Self {
+            before,
+            begun: now,
+            seen: None,
+            delayed: Duration::ZERO,
+            last_disturbed: None,
+            ready_since: None,
+            restarts: BTreeMap::new(),
+        }
     }
 
     /// The clock to record.
     pub(crate) fn clock(&self, now: Instant) -> Clock {
-        let watched = (now - self.begun).as_secs() / CLOCK_STEP * CLOCK_STEP;
+        let watched = (now - self.begun).saturating_sub(self.delayed).as_secs() / CLOCK_STEP * CLOCK_STEP;
         Clock { seconds: self.before.seconds + watched, starts: self.before.starts + 1 }
     }
 
@@ -168,7 +206,9 @@ impl Trial {
         let restarted = (sample.restarts.iter())
             .find(|(pod, now)| self.restarts.get(*pod).is_some_and(|before| before.count < now.count));
         let (earlier, interruptions) = (Duration::from_secs(self.before.seconds), self.before.starts);
-        let is_restless = interruptions > 1 && earlier >= limits.timeout + limits.min_ready;
+        let last = self.seen.replace(now);
+        // Under a leader that keeps restarting, workloads may look ready, but never for long enough.
+        let is_restless = last.is_none() && interruptions > 1 && earlier >= limits.timeout + limits.min_ready;
         let fault = (sample.fault)
             .or_else(|| restarted.map(|(pod, _)| format!("pod {pod} has restarted")))
             .or_else(|| {
@@ -191,6 +231,7 @@ impl Trial {
         self.ready_since = None;
         if is_delay {
             self.last_disturbed = Some(now);
+            self.delayed += now - last.unwrap_or(now);
         }
         let is_recovering = may_extend && self.last_disturbed.is_some_and(|at| now - at < limits.timeout);
         let has_grace = interruptions == 1 && watched < GRACE.min(limits.timeout);
@@ -270,7 +311,29 @@ mod tests {
         };
         assert_eq!(run(offline(1000)), (1300, false));
         assert_eq!(run(offline(9000)), (3900, false));
+        let returns =
+            |at: u64| Sample { delay: (at < 1000).then(|| "offline".to_owned()), ..Sample::default() };
+        assert_eq!(run_with(|at| [400, 800, 1005].contains(&at), returns), (1020, true));
         assert_eq!(run(|_| Sample { delay: Some("offline".to_owned()), ..unready_if(true) }), (300, false));
+    }
+
+    #[test]
+    fn after_a_crash_workloads_must_stay_ready_before_they_are_shown_so() {
+        for (last, expected) in [(Exit::Crash, 25), (Exit::Reset, 1)] {
+            let (start, mut recovery, mut shown) = (Instant::now(), Recovery::default(), None);
+            let is_ready = |at: &u64| {
+                let restarts = [("p".to_owned(), Restarts { count: 1, last })].into();
+                let sample = Sample {
+                    unready: [0, 9].contains(at).then(|| "down".to_owned()),
+                    restarts,
+                    ..Sample::default()
+                };
+                let now = start + Duration::from_secs(*at);
+                shown = recovery.unready(&sample, shown.as_ref(), Duration::from_secs(15), now);
+                shown.is_none()
+            };
+            assert_eq!((0..100).find(is_ready), Some(expected));
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use jiff::Timestamp;
+use sampan_bundle::Variables;
 use sampan_images::Digest;
 use serde_json::{Value, json};
 
@@ -110,9 +111,22 @@ impl Release {
         serde_json::from_value(self.load(&bundle.record).await?).map_err(unreadable)
     }
 
-    /// A revision's objects as they are applied, and its images.
+    /// A recorded revision's objects as they are applied, and its images.
     pub(crate) async fn render(&self, revision: &Revision) -> Result<Rendering, Report> {
-        let variables: Option<sampan_bundle::Variables> = match revision.variables.as_str() {
+        match self.render_new(revision).await {
+            // Version 0.4 has accepted it with empty variables, and it must not keep the next release away.
+            Err(Report::Failed(why)) if revision.variables.is_empty() => {
+                let blank =
+                    self.package(&revision.bundle).await?.render(Some(&Variables::new()), &revision.pinned);
+                blank.map_err(|_| Report::Failed(why))
+            }
+            rendered => rendered,
+        }
+    }
+
+    /// The same for a revision that has not been accepted yet.
+    pub(crate) async fn render_new(&self, revision: &Revision) -> Result<Rendering, Report> {
+        let variables: Option<Variables> = match revision.variables.as_str() {
             "" => None,
             key => Some(serde_json::from_value(self.load(key).await?).map_err(unreadable)?),
         };
@@ -127,7 +141,7 @@ impl Release {
         let mut kept: Vec<&str> = status.revisions().map(|revision| revision.variables.as_str()).collect();
         kept.extend(status.bundles().chain(&status.previous).map(|bundle| bundle.record.as_str()));
         kept.extend(status.next.iter().map(|next| next.snapshot.as_str()));
-        kept.extend(status.probation.iter().map(|probation| probation.snapshot.as_str()));
+        kept.extend(status.probations().map(|probation| probation.snapshot.as_str()));
         for secret in self.list(&format!("{}?labelSelector={OWNER}%3D{}", collection(), self.uid)).await? {
             let key = secret.pointer("/metadata/labels").and_then(|labels| labels.get(KEY)?.as_str());
             let created = sampan_api::time::parse(text(&secret, "/metadata/creationTimestamp"));

@@ -5,6 +5,7 @@
 //! soon as a bundle can be found and verified with them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use sampan_manifests::Target;
 use serde_json::Value;
@@ -17,7 +18,9 @@ use crate::steps::Signals;
 use crate::workloads::text;
 
 /// The fields of a Release with which a wrong value ends all updates.
-const FIELDS: [&str; 9] = [
+const FIELDS: [&str; 11] = [
+    "/spec/interval",
+    "/spec/timeout",
     "/spec/url",
     "/spec/ref",
     "/spec/secretRef",
@@ -28,6 +31,8 @@ const FIELDS: [&str; 9] = [
     "/spec/window",
     "/spec/postBuild/substituteFrom",
 ];
+/// The longest interval to which a bundle may raise that of a Release.
+const MAX_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// An object of a bundle that would change how a Release gets its bundles.
 pub(crate) struct Change {
@@ -61,20 +66,27 @@ fn dead_end(live: &Value, changed: &Value) -> Option<&'static str> {
         let is_set = |object: &Value| object.pointer(field).is_some_and(|value| value != false);
         is_set(changed) && !is_set(live)
     };
+    let is_exact = |object: &Value| {
+        text(object, "/spec/ref/semver")
+            .trim_start_matches(['=', 'v', ' '])
+            .parse::<semver::Version>()
+            .is_ok()
+    };
+    let interval =
+        |object: &Value| crate::duration(object.pointer("/spec/interval").and_then(Value::as_str), 0);
     match text(changed, "/spec/url") {
         "" => Some("it has no url"),
         _ if gains("/spec/suspend") => Some("it is suspended"),
         _ if gains("/spec/ref/digest") => Some("it follows a digest"),
+        _ if is_exact(changed) && !is_exact(live) => Some("it follows one version"),
+        _ if interval(changed) > interval(live).max(MAX_INTERVAL) => {
+            Some("its interval is longer than a week")
+        }
         _ => None,
     }
 }
 
 impl Release {
-    /// Whether a Release needs this object to get or verify its bundles.
-    pub(crate) async fn is_source(&self, target: &Target) -> Result<bool, Report> {
-        Ok(self.list(COLLECTION).await.map_err(Report::Pending)?.iter().any(|release| needs(release, target)))
-    }
-
     /// Those of the objects that would change how a Release gets its bundles.
     pub(crate) async fn source_changes(&self, objects: &[Value]) -> Result<Vec<Change>, String> {
         let (all, mut changes) = (self.list(COLLECTION).await?, Vec::new());
@@ -120,7 +132,8 @@ impl Release {
                 Some(why) => Err(why.to_owned()),
                 None => {
                     let trial = Self::of(&self.client, changed, previews.clone())?;
-                    Box::pin(crate::follow::probe(&trial, machine)).await
+                    Box::pin(crate::follow::probe(&trial, machine, text(live, "/status/current/version")))
+                        .await
                 }
             };
             tried.map_err(|why| format!("the Release {name} would get no updates: {why}"))?;
@@ -186,6 +199,9 @@ mod tests {
         for (live, changed, is_dead) in [
             (json!({"url": url}), json!({"url": "oci://other.invalid/shop", "suspend": false}), false),
             (json!({"url": url}), json!({}), true),
+            (json!({"url": url}), json!({"url": url, "ref": {"semver": "1.4.0"}}), true),
+            (json!({"url": url}), json!({"url": url, "ref": {"semver": "1.4.x"}, "interval": "24h"}), false),
+            (json!({"url": url}), json!({"url": url, "interval": "8760h"}), true),
             (json!({"url": url}), json!({"url": url, "suspend": true}), true),
             (json!({"url": url, "suspend": true}), json!({"url": url, "suspend": true}), false),
             (json!({"url": url}), json!({"url": url, "ref": {"digest": "sha256:0"}}), true),

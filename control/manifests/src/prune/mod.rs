@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::rule::{DATA_KINDS, Surroundings, text};
-pub use self::rule::{Protection, holds_data, mark, release_sources};
+pub use self::rule::{Protection, Requested, holds_data};
 use crate::inventory::{Applied, Inventory, superfluous};
 use crate::{Applier, ApplyError, Target};
 
@@ -56,6 +56,7 @@ impl Inventory {
         applier: &Applier,
         wanted: &Applied,
         spared: &BTreeSet<Target>,
+        requested: Requested,
     ) -> Result<Vec<(Target, Pruned)>, ApplyError> {
         let ((own, mut others), was_kept) = (self.read(applier).await?, self.kept(applier).await?);
         others.extend(spared.iter().cloned());
@@ -72,7 +73,8 @@ impl Inventory {
             candidates.extend(live.map(|live| (target, live)));
         }
         others.extend(wanted.values().flatten().cloned());
-        let around = Box::pin(surroundings(applier, &candidates, others)).await?;
+        let around =
+            Surroundings { requested, ..Box::pin(surroundings(applier, &candidates, others)).await? };
         let (mut kept, mut pruned) =
             (BTreeSet::from_iter(was_kept.intersection(spared).cloned()), Vec::new());
         for (target, live) in candidates {
@@ -98,6 +100,18 @@ impl Inventory {
         }
         self.write(applier, &own, wanted).await?;
         Ok(pruned)
+    }
+}
+
+impl Applier {
+    /// Deletes a live object unless the rule for pruning protects it.
+    pub async fn delete_unprotected(&self, target: &Target, live: &Value) -> Result<(), ApplyError> {
+        let around = Box::pin(surroundings(self, &[(target.clone(), live.clone())], BTreeSet::new())).await?;
+        match rule::protection(target, live, &around) {
+            Some(why) => tracing::info!(%target, "did not delete an object: {why}"),
+            None => self.delete(target).await?,
+        }
+        Ok(())
     }
 }
 
@@ -140,7 +154,7 @@ async fn surroundings(
     if candidates.is_empty() {
         return Ok(Surroundings::default());
     }
-    let marked = candidates.iter().filter(|(_, live)| mark(live).is_some());
+    let marked = candidates.iter().filter(|(_, live)| rule::mark(live).is_some());
     needed.extend(marked.map(|(target, _)| target.clone()));
     let mut sets = Vec::new();
     for (target, live) in candidates {
@@ -160,7 +174,7 @@ async fn surroundings(
     };
     let releases = applier.request(http::Method::GET, "/apis/sampan.dev/v1/releases", None).await?;
     let releases = releases.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
-    Ok(Surroundings { needed, owners, releases })
+    Ok(Surroundings { needed, owners, releases, ..Surroundings::default() })
 }
 
 /// For the UID of each object whose deletion the garbage collector would follow with that of an object with data, the

@@ -42,6 +42,8 @@ pub enum Protection {
     Contains(String),
     /// The Release with this name needs it to get or verify bundles.
     Source(String),
+    /// It asks to be deleted with its data, but a rollback may still need that.
+    Deferred,
     /// The API has refused the deletion, with this message.
     Refused(String),
 }
@@ -54,9 +56,20 @@ impl std::fmt::Display for Protection {
             Self::OwnsData(owned) => write!(f, "deleting it would delete {owned} and its data"),
             Self::Contains(needed) => write!(f, "deleting it would delete {needed}"),
             Self::Source(release) => write!(f, "the Release {release} needs it to get updates"),
+            Self::Deferred => f.write_str("its data is deleted only when no rollback can need it any more"),
             Self::Refused(message) => write!(f, "the API has refused to delete it: {message}"),
         }
     }
+}
+
+/// What becomes of objects with data that ask to be deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Requested {
+    /// They are deleted.
+    #[default]
+    Delete,
+    /// They are kept until a later pruning.
+    Defer,
 }
 
 /// What the rule must know of the rest of the cluster.
@@ -66,6 +79,7 @@ pub(super) struct Surroundings {
     pub(super) needed: BTreeSet<Target>,
     /// For the UID of each direct or indirect owner of an object with data, the name of that object.
     pub(super) owners: BTreeMap<String, String>,
+    pub(super) requested: Requested,
     /// All Releases.
     pub(super) releases: Vec<Value>,
 }
@@ -80,7 +94,7 @@ fn has(live: &Value, key: &str, value: &str) -> bool {
 }
 
 /// The mark against pruning that an object has.
-pub fn mark(live: &Value) -> Option<Protection> {
+pub(super) fn mark(live: &Value) -> Option<Protection> {
     MARKS
         .into_iter()
         .find(|(key, value)| has(live, key, value))
@@ -88,12 +102,17 @@ pub fn mark(live: &Value) -> Option<Protection> {
 }
 
 /// Whether the deletion of such an object takes data with it.
-pub fn holds_data(target: &Target) -> bool {
-    DATA_KINDS.iter().any(|(group, kind, _)| target.is(group, kind))
+pub fn holds_data(object: &Value) -> bool {
+    let group = text(object, "/apiVersion").split_once('/').map_or("", |(group, _)| group);
+    is_data_kind(group, text(object, "/kind"))
+}
+
+fn is_data_kind(group: &str, kind: &str) -> bool {
+    DATA_KINDS.iter().any(|known| (known.0, known.1) == (group, kind))
 }
 
 /// The Secrets and ConfigMaps without which a Release gets no update, as kind, namespace and name.
-pub fn release_sources(release: &Value) -> Vec<(&str, &str, &str)> {
+fn release_sources(release: &Value) -> Vec<(&str, &str, &str)> {
     let secrets = ["/spec/verify/secretRef", "/spec/secretRef", "/spec/certSecretRef"];
     let variables = release.pointer("/spec/postBuild/substituteFrom").and_then(Value::as_array);
     let references =
@@ -120,18 +139,22 @@ pub(super) fn protection(target: &Target, live: &Value, around: &Surroundings) -
             || (target.is("apiextensions.k8s.io", "CustomResourceDefinition")
                 && other.is(text(live, "/spec/group"), text(live, "/spec/names/kind")))
     };
+    let data = match around.owners.get(text(live, "/metadata/uid")) {
+        _ if is_data_kind(target.group(), &target.kind) => Some(Protection::HoldsData),
+        owned => owned.cloned().map(Protection::OwnsData),
+    };
     if let Some(mark) = mark(live) {
         Some(mark)
     } else if let Some(release) = source {
         Some(Protection::Source(release.to_owned()))
     } else if has(live, PRUNE, "enabled") {
-        around.needed.iter().find(contains).map(|needed| Protection::Contains(needed.to_string()))
+        let needed =
+            around.needed.iter().find(contains).map(|needed| Protection::Contains(needed.to_string()));
+        needed.or((data.is_some() && around.requested == Requested::Defer).then_some(Protection::Deferred))
     } else if target.is("sampan.dev", "Release") {
         Some(Protection::Source(target.name.clone()))
-    } else if holds_data(target) {
-        Some(Protection::HoldsData)
     } else {
-        around.owners.get(text(live, "/metadata/uid")).cloned().map(Protection::OwnsData)
+        data
     }
 }
 
@@ -168,6 +191,7 @@ mod tests {
         let around = Surroundings {
             needed: [target("v1", "Pod", "used", "p"), target("a.example/v2", "Boat", "", "b")].into(),
             owners: [("owner".to_owned(), "claim".to_owned())].into(),
+            requested: Requested::Delete,
             releases: vec![json!({"metadata": {"name": "shop"}, "spec": spec})],
         };
         let (plain, asks) = (json!({}), json!({"metadata": {"annotations": {PRUNE: "enabled"}}}));
@@ -201,6 +225,12 @@ mod tests {
         ] {
             assert_eq!(protection(&target, &live, &around), expected, "{target:?} {live}");
         }
+        let around = Surroundings { requested: Requested::Defer, ..around };
+        assert_eq!(
+            protection(&target("v1", "PersistentVolumeClaim", "n", "a"), &asks, &around),
+            Some(Deferred)
+        );
+        assert_eq!(protection(&target("v1", "ConfigMap", "n", "a"), &asks, &around), None);
     }
 
     #[test]

@@ -184,7 +184,9 @@ async fn delete_others(applier: &Applier, wanted: Applied) -> Result<(), ApplyEr
     // The record is written first, so that it lists every object even if the process ends before all are deleted.
     let both = union(&before, &now);
     notes.write(applier, &before, &both).await?;
-    for (target, fate) in Box::pin(notes.prune(applier, &now, &BTreeSet::new())).await? {
+    for (target, fate) in
+        Box::pin(notes.prune(applier, &now, &BTreeSet::new(), sampan_manifests::Requested::Delete)).await?
+    {
         print(&format!("{target} {fate}\n"));
     }
     Ok(())

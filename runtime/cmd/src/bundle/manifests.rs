@@ -74,7 +74,10 @@ fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
 fn drop_hooks(loaded: &mut Loaded) {
     let Loaded { manifests, errors, .. } = loaded;
     manifests.retain(|Manifest { location, object }| {
-        let Some(hook) = Hook::of(object) else { return true };
+        let Some(mut hook) = Hook::of(object) else { return true };
+        if sampan_manifests::holds_data(object) && !hook.policies.is_empty() {
+            hook.unsupported.push("a deletion policy for data without sampan.dev/prune: enabled".to_owned());
+        }
         let is_kept = !hook.events.is_empty();
         let fate = if is_kept { "" } else { "; it is left out" };
         if !hook.unsupported.is_empty() {

@@ -74,7 +74,9 @@ async fn hooks_run_as_in_helm_and_scripts_keep_their_variables() {
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());
     site.configure(json!({"minReady": "0s"})).await;
     let chart = |version: &str, migration: &str| {
+        let always = json!({"helm.sh/hook": "pre-install,pre-upgrade", "helm.sh/hook-weight": "-9", "helm.sh/hook-delete-policy": "before-hook-creation"});
         let objects = [
+            annotated(object("v1", "Namespace", "shop", json!({})), always),
             claim("data"),
             object("v1", "ConfigMap", "version", json!({"data": {"is": version}})),
             hook("check", "post-install,post-upgrade", ("0", "hook-succeeded"), "echo check >>/data/log"),
@@ -159,12 +161,14 @@ async fn data_is_kept_and_shown_until_an_annotation_asks_for_its_deletion() {
         "true"
     );
     apply("3", &[map("marked")]);
+    assert_eq!(kept(&site.get(RELEASE).await), ["data"]);
+    site.configure(json!({"probation": "0s"})).await;
     site.until(&path, &Value::is_null).await;
     assert!(
         site.get(&format!("{CORE}/configmaps/marked")).await["metadata"]["labels"]["sampan.dev/kept"]
             .is_null()
     );
-    assert!(kept(&site.get(RELEASE).await).is_empty());
+    site.until(RELEASE, &|release| kept(release).is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

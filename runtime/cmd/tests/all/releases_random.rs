@@ -16,6 +16,8 @@ use crate::request::Request;
 use crate::unattended::gateway;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";
+/// So often in a row the status may lag behind the workloads. Each look takes three requests, so load slows both.
+const MAX_STALE_LOOKS: u32 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -136,11 +138,18 @@ impl Game {
     /// Waits until the application answers again, checks all claims, and writes to those in use.
     async fn check(&mut self) {
         let deadline = Instant::now() + TEST_TIMEOUT;
+        let mut wrong = 0;
         loop {
-            let status = self.site.get(RELEASE).await["status"].take();
-            if status["next"].is_null() && status["unready"].is_null() && self.answers().await {
+            let (status, answers) = (self.site.get(RELEASE).await["status"].take(), self.answers().await);
+            if status["next"].is_null() && status["unready"].is_null() && answers {
                 break;
             }
+            // After a start, all statuses are old until the node has reported.
+            wrong = if status["conditions"][0]["status"] == "True" && !answers { wrong + 1 } else { 0 };
+            assert!(
+                wrong < MAX_STALE_LOOKS,
+                "the release is shown as ready, but does not answer: {status:#}"
+            );
             assert!(Instant::now() < deadline, "{status:#}\n{}", self.server.errors());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_bundle::HookEvent;
 use sampan_manifests::Target;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,7 +24,7 @@ pub use offer::Permission;
 pub(crate) use offer::UNVERSIONED;
 pub(crate) use probation::{Probation, Stopwatch, Terms};
 pub(crate) use summary::Progress;
-pub(crate) use update::{Hooks, Occasion, Report, Step, Switch, Update};
+pub(crate) use update::{Hooks, Report, Step, Switch, Update};
 
 /// How many failures are remembered.
 const MAX_FAILURES: usize = 16;
@@ -56,6 +57,8 @@ pub(crate) struct Status {
     pub(crate) variables_error: Option<String>,
     /// Why the running release's workloads are not ready.
     pub(crate) unready: Option<String>,
+    /// The hooks `post-…` that have not succeeded for the running release, which had nothing to go back to.
+    pub(crate) owed_hooks: Option<HookEvent>,
     /// Present while the running release can still be rolled back.
     pub(crate) probation: Option<Probation>,
     /// The objects that no release has any more, and that pruning has kept.
@@ -196,7 +199,21 @@ impl Status {
     /// The revisions that run, or may run soon or again.
     pub(crate) fn revisions(&self) -> impl Iterator<Item = &Revision> {
         let next = self.next.iter().map(|next| &next.revision);
-        self.current.iter().chain(next).chain(self.probation.iter().map(|probation| &probation.fallback))
+        self.current.iter().chain(next).chain(self.probations().map(|probation| &probation.fallback))
+    }
+
+    pub(crate) fn probations(&self) -> impl Iterator<Item = &Probation> {
+        self.probation.iter().flat_map(Probation::chain)
+    }
+
+    /// The hooks before and after the objects of the update in progress. `has_run`: the application exists, whether or not
+    /// this Release has installed it.
+    pub(crate) fn hook_events(&self, has_run: bool) -> (Option<HookEvent>, Option<HookEvent>) {
+        match (&self.current, self.owed_hooks) {
+            (_, owed) if self.is_repeat() => (None, owed),
+            (None, _) if !has_run => (Some(HookEvent::PreInstall), Some(HookEvent::PostInstall)),
+            (_, owed) => (Some(HookEvent::PreUpgrade), owed.or(Some(HookEvent::PostUpgrade))),
+        }
     }
 
     /// Their bundles, and the available one.
@@ -231,8 +248,13 @@ impl Status {
                 return Vec::new();
             }
             // Without a previous release there is no verdict to wait for.
-            Some(next) if next.step == Step::Verifying && self.fallback().is_none() && revision.is_some() => {
-                self.current = Some(next.revision.clone());
+            Some(next)
+                if next.step == Step::Verifying
+                    && next.hooks.is_none()
+                    && self.fallback().is_none()
+                    && revision.is_some() =>
+            {
+                (self.current, self.owed_hooks) = (Some(next.revision.clone()), next.post_hooks);
             }
             Some(next) if next.has_switched() => return Vec::new(),
             _ => {}
@@ -286,9 +308,9 @@ impl Status {
             (Step::Checking, Report::Done) => next.begin(Step::Waiting, None, now),
             (Step::Waiting, Report::Stale) => next.begin(Step::Preparing, None, now),
             (Step::Waiting, Report::Cleared(switch)) => {
-                Switch { snapshot: next.snapshot, occasion: next.occasion, exempt: next.exempt } =
+                Switch { snapshot: next.snapshot, post_hooks: next.post_hooks, exempt: next.exempt, .. } =
                     switch.clone();
-                next.begin(Step::Applying, next.hooks_of(Step::Applying, now), now);
+                next.begin(Step::Applying, Hooks::of(switch.pre_hooks, now), now);
                 // Restarts from here on are not the running release's fault.
                 self.probation.iter_mut().for_each(|probation| probation.pods = None);
                 return Notice::normal("Applying", format!("Applying {name}"));
@@ -299,14 +321,15 @@ impl Status {
             (Step::Applying, Report::Replaced) => {
                 next.begin(Step::Verifying, None, now);
                 self.make_current(&seen.revision);
+                self.owed_hooks = seen.post_hooks;
             }
-            (Step::Verifying, Report::Done) => match next.hooks_of(Step::Verifying, now) {
+            (Step::Verifying, Report::Done) => match Hooks::of(next.post_hooks, now) {
                 None => next.begin(Step::Pruning, None, now),
                 hooks => next.begin(Step::Verifying, hooks, now),
             },
             (Step::RollingBack, Report::Done) => next.begin(Step::Restoring, None, now),
             (Step::Pruning, Report::Done) => {
-                self.succeed(seen);
+                self.succeed(seen, now);
                 return Notice::normal("Ready", format!("{name} is ready"));
             }
             (Step::Restoring, Report::Done) => {
@@ -329,16 +352,16 @@ impl Status {
         self.previous = replaced.or(self.previous.take());
     }
 
-    fn succeed(&mut self, update: &Update) {
+    fn succeed(&mut self, update: &Update, now: Timestamp) {
         let revision = &update.revision;
-        if let Some(fallback) = self.fallback() {
-            self.probation = Some(Probation::new(fallback.clone(), update));
+        if let Some(fallback) = self.fallback().cloned() {
+            self.probation = Some(Probation::new(fallback, update, self.probation.take(), now));
         }
         self.failed.retain(|failure| !failure.concerns(revision));
         self.take_available(revision);
         self.rejected.retain(|rejected| rejected.digest != revision.bundle.digest);
         self.make_current(revision);
-        (self.next, self.last_update_failed) = (None, false);
+        (self.next, self.owed_hooks, self.last_update_failed) = (None, None, false);
     }
 
     fn fail(&mut self, update: &Update, why: &str, now: Timestamp) -> Vec<Notice> {
@@ -376,7 +399,7 @@ impl Status {
         self.take_available(revision);
         if self.fallback().is_none() && (update.step == Step::Verifying || self.is_repeat()) {
             // There is nothing to go back to. The release stays, and may still get ready, unless a hook has failed.
-            self.current = Some(revision.clone());
+            (self.current, self.owed_hooks) = (Some(revision.clone()), update.post_hooks);
             self.next.take_if(|next| next.hooks.is_some());
         } else if let Some(next) = &mut self.next {
             next.begin(Step::RollingBack, None, now);

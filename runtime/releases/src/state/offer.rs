@@ -81,7 +81,7 @@ impl Status {
         self.failed.retain(|failure| failure.digest != bundle.digest);
         if is_running && self.is_repeat() {
             // Whoever applies the running bundle again wants its objects applied anew.
-            self.next.take_if(|next| next.step == Step::Verifying);
+            self.next.take_if(|next| next.step == Step::Verifying && next.hooks.is_none());
         }
         self.rejected.clear();
         self.available = Some(bundle);

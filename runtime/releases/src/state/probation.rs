@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Notice, Revision, Status, Step, Update};
+use super::{Notice, Revision, Status, Step, Update, elapsed};
 use crate::health::{Exit, Sample};
 
 /// So many crashes of one pod break a release.
@@ -30,6 +30,10 @@ pub(crate) struct Probation {
     pub(crate) snapshot: String,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) exempt: BTreeSet<String>,
+    since: Timestamp,
+    /// The probation of the same bundle that a change of the variables has interrupted. It goes on if they are rolled back.
+    #[serde(default)]
+    interrupted: Option<Box<Self>>,
     #[serde(default)]
     seconds: u64,
     /// By how much the time without readiness exceeds the time with it that has followed.
@@ -87,9 +91,19 @@ impl Stopwatch {
 }
 
 impl Probation {
-    pub(super) fn new(fallback: Revision, update: &Update) -> Self {
+    /// The probation that follows an update. `open` is that of the release which it has replaced.
+    pub(super) fn new(fallback: Revision, update: &Update, open: Option<Self>, since: Timestamp) -> Self {
         let (snapshot, exempt) = (update.snapshot.clone(), update.exempt.clone());
-        Self { fallback, snapshot, exempt, seconds: 0, unready_seconds: 0, pods: None }
+        let digest = &update.revision.bundle.digest;
+        let interrupted = open.filter(|_| fallback.bundle.digest == *digest).and_then(|open| {
+            if open.fallback.bundle.digest == *digest { open.interrupted } else { Some(Box::new(open)) }
+        });
+        Self { fallback, snapshot, exempt, since, interrupted, seconds: 0, unready_seconds: 0, pods: None }
+    }
+
+    /// This probation, and the one that it has interrupted.
+    pub(crate) fn chain(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.interrupted.as_deref())
     }
 
     /// Takes in a sample; returns why the release is broken, if it is.
@@ -100,6 +114,13 @@ impl Probation {
         } else {
             self.unready_seconds.saturating_sub(lap.seconds)
         };
+        let restless = if sample.is_partial { None } else { self.count_restarts(sample) };
+        let late = sample.fault.as_ref().filter(|_| self.unready_seconds >= terms.ready_timeout.as_secs());
+        restless.or_else(|| late.map(|fault| format!("not ready for {}s: {fault}", self.unready_seconds)))
+    }
+
+    /// Returns which pod has restarted too often, if one has.
+    fn count_restarts(&mut self, sample: &Sample) -> Option<String> {
         let before = self.pods.take();
         let known = |pod: &String| before.as_ref().and_then(|before| before.get(pod)).copied();
         let mut restarted: Vec<_> =
@@ -110,16 +131,16 @@ impl Probation {
         let tallies = restarted.into_iter().take(MAX_PODS).map(|(pod, restarts)| {
             let unseen = Tally { seen: if is_complete { 0 } else { restarts.count }, ..Tally::default() };
             let mut tally = known(pod).unwrap_or(unseen);
-            let new = (restarts.count - std::mem::replace(&mut tally.seen, restarts.count)).max(0);
+            // Only the cause of the last restart is known, and a reset restarts all containers of a pod at once.
+            let new = i64::from(restarts.count > std::mem::replace(&mut tally.seen, restarts.count));
             match restarts.last {
                 Exit::Crash => tally.crashes += new,
-                // A reset restarts all containers of the pod at once.
-                Exit::Reset => tally.resets += new.min(1),
+                Exit::Reset => tally.resets += new,
                 Exit::Clean => {}
             }
             (pod.clone(), tally)
         });
-        let restless = self.pods.insert(tallies.collect()).iter().find_map(|(pod, tally)| match *tally {
+        self.pods.insert(tallies.collect()).iter().find_map(|(pod, tally)| match *tally {
             Tally { crashes: count @ MAX_CRASHES.., .. } => {
                 Some(format!("pod {pod} has crashed {count} times"))
             }
@@ -127,9 +148,7 @@ impl Probation {
                 Some(format!("the node of pod {pod} was reset {count} times"))
             }
             _ => None,
-        });
-        let late = sample.fault.as_ref().filter(|_| self.unready_seconds >= terms.ready_timeout.as_secs());
-        restless.or_else(|| late.map(|fault| format!("not ready for {}s: {fault}", self.unready_seconds)))
+        })
     }
 }
 
@@ -155,7 +174,11 @@ impl Status {
         terms: Terms,
         now: Timestamp,
     ) -> Vec<Notice> {
-        let Some(mut probation) = self.probation.take().filter(|_| !terms.period.is_zero()) else {
+        // A restored database may have a probation that ended long ago, and the data has moved on since.
+        let is_recent = |probation: &Probation| {
+            !terms.period.is_zero() && elapsed(probation.since, now) <= terms.period * 2 + terms.ready_timeout
+        };
+        let Some(mut probation) = self.probation.take().filter(is_recent) else {
             return Vec::new();
         };
         let (Some(why), Some(broken)) = (probation.observe(sample, lap, terms), self.current.clone()) else {
@@ -164,7 +187,8 @@ impl Status {
             self.probation = is_open.then_some(probation);
             return Vec::new();
         };
-        let Probation { mut fallback, snapshot, exempt, .. } = probation;
+        let Probation { mut fallback, snapshot, exempt, interrupted, .. } = probation;
+        self.probation = interrupted.map(|earlier| *earlier);
         // The plain names of these images have the broken release's content by now.
         fallback.pinned.extend(broken.pinned.iter().cloned());
         self.previous.take_if(|previous| previous.digest == fallback.bundle.digest);

@@ -223,9 +223,10 @@ fn without_versions_and_a_spec_a_bundle_replaces_the_last_one_even_if_it_never_g
 }
 
 /// Takes the available bundle to its switch.
-fn switch(status: &mut Status, occasion: Occasion) {
+fn switch(status: &mut Status) {
     status.plan(&wanted(""), NOW);
-    let switch = Switch { occasion: Some(occasion), ..Switch::default() };
+    let (pre_hooks, post_hooks) = status.hook_events(false);
+    let switch = Switch { pre_hooks, post_hooks, ..Switch::default() };
     for report in [Report::Prepared(Naming::Pinned, BTreeSet::new()), Report::Done, Report::Cleared(switch)] {
         advance(status, report);
     }
@@ -240,11 +241,9 @@ fn advance(status: &mut Status, report: Report) -> Option<(Step, Option<String>)
 
 #[test]
 fn hooks_run_before_the_objects_and_after_readiness_and_their_failure_is_the_releases() {
-    for (mut status, occasion, name) in
-        [(Status::default(), Occasion::Install, "install"), (running("1"), Occasion::Upgrade, "upgrade")]
-    {
+    for (mut status, name) in [(Status::default(), "install"), (running("1"), "upgrade")] {
         offer(&mut status, "2").unwrap();
-        switch(&mut status, occasion);
+        switch(&mut status);
         let hooks = status.next.clone().unwrap().hooks.unwrap();
         assert_eq!(hooks.event.to_string(), format!("pre-{name}"));
         assert_eq!(
@@ -256,12 +255,58 @@ fn hooks_run_before_the_objects_and_after_readiness_and_their_failure_is_the_rel
         assert_eq!(advance(&mut status, Report::Done), Some((Step::Verifying, Some(format!("post-{name}")))));
         assert_eq!(advance(&mut status.clone(), Report::Hooks(None)), Some((Step::Pruning, None)));
         let after = advance(&mut status, Report::Failed("hook".into()));
-        match occasion {
-            Occasion::Upgrade => assert_eq!(after, Some((Step::RollingBack, None))),
-            Occasion::Install => {
+        match name {
+            "upgrade" => assert_eq!(after, Some((Step::RollingBack, None))),
+            _ => {
                 assert_eq!((after, version(&status), &*status.phase), (None, Some("2"), "Failed"))
             }
         }
+    }
+}
+
+#[test]
+fn install_hooks_that_have_not_succeeded_follow_the_next_update() {
+    use HookEvent::*;
+    for fails_in_hook in [false, true] {
+        let mut status = Status::default();
+        offer(&mut status, "1").unwrap();
+        switch(&mut status);
+        advance(&mut status, Report::Hooks(None));
+        advance(&mut status, Report::Done);
+        if fails_in_hook {
+            advance(&mut status, Report::Done);
+        }
+        advance(&mut status, Report::Failed("it broke".into()));
+        for (version, before) in [("1", None), ("2", Some(PreUpgrade))] {
+            let mut later = status.clone();
+            later.offer(bundle(version, Origin::File), Permission::Newer).unwrap();
+            later.plan(&wanted(""), NOW);
+            assert_eq!(later.hook_events(true), (before, Some(PostInstall)));
+            run(&mut later, "", None);
+            assert_eq!(later.owed_hooks, None);
+        }
+    }
+}
+
+#[test]
+fn a_probation_outlasts_a_change_of_variables_but_not_a_restore_on_the_next_day() {
+    let terms = Terms { period: Duration::from_secs(3600), ready_timeout: Duration::ZERO };
+    let sample = Sample { fault: Some("down".to_owned()), ..Sample::default() };
+    let lap = Stopwatch::new(Instant::now()).lap(&sample, terms, Instant::now());
+    let mut status = running("1");
+    offer(&mut status, "2").unwrap();
+    for variables in ["", "a", "b"] {
+        run(&mut status, variables, None);
+    }
+    let mut restored = status.clone();
+    restored.supervise(&sample, lap, terms, NOW + Duration::from_secs(86_400));
+    assert_eq!((restored.next, restored.probation), (None, None));
+    for expected in [("2", "a"), ("1", "")] {
+        status.supervise(&sample, lap, terms, NOW);
+        advance(&mut status, Report::Done);
+        advance(&mut status, Report::Done);
+        let current = status.current.as_ref().unwrap();
+        assert_eq!((current.bundle.version.as_str(), current.variables.as_str()), expected);
     }
 }
 
@@ -307,6 +352,9 @@ fn a_release_that_breaks_during_its_probation_is_rolled_back() {
     assert_eq!(rolled_back_at(every(20, Exit::Reset)), Some(80));
     assert_eq!(rolled_back_at(every(1000, Exit::Reset)), None);
     assert_eq!(rolled_back_at(every(60, Exit::Clean)), None);
+    let unreadable = Sample { is_partial: true, ..Sample::default() };
+    let sometimes = |at| if at % 2 == 1 { unreadable.clone() } else { every(9000, Exit::Crash)(at) };
+    assert_eq!(rolled_back_at(sometimes), None);
 }
 
 #[test]

@@ -26,9 +26,9 @@ pub(crate) struct Update {
     /// The key of the record with the objects that existed before, and were not part of the previous release.
     #[serde(default)]
     pub(crate) snapshot: String,
-    /// Which hooks it runs; `None` if it applies the running release again.
+    /// The hooks that it runs when the workloads are ready.
     #[serde(default)]
-    pub(crate) occasion: Option<Occasion>,
+    pub(crate) post_hooks: Option<HookEvent>,
     /// The hooks in progress: in [`Step::Applying`] before the objects, in [`Step::Verifying`] after they got ready. They
     /// are no steps of their own, because servers of version 0.4 could not read such a status.
     #[serde(default)]
@@ -63,13 +63,6 @@ pub(crate) enum Step {
     Restoring,
 }
 
-/// What an update is to Helm's hooks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Occasion {
-    Install,
-    Upgrade,
-}
-
 /// How far the hooks of one event have come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hooks {
@@ -82,11 +75,13 @@ pub(crate) struct Hooks {
     pub(crate) failure: Option<String>,
 }
 
-/// What is known at the moment of the switch. The fields are those of [`Update`].
+/// What is known at the moment of the switch. Most fields are those of [`Update`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Switch {
     pub(crate) snapshot: String,
-    pub(crate) occasion: Option<Occasion>,
+    /// The hooks that run before the objects are applied.
+    pub(crate) pre_hooks: Option<HookEvent>,
+    pub(crate) post_hooks: Option<HookEvent>,
     pub(crate) exempt: BTreeSet<String>,
 }
 
@@ -134,7 +129,7 @@ impl Update {
             message: String::new(),
             held_since: None,
             snapshot: String::new(),
-            occasion: None,
+            post_hooks: None,
             hooks: None,
             exempt: BTreeSet::new(),
             clock: Clock::default(),
@@ -156,20 +151,14 @@ impl Update {
         (self.step, self.hooks, self.since) = (step, hooks, now);
         (self.message, self.clock) = (String::new(), Clock::default());
     }
-
-    /// The hooks that belong to a step, before the first of them has run.
-    pub(super) fn hooks_of(&self, step: Step, now: Timestamp) -> Option<Hooks> {
-        let event = match (self.occasion?, step) {
-            (Occasion::Install, Step::Applying) => HookEvent::PreInstall,
-            (Occasion::Install, _) => HookEvent::PostInstall,
-            (Occasion::Upgrade, Step::Applying) => HookEvent::PreUpgrade,
-            (Occasion::Upgrade, _) => HookEvent::PostUpgrade,
-        };
-        Some(Hooks { event, since: now, done: 0, failure: None })
-    }
 }
 
 impl Hooks {
+    /// The hooks of an event, before the first of them has run.
+    pub(super) fn of(event: Option<HookEvent>, since: Timestamp) -> Option<Self> {
+        Some(Self { event: event?, since, done: 0, failure: None })
+    }
+
     /// The ID of this run.
     pub(crate) fn run(&self) -> String {
         format!("{} at {}", self.event, self.since)

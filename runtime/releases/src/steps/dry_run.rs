@@ -36,6 +36,8 @@ pub(super) async fn check(applier: &Applier, objects: &[Value], is_patient: bool
         }
         let checked = if new_namespaces.iter().any(|name| name == text(object, "/metadata/namespace")) {
             check_elsewhere(applier, object).await
+        } else if sampan_bundle::Hook::of(object).is_some() {
+            applier.dry_run_as_new(object).await
         } else {
             applier.dry_run(object).await.map(drop)
         };

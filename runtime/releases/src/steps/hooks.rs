@@ -48,16 +48,11 @@ fn in_order(objects: &[Value], event: HookEvent) -> Vec<(&Value, Hook)> {
     hooks
 }
 
-/// Whether a policy deletes a hook's live object. Helm's default, `before-hook-creation`, is no request to delete data.
-fn deletes(hook: &Hook, policy: DeletePolicy, target: &Target, live: &Value) -> bool {
-    let is_creation = policy == DeletePolicy::BeforeHookCreation;
-    if is_creation && target.runs_once() {
-        return true;
-    }
-    let is_default = is_creation && hook.policies.is_empty() && !sampan_manifests::holds_data(target);
-    (hook.policies.contains(&policy) || is_default)
-        && target.kind != "CustomResourceDefinition"
-        && sampan_manifests::mark(live).is_none()
+/// Whether a policy asks for the deletion of a hook's object. A Job or a Pod cannot run again otherwise.
+fn deletes(hook: &Hook, policy: DeletePolicy, target: &Target) -> bool {
+    let is_implied =
+        policy == DeletePolicy::BeforeHookCreation && (hook.policies.is_empty() || target.runs_once());
+    is_implied || hook.policies.contains(&policy)
 }
 
 /// The object of a hook as it is created.
@@ -108,10 +103,8 @@ impl Worker<'_> {
             }
             return progress.failure.clone().map_or(Ok(Report::Hooks(None)), |why| Err(Report::Failed(why)));
         };
-        if progress.done == 0 && next.is_before_objects() {
-            Box::pin(release.create_prerequisites(&rendering.objects)).await?;
-        }
-        let report = match Box::pin(release.start_hook(object, hook, &progress.run())).await {
+        let early = if next.is_before_objects() { rendering.objects.as_slice() } else { &[] };
+        let report = match Box::pin(release.start_hook(object, hook, &progress.run(), early)).await {
             Ok((_, Readiness::Ready)) => Report::Done,
             Ok((target, state)) => {
                 // The sample also names what is wrong with the pods, and knows whether a node is to blame.
@@ -160,45 +153,60 @@ impl Release {
                 }
             }
         }
-        self.apply(&missing).await
+        self.claim(&missing).await?;
+        for object in missing {
+            match self.apply_each(&[object]).await {
+                // A later hook may create its namespace. Other refusals come again with all objects.
+                Err(Report::Failed(_)) => {}
+                created => created?,
+            }
+        }
+        Ok(())
     }
 
-    /// Creates a hook's object unless this run has done so.
+    /// Creates a hook's object unless this run has done so; first the prerequisites among the objects `early`.
     async fn start_hook(
         &self,
         object: &Value,
         hook: &Hook,
         run: &str,
+        early: &[Value],
     ) -> Result<(Target, Readiness), Report> {
         let failed = |error| fault(object, &error);
-        let target = self.applier.target(object).await.map_err(failed)?;
-        if let Some(live) = self.applier.get(&target).await.map_err(failed)? {
-            if live.pointer("/metadata/annotations").and_then(|all| all.get(RUN)?.as_str()) == Some(run) {
-                let outcome = outcome(&target, &live);
-                return Ok((target, outcome));
-            }
-            if deletes(hook, DeletePolicy::BeforeHookCreation, &target, &live)
-                && !self.is_source(&target).await?
-            {
-                self.applier.delete(&target).await.map_err(failed)?;
-            }
+        let is_own = |live: &Value| {
+            live.pointer("/metadata/annotations").and_then(|all| all.get(RUN)?.as_str()) == Some(run)
+        };
+        // The definition of its kind may be among the prerequisites.
+        if self.applier.target(object).await.is_err() {
+            Box::pin(self.create_prerequisites(early)).await?;
         }
+        let target = self.applier.target(object).await.map_err(failed)?;
+        match self.applier.get(&target).await.map_err(failed)? {
+            Some(live) if is_own(&live) => return Ok((target.clone(), outcome(&target, &live))),
+            Some(live) if deletes(hook, DeletePolicy::BeforeHookCreation, &target) => {
+                let deleted = if target.runs_once() {
+                    self.applier.delete(&target).await
+                } else {
+                    self.applier.delete_unprotected(&target, &live).await
+                };
+                deleted.map_err(failed)?;
+            }
+            _ => {}
+        }
+        Box::pin(self.create_prerequisites(early)).await?;
         // This waits until the earlier object is gone.
         self.apply_each(&[for_run(object, run)]).await?;
         let state = if target.runs_once() { Readiness::InProgress(String::new()) } else { Readiness::Ready };
         Ok((target, state))
     }
 
-    /// Deletes a hook's object if it has this policy; otherwise a Job gets its time to live.
+    /// Deletes a hook's object if it has this policy and takes no data with it; otherwise a Job gets its time to live.
     async fn end_hook(&self, object: &Value, hook: &Hook, policy: DeletePolicy) -> Result<(), Report> {
         let ended = async {
             let target = self.applier.target(object).await?;
             let Some(live) = self.applier.get(&target).await? else { return Ok(()) };
-            let is_source = matches!(self.is_source(&target).await, Ok(true) | Err(_));
             match object.get("spec").and_then(|spec| spec.get(TTL)).filter(|_| target.runs_once()) {
-                _ if deletes(hook, policy, &target, &live) && !is_source => {
-                    self.applier.delete(&target).await
-                }
+                _ if deletes(hook, policy, &target) => self.applier.delete_unprotected(&target, &live).await,
                 Some(seconds) => self.applier.patch(&target, &json!({"spec": {TTL: seconds}})).await,
                 None => Ok(()),
             }
@@ -237,32 +245,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_stated_policy_deletes_data() {
+    fn an_object_is_deleted_by_its_policies_or_else_before_it_runs_again() {
         use DeletePolicy::*;
-        let keep = json!({"metadata": {"annotations": {"helm.sh/resource-policy": "keep"}}});
-        for (api_version, kind, policies, live, policy, expected) in [
-            ("v1", "Secret", vec![], json!({}), BeforeHookCreation, true),
-            ("v1", "Secret", vec![], json!({}), HookSucceeded, false),
-            ("v1", "Secret", vec![HookSucceeded], json!({}), BeforeHookCreation, false),
-            ("v1", "Secret", vec![HookSucceeded], json!({}), HookSucceeded, true),
-            ("v1", "Secret", vec![HookSucceeded], json!({}), HookFailed, false),
-            ("v1", "Secret", vec![BeforeHookCreation], keep.clone(), BeforeHookCreation, false),
-            ("batch/v1", "Job", vec![HookSucceeded], keep.clone(), BeforeHookCreation, true),
-            ("v1", "PersistentVolumeClaim", vec![], json!({}), BeforeHookCreation, false),
-            ("v1", "PersistentVolumeClaim", vec![HookSucceeded], json!({}), HookSucceeded, true),
-            (
-                "apiextensions.k8s.io/v1",
-                "CustomResourceDefinition",
-                vec![HookFailed],
-                json!({}),
-                HookFailed,
-                false,
-            ),
+        for (kind, policies, expected) in [
+            ("Secret", vec![], [true, false, false]),
+            ("Secret", vec![HookSucceeded], [false, true, false]),
+            ("Secret", vec![BeforeHookCreation, HookFailed], [true, false, true]),
+            ("Pod", vec![HookSucceeded], [true, true, false]),
         ] {
-            let target = json!({"apiVersion": api_version, "kind": kind, "name": "a", "plural": ""});
+            let target = json!({"apiVersion": "v1", "kind": kind, "name": "a", "plural": ""});
             let (hook, target) =
                 (Hook { policies, ..Hook::default() }, serde_json::from_value(target).unwrap());
-            assert_eq!(deletes(&hook, policy, &target, &live), expected, "{kind} {hook:?} {policy:?}");
+            let found =
+                [BeforeHookCreation, HookSucceeded, HookFailed].map(|policy| deletes(&hook, policy, &target));
+            assert_eq!(found, expected, "{kind} {hook:?}");
         }
     }
 }

@@ -4,6 +4,7 @@
 mod dry_run;
 pub(crate) mod holds;
 mod hooks;
+mod images;
 mod monitor;
 mod nodes;
 mod objects;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use sampan_manifests::Target;
+use sampan_manifests::{Requested, Target};
 use sampan_util::backoff::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -29,7 +30,6 @@ use crate::health::{Limits, Sample, Trial};
 use crate::installer::Task;
 use crate::package::Rendering;
 use crate::records;
-use crate::spec::UndefinedVariables;
 use crate::state::{Naming, Notice, Report, Revision, Status, Step, Update, Wanted};
 
 /// Preparation and dry run are repeated before the switch if they are older than this.
@@ -193,61 +193,6 @@ impl<'a> Worker<'a> {
         Ok(records::key(self.variables.insert(json!(variables))))
     }
 
-    /// Has the nodes fetch and compile the images, and decides how workloads name these.
-    async fn prepare(&mut self, status: &Status, revision: &Revision) -> Result<Report, Report> {
-        let (release, is_direct) = (self.release, status.is_direct(&revision.bundle));
-        if let Some(variables) = &self.variables {
-            release.put(variables).await.map_err(Report::Pending)?;
-        }
-        let (mut pinned, unchanged) = match &status.current {
-            Some(current) => {
-                let running = release.package(&current.bundle).await?;
-                release.package(&revision.bundle).await?.pins_after(&running, &current.pinned)
-            }
-            None => (BTreeSet::new(), BTreeSet::new()),
-        };
-        let rendering = release.render(&Revision { pinned: pinned.clone(), ..revision.clone() }).await?;
-        let policy = release.spec.post_build.as_ref().map(|post_build| post_build.undefined_variables);
-        if !rendering.undefined.is_empty() && policy != Some(UndefinedVariables::Empty) {
-            return Err(Report::Failed(format!(
-                "these variables have neither a value nor a default: {}; define them, write $${{ for a literal ${{, or set \
-                 postBuild.undefinedVariables to Empty",
-                rendering.undefined.join(", ")
-            )));
-        }
-        // At a server's first start, its node registers a moment later.
-        let needs_node = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
-        let nodes = release.nodes().await.map_err(Report::Pending)?;
-        if self.age() < NODE_WAIT && needs_node && nodes.is_empty() {
-            return Ok(Report::Pending("the cluster has no node yet".to_owned()));
-        }
-        if let Some(image) = rendering.lacks_runtime(&nodes) {
-            return Err(Report::Failed(format!(
-                "image {image} needs a node with a runtime for Linux containers"
-            )));
-        }
-        let supply = release.supply(&rendering, Task::Stage, &mut self.completed).await?;
-        if is_direct {
-            // A node that has just died counts as ready for a while.
-            return match supply.online() {
-                Err(report) if self.age() < NODE_WAIT || !rendering.code.is_empty() => Err(report),
-                Err(failed @ Report::Failed(_)) => Err(failed),
-                _ => Ok(Report::Prepared(Naming::Tags, BTreeSet::new())),
-            };
-        }
-        supply.all()?;
-        if !supply.outdated.is_empty() {
-            let nodes = supply.outdated.join(", ");
-            let message = format!(
-                "these nodes run an older sampan, and need `sampan bundle apply` themselves: {nodes}"
-            );
-            release.record(Notice { is_warning: true, reason: "OutdatedNodes", message });
-            return Ok(Report::Prepared(Naming::Tags, BTreeSet::new()));
-        }
-        pinned.extend(supply.taken.difference(&unchanged).cloned());
-        Ok(Report::Prepared(Naming::Pinned, pinned))
-    }
-
     /// How long this leader has worked on the step.
     fn age(&self) -> Duration {
         self.working.map(|(_, since)| since.elapsed()).unwrap_or_default()
@@ -352,7 +297,11 @@ impl<'a> Worker<'a> {
             earlier_hooks = release.render(previous).await?.hooks;
         }
         let rendering = release.render(revision).await?;
-        release.prune(&rendering, &earlier_hooks).await?;
+        let begins_probation = status.fallback().is_some()
+            && !status.is_direct(&revision.bundle)
+            && !release.spec.probation().is_zero();
+        let requested = if begins_probation { Requested::Defer } else { requested(status) };
+        release.prune(&rendering, &earlier_hooks, requested).await?;
         Ok(rendering)
     }
 
@@ -389,7 +338,13 @@ impl<'a> Worker<'a> {
             previous = rendering;
         }
         let snapshot = release.load(&next.snapshot).await?;
-        release.roll_back(&previous, snapshot.as_array().map(Vec::as_slice).unwrap_or_default()).await
+        release
+            .roll_back(
+                &previous,
+                snapshot.as_array().map(Vec::as_slice).unwrap_or_default(),
+                requested(status),
+            )
+            .await
     }
 
     /// Takes another look at the workloads of a revision.
@@ -420,26 +375,9 @@ impl<'a> Worker<'a> {
             (Limits { timeout: self.release.spec.ready_timeout(), min_ready }, Instant::now());
         self.trial.get_or_insert_with(|| Trial::new(next.clock, now)).observe(sample, limits, now)
     }
+}
 
-    /// Gives nodes the running release's images, and removes what nothing needs. Returns whether that is complete.
-    async fn settle(&mut self, status: &Status) -> Result<bool, String> {
-        let (release, completed) = (self.release, &mut self.completed);
-        release.collect_records(status).await?;
-        let settled = async {
-            let mut keep = release.images_in_use().await.map_err(Report::Pending)?;
-            for bundle in status.bundles().chain(&status.previous).collect::<Vec<_>>() {
-                keep.extend(release.package(bundle).await?.image_names());
-            }
-            let running = match &status.current {
-                Some(current) => release.render(current).await?,
-                None => Rendering::default(),
-            };
-            release.supply(&running, Task::Settle { keep }, completed).await?.online()
-        };
-        let settled = Box::pin(settled).await;
-        if let Err(report) = &settled {
-            tracing::debug!(release = release.name, ?report, "nodes do not have the release's images yet");
-        }
-        Ok(settled.is_ok())
-    }
+/// What becomes of data whose deletion is requested: an open probation may go back to a release that needs it.
+fn requested(status: &Status) -> Requested {
+    if status.probation.is_some() { Requested::Defer } else { Requested::Delete }
 }

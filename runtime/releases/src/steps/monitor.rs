@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use kube::api::DynamicObject;
 use sampan_client::list_watch::{Event, list_watch};
-use sampan_manifests::Target;
+use sampan_manifests::{Requested, Target};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Signals, TRIAL_PAUSE, Worker};
 use crate::api::{self, Release};
-use crate::health::Sample;
+use crate::health::{Recovery, Sample};
 use crate::state::{Report, Revision, Status, Stopwatch, Terms};
 
 /// The pause between two looks at objects that no watch reports on.
@@ -26,6 +26,9 @@ pub(super) struct Monitored {
     revision: Option<Revision>,
     targets: Vec<Target>,
     stopwatch: Stopwatch,
+    recovery: Recovery,
+    /// Whether what a probation has held back is done.
+    is_final: bool,
     _watches: AbortOnDropHandle<()>,
 }
 
@@ -41,22 +44,40 @@ impl Worker<'_> {
                 Monitored {
                     revision: status.current.clone(),
                     stopwatch: Stopwatch::new(Instant::now()),
+                    recovery: Recovery::default(),
+                    is_final: false,
                     _watches: watch(release, &targets, &self.signals),
                     targets,
                 }
             }
         };
+        if let (None, false, Some(current)) = (&status.probation, monitored.is_final, &status.current) {
+            if !status.kept.is_empty() {
+                let pruned =
+                    async { release.prune(&release.render(current).await?, &[], Requested::Delete).await };
+                Box::pin(pruned).await.map_err(Report::into_message)?;
+            }
+            (monitored.is_final, self.is_supplied) = (true, false);
+        }
         let exempt = status.probation.as_ref().map(|probation| probation.exempt.clone()).unwrap_or_default();
         let (sample, kept) = (release.sample(&monitored.targets, &exempt).await?, release.kept().await?);
         let terms = Terms { period: release.spec.probation(), ready_timeout: release.spec.ready_timeout() };
         let lap = monitored.stopwatch.lap(&sample, terms, Instant::now());
+        let unready = monitored.recovery.unready(
+            &sample,
+            status.unready.as_ref(),
+            release.spec.min_ready(),
+            Instant::now(),
+        );
+        let (is_recovering, is_final) = (unready != sample.unready, monitored.is_final);
         self.monitored = Some(monitored);
         let mut record = |status: &mut Status, now| {
             status.kept.clone_from(&kept);
-            [status.follow_readiness(sample.unready.clone()), status.supervise(&sample, lap, terms, now)]
-                .concat()
+            [status.follow_readiness(unready.clone()), status.supervise(&sample, lap, terms, now)].concat()
         };
-        Ok(pause(&release.update(&mut record).await?, &sample, terms))
+        let after = release.update(&mut record).await?;
+        let has_work = is_recovering || (after.probation.is_none() && after.current.is_some() && !is_final);
+        Ok(pause(&after, &sample, terms).min(if has_work { TRIAL_PAUSE / 2 } else { POLL_PAUSE }))
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use sampan_manifests::{
-    Applied, Applier, ApplyError, Inventory, LAST_APPLIED, Pruned, Target, superfluous, union,
+    Applied, Applier, ApplyError, Inventory, LAST_APPLIED, Pruned, Requested, Target, superfluous, union,
 };
 use serde_json::{Map, Value, json};
 
@@ -154,13 +154,18 @@ impl Release {
 
     /// Prunes the objects of other releases that `wanted` does not have, except the `spared` ones. As in Helm, hooks are
     /// never pruned; the inventory has those that version 0.4 has applied.
-    pub(super) async fn prune(&self, wanted: &Rendering, spared: &[Value]) -> Result<(), Report> {
+    pub(super) async fn prune(
+        &self,
+        wanted: &Rendering,
+        spared: &[Value],
+        requested: Requested,
+    ) -> Result<(), Report> {
         let mut untouched = targets(&self.applier, spared).await?;
         untouched.append(&mut targets(&self.applier, &wanted.hooks).await?);
         let wanted = applied(targets(&self.applier, &wanted.objects).await?);
         let inventory = self.inventory();
         for (target, fate) in
-            Box::pin(inventory.prune(&self.applier, &wanted, &untouched)).await.map_err(pending)?
+            Box::pin(inventory.prune(&self.applier, &wanted, &untouched, requested)).await.map_err(pending)?
         {
             match fate {
                 Pruned::Deleted => tracing::info!(release = self.name, %target, "deleted"),
@@ -174,9 +179,14 @@ impl Release {
     }
 
     /// Prunes what the failed release has added, and applies the snapshot and the previous release.
-    pub(super) async fn roll_back(&self, previous: &Rendering, snapshot: &[Value]) -> Result<(), Report> {
+    pub(super) async fn roll_back(
+        &self,
+        previous: &Rendering,
+        snapshot: &[Value],
+        requested: Requested,
+    ) -> Result<(), Report> {
         // The additions go first: a webhook among them might refuse the rest.
-        self.prune(previous, snapshot).await?;
+        self.prune(previous, snapshot, requested).await?;
         self.restore(&previous.objects, snapshot).await
     }
 

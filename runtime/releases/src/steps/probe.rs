@@ -50,6 +50,7 @@ impl Release {
                 Ok(None) if target.kind == "Job" => continue,
                 // The release may have broken the webhook that converts it.
                 missing => {
+                    sample.is_partial |= missing.is_err();
                     let why = match missing {
                         Err(error) => format!("{target} cannot be read: {error}"),
                         Ok(_) => format!("{target} does not exist"),

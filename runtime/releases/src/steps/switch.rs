@@ -12,9 +12,8 @@ use super::probe::{exempt_name, is_judged};
 use super::{FRESH, Worker};
 use crate::Window;
 use crate::api::Release;
-use crate::package::Rendering;
-use crate::state::{Notice, Occasion, Report, Status, Switch, Update, elapsed};
-use crate::workloads::{is, text};
+use crate::state::{Notice, Report, Status, Switch, Update, elapsed};
+use crate::workloads::{images_for, is, text};
 
 impl Worker<'_> {
     pub(super) async fn wait(
@@ -37,9 +36,13 @@ impl Worker<'_> {
             *pause = (*pause).min(left);
             return Ok(Report::Held(format!("the update is held by {holders}")));
         }
-        let rendering = release.render(&next.revision).await?;
+        let objects = release.render(&next.revision).await?.objects;
+        let previous = match &status.current {
+            Some(current) => release.render(current).await?.objects,
+            None => Vec::new(),
+        };
         if !status.is_direct(&next.revision.bundle) {
-            release.check_pressure(&rendering).await?;
+            Box::pin(release.check_pressure(&objects, &previous)).await?;
         }
         if self.checked.is_none_or(|checked| checked.elapsed() > FRESH) {
             return Ok(Report::Stale);
@@ -49,46 +52,48 @@ impl Worker<'_> {
                 format!("the update begins although it is held by {holders}: holdTimeout has passed");
             release.record(Notice { is_warning: true, reason: "HoldExpired", message });
         }
-        Box::pin(release.switch(status, &rendering.objects)).await.map(Report::Cleared)
+        Box::pin(release.switch(status, &objects, &previous)).await.map(Report::Cleared)
     }
 }
 
 impl Release {
-    /// Waits while a node of the release's pods admits none: the switch would end the old ones and start no others.
-    async fn check_pressure(&self, rendering: &Rendering) -> Result<(), Report> {
-        let nodes = self.nodes().await.map_err(Report::Pending)?;
-        let is_short = |node: &&Value| {
-            is(node, "Ready") && is(node, "DiskPressure") && !rendering.images_for(node, &|_| true).is_empty()
-        };
-        match nodes.iter().find(is_short).map(|node| text(node, "/metadata/name")) {
-            Some(node) => Err(Report::Pending(format!("node {node} is short of disk space"))),
-            None => Ok(()),
+    /// Waits while a node admits no pods, if the switch would end working ones there and start no others. A release that
+    /// removes or repairs the cause goes on.
+    async fn check_pressure(&self, objects: &[Value], previous: &[Value]) -> Result<(), Report> {
+        let mut nodes = self.nodes().await.map_err(Report::Pending)?;
+        nodes.retain(|node| is(node, "Ready") && is(node, "DiskPressure"));
+        let unchanged = if nodes.is_empty() { return Ok(()) } else { untouched(objects, previous) };
+        for object in objects {
+            let alone = std::slice::from_ref(object);
+            let node = nodes.iter().find(|node| !images_for(alone, node, &|_| true).is_empty());
+            let Some(node) = node.filter(|_| !unchanged.contains(object)) else { continue };
+            for target in targets(&self.applier, alone).await? {
+                if !self.is_broken(&target).await.map_err(Report::Pending)? {
+                    let name = text(node, "/metadata/name");
+                    return Err(Report::Pending(format!(
+                        "node {name} is short of disk space, and would start no pod of {target}; free some, or cordon the node"
+                    )));
+                }
+            }
         }
+        Ok(())
     }
 
-    async fn switch(&self, status: &Status, objects: &[Value]) -> Result<Switch, Report> {
-        let previous = match &status.current {
-            Some(current) => self.render(current).await?.objects,
-            None => Vec::new(),
-        };
-        let found = self.snapshot(objects, &previous).await?;
+    async fn switch(&self, status: &Status, objects: &[Value], previous: &[Value]) -> Result<Switch, Report> {
+        let found = self.snapshot(objects, previous).await?;
         let (recorded, _) = self.inventory().read(&self.applier).await.map_err(pending)?;
         // The application may be older than its Release: that was deleted and created again, or Helm has installed it.
         let has_run = recorded.values().any(|targets| !targets.is_empty())
             || found.iter().any(|object| sampan_readiness::pod_selector(object).is_some());
-        let occasion = match &status.current {
-            _ if status.is_repeat() => None,
-            None if !has_run => Some(Occasion::Install),
-            _ => Some(Occasion::Upgrade),
-        };
+        let (pre_hooks, post_hooks) = status.hook_events(has_run);
         let mut exempt = BTreeSet::new();
-        for target in targets(&self.applier, &untouched(objects, &previous)).await? {
+        for target in targets(&self.applier, &untouched(objects, previous)).await? {
             if is_judged(&target) && self.is_broken(&target).await.map_err(Report::Pending)? {
                 exempt.insert(exempt_name(&target));
             }
         }
         let snapshot = self.put(&found.into()).await.map_err(Report::Pending)?;
-        Ok(Switch { snapshot, occasion, exempt })
+        Ok(Switch { snapshot, pre_hooks, post_hooks, exempt })
     }
 }
 
