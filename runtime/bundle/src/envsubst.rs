@@ -17,6 +17,8 @@ pub(crate) struct Expander<'a> {
     variables: Option<&'a Variables>,
     /// How often a variable without a value or a default was used.
     misses: usize,
+    /// The variables that the string in progress assigns, at a site without variables. Their defaults are the shell's.
+    assigned: BTreeSet<String>,
     pub(crate) named: BTreeSet<String>,
     /// Those that have neither a value nor a default.
     pub(crate) undefined: BTreeSet<String>,
@@ -24,11 +26,20 @@ pub(crate) struct Expander<'a> {
 
 impl<'a> Expander<'a> {
     pub(crate) fn new(variables: Option<&'a Variables>) -> Self {
-        Self { variables, misses: 0, named: BTreeSet::new(), undefined: BTreeSet::new() }
+        Self {
+            variables,
+            misses: 0,
+            assigned: BTreeSet::new(),
+            named: BTreeSet::new(),
+            undefined: BTreeSet::new(),
+        }
     }
 
     /// The string with all expressions replaced; the error names a malformed one.
     pub(crate) fn expand(&mut self, text: &str) -> Result<String, String> {
+        if self.variables.is_none() && text.contains("${") {
+            self.assigned = assignments(text);
+        }
         self.nested(text, 0)
     }
 
@@ -65,13 +76,14 @@ impl<'a> Expander<'a> {
     fn evaluate(&mut self, expression: &str, depth: usize) -> Result<Option<String>, String> {
         let counted = expression.strip_prefix('#');
         let expression = counted.unwrap_or(expression);
-        let is_name = |sign: char| sign.is_ascii_alphanumeric() || sign == '_';
         let (name, operation) =
             expression.split_at(expression.find(|sign| !is_name(sign)).unwrap_or(expression.len()));
         if name.is_empty() || (counted.is_some() && !operation.is_empty()) {
             return Ok(None);
         }
         self.named.insert(name.to_owned());
+        let is_argument = self.variables.is_none() && name.bytes().all(|sign| sign.is_ascii_digit());
+        self.misses += usize::from(is_argument || self.assigned.contains(name));
         let defined = self.variables.and_then(|variables| variables.get(name));
         let value = defined.map_or("", String::as_str);
         if let Some(default) = [":=", ":-", "=", "-"].iter().find_map(|sign| operation.strip_prefix(sign)) {
@@ -110,6 +122,20 @@ impl<'a> Expander<'a> {
         }
         Ok(transform(value, &self.nested(operation, depth)?))
     }
+}
+
+fn is_name(sign: char) -> bool {
+    sign.is_ascii_alphanumeric() || sign == '_'
+}
+
+/// The names that a script assigns at the start of a command. `PORT=${PORT:=80}`, as in a file of settings, does not count.
+fn assignments(script: &str) -> BTreeSet<String> {
+    let assigned = |command: &str| {
+        let (words, value) = command.split_once('=')?;
+        let name = words.split_whitespace().next_back().filter(|name| name.chars().all(is_name))?;
+        (words.ends_with(name) && !value.contains(&format!("${{{name}"))).then(|| name.to_owned())
+    };
+    script.split(['\n', ';', '&']).filter_map(assigned).collect()
 }
 
 fn check_growth(bytes: usize) -> Result<(), String> {
@@ -207,10 +233,15 @@ mod tests {
 
     #[test]
     fn without_variables_only_defaults_and_escapes_are_replaced() {
-        for text in ["rm -rf /data/${CACHE}/*", "${A:-${B}/x} ${#A} ${A:+set} ${A%/*} ${A//a/${B:=b}}"] {
+        for text in [
+            "rm -rf /data/${CACHE}/*",
+            "export C=${1:-c}; rm -rf /data/${C:-}/*",
+            "${A:-${B}/x} ${#A} ${A:+set} ${A%/*} ${A//a/${B:=b}}",
+        ] {
             assert_eq!(Expander::new(None).expand(text).as_deref(), Ok(text));
         }
         assert_eq!(Expander::new(None).expand("${A:=1}${A:=} $${B} ${C}").as_deref(), Ok("1 ${B} ${C}"));
+        assert_eq!(Expander::new(None).expand("PORT=${PORT:=80}").as_deref(), Ok("PORT=80"));
     }
 
     #[test]

@@ -28,6 +28,8 @@ const ATTEMPTS: usize = 10;
 pub(crate) struct Release {
     pub(crate) name: String,
     pub(crate) uid: String,
+    /// Its `creationTimestamp`.
+    pub(crate) created: String,
     pub(crate) generation: i64,
     pub(crate) spec: Spec,
     /// Whether the spec has any field.
@@ -109,6 +111,7 @@ impl Release {
         Ok(Self {
             name: text(object, "/metadata/name").to_owned(),
             uid: text(object, "/metadata/uid").to_owned(),
+            created: text(object, "/metadata/creationTimestamp").to_owned(),
             generation: object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default(),
             spec: spec.map_err(|error| format!("the spec of the Release cannot be read: {error}"))?,
             is_configured: object.get("spec").and_then(Value::as_object).is_some_and(|spec| !spec.is_empty()),

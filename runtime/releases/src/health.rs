@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use crate::state::Report;
 use crate::workloads::{images_for, is, items, text};
 
-/// How long a trial goes on after its first interruption, however old it is: pods restart with their machine.
-const GRACE: Duration = Duration::from_secs(120);
+/// How long a new leader waits before it holds pods against a release: they restart with their machine.
+pub(crate) const GRACE: Duration = Duration::from_secs(120);
 /// How much longer an update may take while its nodes are offline or out of disk space.
 const MAX_EXTENSION: Duration = Duration::from_secs(3600);
 /// The clock of a trial is recorded in steps of so many seconds. An interruption costs one step.
@@ -106,7 +106,12 @@ pub(crate) fn blame(object: &Value, pods: &[Value], nodes: &[Value], revision: O
         |node: &&Value| !has_pods || !images_for(std::slice::from_ref(object), node, &|_| true).is_empty();
     let (disturbed, healthy): (Vec<_>, Vec<_>) =
         nodes.iter().filter(concerns).partition(|node| disturbance(node).is_some());
-    let Some(state) = disturbed.into_iter().find_map(disturbance) else { return Blame::Release };
+    // No release can help it that all its nodes are drained.
+    let is_cordoned = |node: &&Value| node.pointer("/spec/unschedulable") == Some(&Value::Bool(true));
+    let is_homeless = healthy.is_empty() && pods.iter().all(|pod| text(pod, "/spec/nodeName").is_empty());
+    let cordoned = nodes.iter().find(is_cordoned).filter(|_| is_homeless && !pods.is_empty());
+    let cordoned = cordoned.map(|node| format!("node {} is cordoned", text(node, "/metadata/name")));
+    let Some(state) = disturbed.into_iter().find_map(disturbance).or(cordoned) else { return Blame::Release };
     let pod_on = |node: &Value, wanted: &dyn Fn(&Value) -> bool| {
         let is_there = |pod: &&Value| text(pod, "/spec/nodeName") == text(node, "/metadata/name");
         pods.iter().filter(is_there).filter(|pod| kind == "Pod" || owns(object, pod)).any(wanted)
@@ -378,6 +383,14 @@ mod tests {
             let revision = (kind == "DaemonSet").then_some("new");
             assert_eq!(blame(&object, &pods, &nodes, revision), expected, "{kind} {pods:?}");
             assert_eq!(blame(&object, &pods, &nodes[..1], revision), Blame::Release);
+            if pods.len() == 1 && kind == "StatefulSet" {
+                let mut drained = nodes[0].clone();
+                drained["spec"] = json!({"unschedulable": true});
+                assert_eq!(
+                    blame(&object, &pods, &[drained], None),
+                    Blame::Node("node a is cordoned".to_owned())
+                );
+            }
         }
     }
 }

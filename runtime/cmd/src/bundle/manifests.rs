@@ -108,7 +108,7 @@ fn check_variables(loaded: &mut Loaded, mut wanted: Substitution) -> Substitutio
     }
     if wanted == Substitution::Always && !names.is_empty() {
         note(&format!(
-            "sites with postBuild fill in these variables, and need those without a default: {}",
+            "sites fill in these variables, or else their defaults; a site with postBuild needs one or the other: {}",
             Vec::from_iter(names).join(", ")
         ));
     }

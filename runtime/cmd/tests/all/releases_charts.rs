@@ -104,6 +104,15 @@ async fn hooks_run_as_in_helm_and_scripts_keep_their_variables() {
     site.configure(json!({"minReady": "0s"})).await;
     assert_eq!(chart("4", "true"), None);
     assert_eq!(words(), "set-up check back-up migrate check back-up back-up check ");
+
+    // So it does if nothing but the data is left.
+    site.send("DELETE", RELEASE, &Value::Null).await.unwrap();
+    site.send("DELETE", "/api/v1/namespaces/kube-system/configmaps/release.shop", &Value::Null)
+        .await
+        .unwrap();
+    site.configure(json!({"minReady": "0s"})).await;
+    assert_eq!(chart("5", "true"), None);
+    assert!(words().ends_with("check back-up back-up check back-up check "), "{}", words());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,6 +203,25 @@ async fn a_release_that_breaks_is_rolled_back_during_its_probation_and_not_ready
     site.until(RELEASE, &|release| release["status"]["probation"].is_null()).await;
     site.send("DELETE", web, &Value::Null).await.unwrap();
     assert_eq!(site.reaches("NotReady", "version 3").await["status"]["conditions"][0]["status"], "False");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_runs_no_job_again() {
+    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
+    let site = Site(cluster.client().await);
+    let job = |script: &str| annotated(hook("migrate", "", ("", ""), script), json!({}));
+    site.configure(json!({"minReady": "0s"})).await;
+    let first = vendor.pack("1", &[claim("data"), job("echo one >>/data/log")]);
+    assert_eq!(vendor.apply(&first, &cluster.data_dir(), &["--wait"]), None);
+    assert_eq!(
+        vendor.apply(&vendor.pack("2", &[claim("data"), job("exit 1")]), &cluster.data_dir(), &[]),
+        None
+    );
+    site.reaches("Verifying", "exited with code 1").await;
+    site.configure(json!({"readyTimeout": "1s"})).await;
+    assert!(site.reaches("RolledBack", "version 2 failed").await["status"]["unready"].is_null());
+    assert!(site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await.is_null());
+    assert_eq!(std::fs::read_to_string(directory(&site, "data").await.join("log")).unwrap(), "one\n");
 }
 
 /// Serves a file at every path; returns its URL.

@@ -114,7 +114,7 @@ async fn the_snapshot_follows_releases_and_claims_and_an_older_one_still_has_its
     let (vendor, mut server) = (Vendor::new(), gateway(&["--snapshot-auto-restore"]));
     server.start().await;
     let (site, data) = (Site(server.client().await), server.data_dir());
-    site.configure(json!({"minReady": "0s"})).await;
+    site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
     let mut oldest = String::new();
     for version in ["1", "2", "3"] {
         let file = vendor.make(version, App::Works);

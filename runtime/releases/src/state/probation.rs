@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{Notice, Revision, Status, Step, Update, elapsed};
-use crate::health::{Exit, Sample};
+use crate::health::{Exit, GRACE, Sample};
 
 /// So many crashes of one pod break a release.
 const MAX_CRASHES: i64 = 3;
@@ -70,18 +70,20 @@ pub(crate) struct Lap {
 
 /// Hands out the passing time in steps, so that the status is seldom written.
 pub(crate) struct Stopwatch {
+    begun: Instant,
     since: Instant,
     is_faulty: bool,
 }
 
 impl Stopwatch {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { since: now, is_faulty: false }
+        Self { begun: now, since: now, is_faulty: false }
     }
 
     /// The time to record with this sample.
     pub(crate) fn lap(&mut self, sample: &Sample, terms: Terms, now: Instant) -> Lap {
-        let was_faulty = std::mem::replace(&mut self.is_faulty, sample.fault.is_some());
+        let is_starting = now - self.begun < GRACE.min(terms.ready_timeout);
+        let was_faulty = std::mem::replace(&mut self.is_faulty, sample.fault.is_some() && !is_starting);
         let step = if was_faulty { UNREADY_STEP } else { READY_STEP.min(terms.period / 10) };
         let passed = now - self.since;
         let seconds = if passed >= step || was_faulty != self.is_faulty { passed.as_secs() } else { 0 };

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Status, Step};
+use super::{Failure, Status, Step};
 
 /// What has become of a bundle that was offered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,10 +40,20 @@ impl Status {
             return match failed {
                 Some(failed) if self.is_overdue() => ("Failed".to_owned(), failed),
                 Some(failed) if next.step >= Step::RollingBack => ("RollingBack".to_owned(), failed),
-                _ => (format!("{:?}", next.step), next.message.clone()),
+                _ => {
+                    // An update may wait for days, and must not hide what happens to the running release meanwhile.
+                    let unready =
+                        self.unready.as_ref().map(|why| format!("the running version is not ready: {why}"));
+                    let news = failed.into_iter().chain(unready).filter(|_| next.step == Step::Waiting);
+                    let parts =
+                        [next.message.clone()].into_iter().chain(news).filter(|part| !part.is_empty());
+                    (format!("{:?}", next.step), Vec::from_iter(parts).join("; "))
+                }
             };
         }
-        let rejected = self.rejected.first();
+        let is_newest =
+            |rejected: &&Failure| self.available.as_ref().is_some_and(|one| one.digest == rejected.digest);
+        let rejected = self.rejected.iter().find(is_newest).or(self.rejected.first());
         let rejected = rejected
             .map(|rejected| format!("version {} was rejected: {}", rejected.version, rejected.message));
         // The URL usually still has the bundle that failed.

@@ -340,7 +340,9 @@ fn a_release_that_breaks_during_its_probation_is_rolled_back() {
     assert_eq!(rolled_back_at(|at| down(at >= 3700)), None);
     // Short outages pass; a workload that is mostly down does not.
     assert_eq!(rolled_back_at(|at| down(at % 1000 < 200)), None);
-    assert!(rolled_back_at(|at| down(at % 100 > 10)).is_some_and(|at| at < 500));
+    assert!(rolled_back_at(|at| down(at % 100 > 10)).is_some_and(|at| at < 700));
+    // The pods start with their server.
+    assert_eq!(rolled_back_at(|at| down(at < 400)), None);
     // The pod has restarted five times before the probation.
     let every = |period: u64, last| {
         move |at: u64| {

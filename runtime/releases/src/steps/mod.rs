@@ -5,6 +5,7 @@ mod dry_run;
 pub(crate) mod holds;
 mod hooks;
 mod images;
+mod installed;
 mod monitor;
 mod nodes;
 mod objects;

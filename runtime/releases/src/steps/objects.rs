@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use sampan_manifests::{
-    Applied, Applier, ApplyError, Inventory, LAST_APPLIED, Pruned, Requested, Target, superfluous, union,
+    Applied, Applier, ApplyError, DryRun, Inventory, LAST_APPLIED, Pruned, Requested, Target, superfluous,
+    union,
 };
 use serde_json::{Map, Value, json};
 
@@ -187,7 +188,30 @@ impl Release {
     ) -> Result<(), Report> {
         // The additions go first: a webhook among them might refuse the rest.
         self.prune(previous, snapshot, requested).await?;
-        self.restore(&previous.objects, snapshot).await
+        let is_job =
+            |object: &Value| (text(object, "/apiVersion"), text(object, "/kind")) == ("batch/v1", "Job");
+        let (jobs, objects): (Vec<_>, Vec<_>) = previous.objects.iter().cloned().partition(is_job);
+        let snapshot: Vec<_> = snapshot.iter().filter(|object| !is_job(object)).cloned().collect();
+        self.restore(&objects, &snapshot).await?;
+        for job in &jobs {
+            match Box::pin(self.restore_job(job)).await {
+                Err(error) if error.is_refusal() => {
+                    self.skip(format!("failed to restore {}: {error}", describe(job)))
+                }
+                restored => restored.map_err(pending)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a Job back without running it again: one that is gone stays so, and one that cannot be changed back is deleted.
+    async fn restore_job(&self, job: &Value) -> Result<(), ApplyError> {
+        let target = self.applier.target(job).await?;
+        let Some(live) = self.applier.get(&target).await? else { return Ok(()) };
+        match self.applier.apply_once(&target, job, Some(&live), DryRun::None).await {
+            Err(error) if error.code() == 422 => self.applier.delete(&target).await,
+            applied => applied.map(drop),
+        }
     }
 
     pub(super) fn skip(&self, message: String) {

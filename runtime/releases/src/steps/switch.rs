@@ -7,11 +7,12 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::objects::{pending, targets};
+use super::objects::targets;
 use super::probe::{exempt_name, is_judged};
 use super::{FRESH, Worker};
 use crate::Window;
 use crate::api::Release;
+use crate::package::Rendering;
 use crate::state::{Notice, Report, Status, Switch, Update, elapsed};
 use crate::workloads::{images_for, is, text};
 
@@ -36,13 +37,13 @@ impl Worker<'_> {
             *pause = (*pause).min(left);
             return Ok(Report::Held(format!("the update is held by {holders}")));
         }
-        let objects = release.render(&next.revision).await?.objects;
+        let rendering = release.render(&next.revision).await?;
         let previous = match &status.current {
             Some(current) => release.render(current).await?.objects,
             None => Vec::new(),
         };
         if !status.is_direct(&next.revision.bundle) {
-            Box::pin(release.check_pressure(&objects, &previous)).await?;
+            Box::pin(release.check_pressure(&rendering.objects, &previous)).await?;
         }
         if self.checked.is_none_or(|checked| checked.elapsed() > FRESH) {
             return Ok(Report::Stale);
@@ -52,7 +53,7 @@ impl Worker<'_> {
                 format!("the update begins although it is held by {holders}: holdTimeout has passed");
             release.record(Notice { is_warning: true, reason: "HoldExpired", message });
         }
-        Box::pin(release.switch(status, &objects, &previous)).await.map(Report::Cleared)
+        Box::pin(release.switch(status, &rendering, &previous)).await.map(Report::Cleared)
     }
 }
 
@@ -79,12 +80,15 @@ impl Release {
         Ok(())
     }
 
-    async fn switch(&self, status: &Status, objects: &[Value], previous: &[Value]) -> Result<Switch, Report> {
+    async fn switch(
+        &self,
+        status: &Status,
+        rendering: &Rendering,
+        previous: &[Value],
+    ) -> Result<Switch, Report> {
+        let objects = &rendering.objects;
         let found = self.snapshot(objects, previous).await?;
-        let (recorded, _) = self.inventory().read(&self.applier).await.map_err(pending)?;
-        // The application may be older than its Release: that was deleted and created again, or Helm has installed it.
-        let has_run = recorded.values().any(|targets| !targets.is_empty())
-            || found.iter().any(|object| sampan_readiness::pod_selector(object).is_some());
+        let has_run = Box::pin(self.has_run(status, rendering, &found)).await?;
         let (pre_hooks, post_hooks) = status.hook_events(has_run);
         let mut exempt = BTreeSet::new();
         for target in targets(&self.applier, &untouched(objects, previous)).await? {

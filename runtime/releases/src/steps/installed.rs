@@ -1,0 +1,110 @@
+//! Whether an application has run here although its Release knows nothing of it: the Release was created again, Helm has
+//! installed the application, or the database was lost. Install hooks would then set up over its data.
+
+use http::Method;
+use sampan_volumes::directory::{self, Directory};
+use serde_json::Value;
+
+use super::objects::pending;
+use crate::api::{Release, escape};
+use crate::package::Rendering;
+use crate::state::{Notice, Report, Status};
+use crate::workloads::{is, items, text};
+
+/// Whether an object is this claim, or a StatefulSet that has it.
+fn has_claim(object: &Value, (namespace, claim): (&str, &str)) -> bool {
+    let name = text(object, "/metadata/name");
+    let is_made =
+        |template: &Value| claim.starts_with(&format!("{}-{name}-", text(template, "/metadata/name")));
+    let own = Some(text(object, "/metadata/namespace")).filter(|own| !own.is_empty()).unwrap_or("default");
+    own == namespace
+        && ((text(object, "/kind"), name) == ("PersistentVolumeClaim", claim)
+            || items(object, "/spec/volumeClaimTemplates").iter().any(is_made))
+}
+
+impl Release {
+    /// Whether a first release finds its application installed. `found` are those of its objects that exist.
+    pub(super) async fn has_run(
+        &self,
+        status: &Status,
+        rendering: &Rendering,
+        found: &[Value],
+    ) -> Result<bool, Report> {
+        if status.current.is_some() || rendering.hooks.is_empty() {
+            return Ok(status.current.is_some());
+        }
+        let (recorded, _) = self.inventory().read(&self.applier).await.map_err(pending)?;
+        let has_objects = recorded.values().any(|targets| !targets.is_empty())
+            || found.iter().any(|object| sampan_readiness::pod_selector(object).is_some());
+        let trace = if has_objects {
+            Some("its objects".to_owned())
+        } else {
+            self.earlier_data(status, rendering).await?
+        };
+        if let Some(trace) = &trace {
+            let message = format!("The first release runs the hooks of an upgrade: it has found {trace}");
+            self.record(Notice { is_warning: false, reason: "AlreadyInstalled", message });
+        }
+        Ok(trace.is_some())
+    }
+
+    /// A directory with data of one of the release's claims. What a failed install of this Release has written does not count.
+    async fn earlier_data(&self, status: &Status, rendering: &Rendering) -> Result<Option<String>, Report> {
+        let begun = if status.failed.is_empty() { Vec::new() } else { self.created_since().await? };
+        for node in self.nodes().await.map_err(Report::Pending)? {
+            if !is(&node, "Ready") {
+                continue;
+            }
+            let name = text(&node, "/metadata/name");
+            let list =
+                match self.applier.request(Method::GET, &directory::list_path(&escape(name)), None).await {
+                    // A node of version 0.4 neither lists nor recovers directories.
+                    Err(error) if matches!(error.code(), 404 | 405) => continue,
+                    list => list.map_err(|error| Report::Pending(format!("node {name}: {error}")))?,
+                };
+            let directories: Vec<Directory> = serde_json::from_value(list).unwrap_or_default();
+            let is_data = |one: &&Directory| {
+                let is_own = |claim| {
+                    rendering.objects.iter().chain(&rendering.hooks).any(|object| has_claim(object, claim))
+                };
+                let is_new = begun.iter().any(|volume| one.path.contains(volume));
+                !one.is_empty && !is_new && one.claim().is_some_and(is_own)
+            };
+            if let Some(found) = directories.iter().find(is_data) {
+                return Ok(Some(format!("data in {} on node {name}", found.path)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The names of the volumes that were provisioned for claims which are younger than this Release.
+    async fn created_since(&self) -> Result<Vec<String>, Report> {
+        let claims = self.list("/api/v1/persistentvolumeclaims").await.map_err(Report::Pending)?;
+        let is_young = |claim: &&Value| text(claim, "/metadata/creationTimestamp") >= self.created.as_str();
+        let volume = |claim: &Value| format!("{}{}", directory::PREFIX, text(claim, "/metadata/uid"));
+        Ok(claims.iter().filter(is_young).map(volume).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_release_has_its_claims_and_those_of_its_stateful_sets() {
+        let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"}});
+        let spec = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+        let set =
+            json!({"kind": "StatefulSet", "metadata": {"name": "db", "namespace": "shop"}, "spec": spec});
+        for (name, expected) in [
+            (("default", "data"), [true, false]),
+            (("shop", "data"), [false, false]),
+            (("shop", "data-db-0"), [false, true]),
+            (("shop", "db"), [false, false]),
+        ] {
+            assert_eq!([has_claim(&claim, name), has_claim(&set, name)], expected, "{name:?}");
+        }
+    }
+}
