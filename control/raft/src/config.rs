@@ -53,7 +53,8 @@ impl Default for Timing {
 pub enum Start {
     /// Found a new cluster, unless the data directory belongs to one already.
     Bootstrap,
-    /// Wait until a leader adds this member, unless the data directory belongs to a cluster already.
+    /// Wait until a leader adds this member, unless the data directory belongs to a cluster already. A directory
+    /// that was restored from a snapshot founds a new cluster.
     Join,
     /// Form a new cluster of this member alone, with everything that its log has.
     ForceNew,

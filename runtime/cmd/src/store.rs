@@ -112,9 +112,12 @@ pub(crate) async fn rebuild(
     auto_restore::abandon(data_dir);
     let revision = opened.machine.revision();
     let machine = opened.machine;
+    // Otherwise the next start would wait for the former cluster to add this server.
+    let reset = machine.set_joining(None);
     machine.finish().await;
     let ended = tokio::task::spawn_blocking(move || machine.halt()).await;
     ended.doing(|| "the database cannot be closed".to_owned())?;
+    reset.doing(|| "failed to record that this server no longer joins a cluster".to_owned())?;
     Ok(revision)
 }
 

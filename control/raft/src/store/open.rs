@@ -257,7 +257,9 @@ async fn take_place(
     };
     let id = config.member.id;
     let joining = machine.joining().map_err(unusable)? == Some(id);
-    match place(id, &members, start, joining) {
+    // A restore leaves a state without members. Only a member that waits to be added gets its state from a leader.
+    let is_restored = members.nodes().next().is_none() && status.applied.index > 0 && !joining;
+    match if is_restored { Place::Founds } else { place(id, &members, start, joining) } {
         Place::Stays => {
             let waits = !members.nodes().any(|(member, _)| *member == id);
             if waits != joining {
