@@ -131,7 +131,13 @@ fn model(rules: &[Rule; 2], path: &str) -> (&'static str, bool) {
     };
     let (service, in_nginx) =
         (longest(rules, matches), longest(rules, |rule| rule.matches_in_nginx(path, has_regex)));
-    let is_under_catch_all = rules[1].path.ends_with("(.*)") && matches(&rules[0]);
+    let lower = path.to_lowercase();
+    let matches_in_any_case = match rules[0].kind {
+        "ImplementationSpecific" => rules[0].matches_as_regex(path),
+        _ => rules[0].matches_in_kubernetes(&lower),
+    };
+    let is_under_catch_all =
+        rules[1].is_regex() && !rules[1].path.starts_with("/admin/op") && matches_in_any_case;
     (service, service != "404" && (service == "secret" || in_nginx == "secret" || is_under_catch_all))
 }
 
@@ -143,6 +149,9 @@ fn a_restricted_path_holds_beside_every_other_rule() {
         open("/", "ImplementationSpecific", &[]),
         open("/(.*)", "ImplementationSpecific", REWRITE),
         open("/()(.*)", "ImplementationSpecific", REWRITE),
+        open("/([a-z].*)", "ImplementationSpecific", REWRITE),
+        open("/admin(/|$)(.*)", "ImplementationSpecific", REWRITE),
+        open("/somewhere-else|/.*", "ImplementationSpecific", REGEX),
         open("/.*", "ImplementationSpecific", REGEX),
         open("/", "Prefix", REGEX),
         open("/admin/open", "Prefix", &[]),
@@ -151,7 +160,7 @@ fn a_restricted_path_holds_beside_every_other_rule() {
         open(r"/.*\.png$", "ImplementationSpecific", REGEX),
     ];
     let paths = "/ /x /admin /admin/ /admin/x /admin.php /administrator /ADMIN /Admin/x /admin/open /admin/open/x \
-        /admin/opener /admin/a.png /x/admin /api /api/x /API /apiary";
+        /admin/opener /admin/a.png /x/admin /api /api/x /API /API/x /apiary";
     let mut refused = 0;
     for (restricted, kind) in ["/admin", "/api"].into_iter().flat_map(|path| TYPES.map(|kind| (path, kind))) {
         for (other, (annotations, name)) in
@@ -289,6 +298,7 @@ fn a_gateway_lifts_no_restriction_of_a_more_specific_rule() {
     for (ingress_host, ingress_path, host, path, expected) in [
         ("app", "/admin", "app", json!({"Prefix": "/"}), "403"),
         ("app", "/admin", "", json!({"Pattern": "/.*"}), "403"),
+        ("app", "/admin", "app", json!({"Pattern": "/[a-z].*"}), "403"),
         ("app", "/", "", json!({"Prefix": "/"}), "403"),
         ("app", "/admin", "app", json!({"Prefix": "/admin"}), "gateway"),
         ("app", "/", "", json!({"Prefix": "/admin"}), "gateway"),

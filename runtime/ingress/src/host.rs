@@ -57,23 +57,26 @@ pub(super) struct Declared {
     pub(super) closed_by: Option<ObjectKey>,
 }
 
-/// How much of a request's path a rule names.
-#[derive(Clone, Copy, Debug, Default)]
+/// How much of a request's path a rule names: the length of its literal beginning, without a slash at the end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Extent {
-    /// The length of its literal beginning, without a slash at the end.
     pub(super) literal: usize,
-    /// Whether it names more than that beginning, as `/.*\.png` does and `/(.*)` does not.
-    pub(super) names_more: bool,
 }
 
 impl Extent {
     pub(super) fn of_path(path: &str) -> Self {
-        Self { literal: path.trim_end_matches('/').len(), names_more: false }
+        Self { literal: path.trim_end_matches('/').len() }
     }
 
     pub(super) fn of_pattern(pattern: &str) -> Self {
-        let (literal, rest) = split_literal(pattern);
-        Self { names_more: rest.contains(char::is_alphanumeric), ..Self::of_path(literal) }
+        Self::of_path(split_literal(pattern).0)
+    }
+
+    /// Counts only what a path has of the literal beginning: `/apis?` and `/static|/.*` match paths without all of it.
+    fn of_match(pattern: &str, path: &str) -> Self {
+        let literal = split_literal(pattern).0;
+        let shared = literal.bytes().zip(path.bytes()).take_while(|(a, b)| a.eq_ignore_ascii_case(b)).count();
+        Self::of_path(literal.get(..shared).unwrap_or_default())
     }
 }
 
@@ -86,7 +89,7 @@ pub(super) fn split_literal(pattern: &str) -> (&str, &str) {
 /// Decides between equal paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
-    /// A default backend, or `/a` for a rule with the path `/a/`.
+    /// A fallback for all paths, such as a default backend, or `/a` for a rule with the path `/a/`.
     Implied,
     Usual,
     Exact,
@@ -135,13 +138,30 @@ impl Location {
         self.rank == other.rank && self.kind == other.kind
     }
 
+    /// Whether it would serve a path if the case of its letters did not matter.
+    fn serves_in_any_case(&self, path: &str) -> bool {
+        let own = &self.rank.1;
+        let respelled = path.split_at_checked(own.len()).filter(|(start, _)| start.eq_ignore_ascii_case(own));
+        self.serves(path) || respelled.is_some_and(|(_, rest)| self.serves(&format!("{own}{rest}")))
+    }
+
     /// Whether its restrictions apply to a path that another rule serves.
     fn restricts(&self, path: &str, selected: &Self) -> bool {
-        if self.rank >= selected.rank && !self.repeats(selected) {
-            return self.serves(path) || self.guards.as_ref().is_some_and(|matcher| matcher.matches(path));
+        if self.repeats(selected) {
+            return false;
+        }
+        let guards = || self.guards.as_ref().is_some_and(|matcher| matcher.matches(path));
+        if self.rank >= selected.rank && (self.serves(path) || guards()) {
+            return true;
+        }
+        let is_fallback = self.rank.1.is_empty() && self.rank.2 == Precedence::Implied;
+        if is_fallback || !matches!(selected.serves, Some(Matcher::Pattern(_))) {
+            return false;
         }
         // `/(.*)` is longer than `/api` as it is written, and yet says nothing about `/api`.
-        !selected.extent.names_more && self.extent.literal > selected.extent.literal && self.serves(path)
+        let (own, other) = (self.extent, Extent::of_match(&selected.rank.1, path));
+        (own > other || (own == other && !selected.route.settings.is_restricted()))
+            && if self.serves.is_some() { self.serves_in_any_case(path) } else { guards() }
     }
 }
 
@@ -276,9 +296,12 @@ fn of_invalid_pattern(rule: &Rule) -> Vec<Location> {
     }
     let literal = split_literal(&rule.path).0;
     let directory = literal.rsplit_once('/').map_or("", |(directory, _)| directory);
-    let mut failing = Location::new(Matcher::literal_start(&rule.path), directory, Precedence::Usual, rule);
+    let precedence = if directory.is_empty() { Precedence::Implied } else { Precedence::Usual };
+    let mut failing = Location::new(Matcher::literal_start(&rule.path), directory, precedence, rule);
     (failing.route.backend, failing.route.canary) = (Backend::Object, None);
     let rank = Rank::new(&rule.path, Precedence::Usual);
-    let guarding = Location { serves: None, guards: either_reading(literal), rank, ..failing.clone() };
+    let extent = Extent::of_path(literal);
+    let guarding =
+        Location { serves: None, guards: either_reading(literal), rank, extent, ..failing.clone() };
     vec![failing, guarding]
 }

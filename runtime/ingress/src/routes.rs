@@ -274,7 +274,7 @@ impl Routes {
             let Selected::Gateway(rule) = selected else { return true };
             let (by_host, by_path) = rule.extent();
             let (own, other) = ((exactness, own.literal), (by_host, by_path.literal));
-            !by_path.names_more && own.0 >= other.0 && own.1 >= other.1 && own != other
+            own.0 >= other.0 && own.1 >= other.1 && own != other
         };
         host.restrictions(path)
             .into_iter()
