@@ -175,6 +175,20 @@ impl Policies {
         }
     }
 
+    /// Adds the node to an endpoint that names none, if it is a known pod of another node. That node accepts a
+    /// connection that this one has checked only if it arrives by the machines' own connections.
+    pub(crate) fn locate(&self, endpoint: Endpoint) -> Endpoint {
+        let table = (endpoint.place == Place::Unknown).then(|| self.table()).flatten();
+        let Some(table) = table else { return endpoint };
+        let address = endpoint.address;
+        match self.0.party(&table, address.ip()) {
+            Party::Pod(pod) if pod.node != self.0.node && pod.addresses.contains(&address.ip()) => {
+                Endpoint { address, place: Place::Node(pod.node.as_str().into()) }
+            }
+            _ => endpoint,
+        }
+    }
+
     /// Whether a pod of this node may connect to an address that is not a service's.
     pub fn may_connect(&self, pod: &ObjectKey, to: SocketAddr, protocol: Protocol) -> bool {
         let Some(table) = self.table() else { return true };

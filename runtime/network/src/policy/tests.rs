@@ -262,3 +262,24 @@ fn a_pod_with_a_loopback_address_that_is_not_watched_is_not_taken_for_the_machin
         assert_eq!(accepted == Acceptance::Allowed, expected, "{client}");
     }
 }
+
+#[test]
+fn an_endpoint_without_a_node_gets_that_of_its_pod() {
+    let (cluster, own) = ("10.42.0.0/16".parse().unwrap(), "10.42.1.0/24".parse().unwrap());
+    let policies = Policies::new("here", cluster, own, watch::channel(BTreeSet::new()).1);
+    let pod = |node: &str, address: &str| {
+        json!({"metadata": {"namespace": "x", "name": node}, "spec": {"nodeName": node, "containers": []},
+            "status": {"podIP": address}})
+    };
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
+    let all = json!([pod("here", "10.42.1.2"), pod("there", "10.42.2.2")]);
+    policies.set(json!({"metadata": {"namespace": "x", "name": "p"}, "spec": spec}), all);
+    for (address, expected) in [
+        ("10.42.2.2:80", Place::Node("there".into())),
+        ("10.42.1.2:80", Place::Unknown),
+        ("198.51.100.1:80", Place::Unknown),
+    ] {
+        let endpoint = Endpoint { address: address.parse().unwrap(), place: Place::Unknown };
+        assert_eq!(policies.locate(endpoint).place, expected, "{address}");
+    }
+}

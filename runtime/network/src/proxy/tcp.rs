@@ -123,6 +123,7 @@ impl Inner {
             let head_start =
                 next.as_ref().map_or(CONNECT_TIMEOUT, |endpoint| self.head_start(port, endpoint));
             if let Some(endpoint) = next.take() {
+                let endpoint = self.config.policies.locate(endpoint);
                 dials.push(async move {
                     let dialled = self.dial(port, &endpoint, Some(client.ip())).await;
                     (dialled, endpoint)

@@ -191,6 +191,7 @@ impl Inner {
         let allowed = |to: &Endpoint| identity.may_pass(&self.config.policies, to, Protocol::Udp);
         let chosen = port.choose(self.via(front, client), client, Instant::now()).find(allowed);
         let Some(endpoint) = chosen else { return Ok(None) };
+        let endpoint = self.config.policies.locate(endpoint);
         let has_room = || self.flows.held.lock().len() < MAX_CLIENTS;
         let descriptor = self.shares.get(&port.name).take(1).filter(|_| has_room()).or_else(|| {
             self.end_flows(|flow| flow.quiet() >= Duration::from_secs(1));
