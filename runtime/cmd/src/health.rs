@@ -2,6 +2,7 @@
 //! It is computed for each request; nothing runs in between.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use sampan_agent::LinkState;
 use sampan_backup::{Existing, Location, SaveOptions};
 use sampan_kubelet::manager::{PodReadiness, Readiness};
 use sampan_manifests::Applier;
+use sampan_network::LocalPods;
 use sampan_raft::RaftStore;
 use sampan_store::Storage as _;
 use sampan_upgrade::control::{self, Pod, PodState, Request, Response, Status};
@@ -46,6 +48,7 @@ struct Parts {
     store: Option<Weak<RaftStore>>,
     link: Option<watch::Receiver<LinkState>>,
     node: Option<Readiness>,
+    handlers: Option<Weak<dyn LocalPods>>,
     api: Weak<Applier>,
 }
 
@@ -60,6 +63,16 @@ impl Health {
 
     pub(crate) fn set_node(&self, node: Readiness) {
         self.0.lock().node = Some(node);
+    }
+
+    pub(crate) fn set_handlers(&self, handlers: &Arc<dyn LocalPods>) {
+        self.0.lock().handlers = Some(Arc::downgrade(handlers));
+    }
+
+    /// Whether the node itself listens at a pod's address, for a WebAssembly HTTP handler.
+    pub(crate) fn has_handler(&self, address: SocketAddr) -> bool {
+        let handlers = self.parts().handlers.as_ref().and_then(Weak::upgrade);
+        handlers.is_some_and(|handlers| handlers.handler(address).is_some())
     }
 
     /// Lets a server report its Releases for as long as the result is kept. A client keeps the database open.
@@ -152,7 +165,7 @@ async fn serve_client(mut stream: UnixStream, settings: &NodeSettings) {
 }
 
 async fn status(settings: &NodeSettings) -> Status {
-    let Parts { store, link, node, api } = settings.health.parts();
+    let Parts { store, link, node, api, .. } = settings.health.parts();
     let mut status = Status { pid: std::process::id(), version: VERSION.to_owned(), ..Status::default() };
     status.offline = link.is_some_and(|link| link.borrow().connected.is_none());
     if !settings.supervisor.is_ready() {

@@ -154,6 +154,7 @@ async fn start_kubelet(
     reached: &NodeRouter,
 ) -> Result<(), CommandError> {
     let releases = releases.routes(settings, config.images.clone());
+    config.local_pods.iter().for_each(|handlers| settings.health.set_handlers(handlers));
     let kubelet = Kubelet::new(config).await.doing(|| "the node cannot start".to_owned())?;
     if let Err(error) = settings.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");

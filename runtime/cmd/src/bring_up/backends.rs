@@ -142,18 +142,12 @@ async fn ask(addresses: &[SocketAddr], deadline: Instant) -> Backend {
     }
 }
 
-/// Whether each container of a pod accepts connections at a port that it declares.
-pub(super) async fn is_serving(pod: &Value) -> bool {
-    for container in items(pod, "/spec/containers") {
+/// Whether each container of a pod declares a TCP port, and `has_handler` is true of the address of its first one.
+pub(super) fn has_only_handlers(pod: &Value, has_handler: impl Fn(SocketAddr) -> bool) -> bool {
+    items(pod, "/spec/containers").iter().all(|container| {
         let port = items(container, "/ports").iter().find(|port| is_tcp(port));
-        let Some(address) = port.and_then(|port| pod_address(pod, port.get("containerPort")?)) else {
-            return false;
-        };
-        if connect(address).await != Some(true) {
-            return false;
-        }
-    }
-    true
+        port.and_then(|port| pod_address(pod, port.get("containerPort")?)).is_some_and(&has_handler)
+    })
 }
 
 /// Whether a pod accepts or refuses a connection; `None` if neither was seen.

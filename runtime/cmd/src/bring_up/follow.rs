@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::backends::{self, Backend};
 use super::wait::{Observation, Outcome, Wait};
-use super::{NodeAddresses, Progress, reach, references};
+use super::{NodeAddresses, Progress, ingresses, reach, references};
 use crate::health::Health;
 use crate::live::{self, text};
 use crate::output::print;
@@ -30,8 +30,8 @@ const IDLE_LOOK: Duration = Duration::from_secs(30);
 const SLOW: Duration = Duration::from_secs(2);
 /// After this time the services that work are announced, although others do not.
 const STUCK: Duration = Duration::from_secs(10);
-/// Replaces [`SETTLE`] for pods that accept connections, which shows that they have got past their start.
-const SETTLE_SERVING: Duration = Duration::from_millis(250);
+/// Replaces [`SETTLE`] for pods of HTTP handlers: the node listens for them, and they run no program that could end.
+const SETTLE_HANDLERS: Duration = Duration::from_millis(250);
 /// How long ready pods may take to open the target ports of their Services before that is reported.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most lines that are printed about an object until it is ready again.
@@ -60,8 +60,6 @@ pub(super) struct Follower<'a> {
     /// What was last found not to work, and printed.
     warnings: BTreeSet<String>,
     failed_jobs: BTreeSet<&'a Target>,
-    /// The UIDs of the pods that have accepted a connection.
-    serving: BTreeSet<String>,
     /// Whether all objects have been ready.
     has_succeeded: bool,
 }
@@ -81,7 +79,6 @@ impl<'a> Follower<'a> {
             causes: HashMap::new(),
             warnings: BTreeSet::new(),
             failed_jobs: BTreeSet::new(),
-            serving: BTreeSet::new(),
             has_succeeded: false,
         }
     }
@@ -94,14 +91,10 @@ impl<'a> Follower<'a> {
             let look = self.look().await;
             let mut observations = Vec::new();
             for (position, seen) in look.iter().enumerate() {
-                observations.push(self.observation(seen, wait.is_settled(position)).await);
+                observations.push(self.observation(seen, wait.is_settled(position)));
             }
             let elapsed = begun.elapsed();
             let outcome = wait.observe(&observations, elapsed);
-            let exists = |uid: &String| {
-                look.iter().flat_map(|seen| &seen.pods).any(|pod| text(pod, "/metadata/uid") == uid)
-            };
-            self.serving.retain(exists);
             self.has_succeeded |= outcome == Outcome::Ready;
             let open: Vec<_> =
                 (0..).zip(&look).filter(|(at, _)| !wait.is_settled(*at)).map(|(_, it)| it).collect();
@@ -190,17 +183,16 @@ impl<'a> Follower<'a> {
         }
     }
 
-    async fn observation(&mut self, seen: &Seen<'_>, is_settled: bool) -> Observation {
+    fn observation(&self, seen: &Seen<'_>, is_settled: bool) -> Observation {
         // The controller of a DaemonSet may not have seen the new node yet.
         let mut settle = if seen.target.kind == "DaemonSet" { SETTLE } else { Duration::ZERO };
         if seen.verdict.is_ready() && !is_settled {
             for pod in seen.pods.iter().filter(|pod| is_running(pod)) {
-                // A container that has restarted may open its port each time before it crashes.
-                if restarts(pod) > 0 || !self.is_serving(pod).await {
+                if restarts(pod) > 0 || !backends::has_only_handlers(pod, |at| self.health.has_handler(at)) {
                     settle = SETTLE;
                     break;
                 }
-                settle = SETTLE_SERVING;
+                settle = SETTLE_HANDLERS;
             }
         }
         Observation {
@@ -209,15 +201,6 @@ impl<'a> Follower<'a> {
             settle,
             has_ended: has_ended(seen),
         }
-    }
-
-    /// Connects to a pod until that succeeds once: it may log each connection.
-    async fn is_serving(&mut self, pod: &Value) -> bool {
-        let uid = text(pod, "/metadata/uid");
-        if !self.serving.contains(uid) && backends::is_serving(pod).await {
-            self.serving.insert(uid.to_owned());
-        }
-        self.serving.contains(uid)
     }
 
     /// Prints, once for each cause, why an object has failed, and with `all` also why it is not ready yet.
@@ -271,6 +254,13 @@ impl<'a> Follower<'a> {
                     None => None,
                 };
                 warnings.extend(reference.problem(found.as_ref()).map(|why| format!("{target}: {why}")));
+            }
+            if ingresses::is_ingress(object)
+                && let Ok(classes) = self.api.request(Method::GET, ingresses::CLASSES, None).await
+            {
+                warnings.extend(
+                    ingresses::problems(object, &classes).iter().map(|why| format!("{target}: {why}")),
+                );
             }
             let has_no_pod = object.pointer("/status/desiredNumberScheduled") == Some(&Value::from(0));
             if target.kind == "DaemonSet" && has_no_pod && readiness(object, &[]).is_ready() {

@@ -2,6 +2,7 @@
 
 mod backends;
 mod follow;
+mod ingresses;
 mod linux_images;
 mod reach;
 mod references;
