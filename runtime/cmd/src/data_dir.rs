@@ -19,7 +19,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::cluster_keys;
-use crate::clusters::select::Need;
+use crate::clusters::select::{Access, Need};
 use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
@@ -61,18 +61,27 @@ pub(crate) fn choose(mode: Mode, given: Option<PathBuf>) -> Result<PathBuf, Comm
 
 /// The data directory of the selected cluster, which must exist. `given` is the value of `--data-dir`.
 pub(crate) fn existing(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
-    readable(target::data_dir(Need::DataDir, given)?)
+    readable(target::data_dir(Need::DataDir, Access::Read, given)?)
+}
+
+/// The same for a command that changes the cluster.
+pub(crate) fn to_change(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
+    readable(target::data_dir(Need::DataDir, Access::Change, given)?)
 }
 
 /// The same for commands about this machine rather than a cluster: see [`Need::Machine`].
 pub(crate) fn of_machine(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
-    readable(target::data_dir(Need::Machine, given)?)
+    readable(target::data_dir(Need::Machine, Access::Read, given)?)
 }
 
-/// The data directory of the selected cluster, or the user's default one if there is no cluster. It is created if it is
-/// missing.
+/// The data directory of the selected cluster, or the user's default one if there is no cluster. It may be missing.
+pub(crate) fn selected_or_default(access: Access, given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
+    choose(crate::system::default_mode(), target::data_dir(Need::DataDir, access, given)?)
+}
+
+/// The same for a command that stores something there: it is created if it is missing.
 pub(crate) fn existing_or_new(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
-    let path = choose(crate::system::default_mode(), target::data_dir(Need::DataDir, given)?)?;
+    let path = selected_or_default(Access::Change, given)?;
     prepare(&path)?;
     Ok(path)
 }

@@ -136,7 +136,12 @@ impl Library {
     pub fn list(&self) -> Result<Vec<StoredImage>, LibraryError> {
         let index = self.index()?;
         let imported = index.images.iter().map(|record| self.held(record));
-        Ok(embedded::all().iter().map(Embedded::held).chain(imported).collect())
+        Ok(Self::built_in().chain(imported).collect())
+    }
+
+    /// The images that every library has.
+    pub fn built_in() -> impl Iterator<Item = StoredImage> {
+        embedded::all().iter().map(Embedded::held)
     }
 
     /// The modules of all images, and those that are built in.

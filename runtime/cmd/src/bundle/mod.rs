@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::docker_config::access;
 use crate::args::{DataDirArgs, MakeArgs};
-use crate::clusters::select::Need;
+use crate::clusters::select::{Access, Need};
 use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::output::note;
@@ -65,10 +65,11 @@ pub(crate) fn registries(named: Option<&Path>, data: &DataDirArgs) -> Registries
 /// about it is no error.
 fn own_data_dir(data: &DataDirArgs) -> Option<PathBuf> {
     static WARNED: Once = Once::new();
-    let selected = target::data_dir(Need::Machine, data.data_dir.clone()).unwrap_or_else(|doubt| {
-        WARNED.call_once(|| note(&format!("no cluster's images and registries.yaml are used: {doubt}")));
-        None
-    });
+    let selected =
+        target::data_dir(Need::Machine, Access::Read, data.data_dir.clone()).unwrap_or_else(|doubt| {
+            WARNED.call_once(|| note(&format!("no cluster's images and registries.yaml are used: {doubt}")));
+            None
+        });
     selected.filter(|path| std::fs::read_dir(path).is_ok())
 }
 

@@ -18,6 +18,19 @@ pub(crate) enum Need {
     Machine,
 }
 
+/// What a command does with its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Change,
+}
+
+impl Access {
+    pub(crate) fn change_if(is_change: bool) -> Self {
+        if is_change { Self::Change } else { Self::Read }
+    }
+}
+
 /// The flags that name a cluster. Only commands that need the API have the first two.
 #[derive(Debug, Default)]
 pub(super) struct Flags {
@@ -106,6 +119,8 @@ pub(super) enum Refusal {
     NoCluster,
     /// Several clusters could be meant.
     Ambiguous,
+    /// The cluster of the current context has stopped, and another one runs.
+    SelectedStopped,
     /// `KUBECONFIG` names a cluster that has no data directory here.
     NotLocal,
     /// `KUBECONFIG` and `SAMPAN_DATA_DIR` name different clusters on this machine.
@@ -124,7 +139,7 @@ impl Kind {
 }
 
 /// Selects the cluster of a command.
-pub(super) fn select(need: Need, flags: &Flags, facts: &Facts) -> Result<Choice, Refusal> {
+pub(super) fn select(need: Need, access: Access, flags: &Flags, facts: &Facts) -> Result<Choice, Refusal> {
     if let Some(file) = &flags.kubeconfig {
         return Ok(Choice::File(file.clone()));
     }
@@ -135,7 +150,7 @@ pub(super) fn select(need: Need, flags: &Flags, facts: &Facts) -> Result<Choice,
     if flags.context.is_some() && facts.user_kubeconfig != UserKubeconfig::Missing {
         return Ok(Choice::UserKubeconfig);
     }
-    by_environment(need, facts).unwrap_or_else(|| on_this_machine(need, facts))
+    by_environment(need, facts).unwrap_or_else(|| on_this_machine(need, access, facts))
 }
 
 /// `None` if the environment names no cluster.
@@ -159,7 +174,7 @@ fn by_environment(need: Need, facts: &Facts) -> Option<Result<Choice, Refusal>> 
     }
 }
 
-fn on_this_machine(need: Need, facts: &Facts) -> Result<Choice, Refusal> {
+fn on_this_machine(need: Need, access: Access, facts: &Facts) -> Result<Choice, Refusal> {
     let running = facts.filter(|local| local.state == State::Running);
     // `sampan dev --merge-kubeconfig` or `kubectl config use-context` has selected it.
     let is_selected = |local: &&&Local| {
@@ -171,19 +186,34 @@ fn on_this_machine(need: Need, facts: &Facts) -> Result<Choice, Refusal> {
     }
     let readable = |kind: Kind| facts.filter(|local| local.kind == kind && local.state != State::Unreadable);
     let (installed, default) = (readable(Kind::Installed), readable(Kind::Default));
+    let mut stopped = facts.filter(|local| local.state == State::Stopped);
+    // The same command must not go to another cluster because one has stopped.
+    let is_related = |local: &&Local| local.relation != Relation::Unrelated;
+    if !running.is_empty() && !running.iter().any(is_related) {
+        let is_own_service = need == Need::Machine && installed.iter().any(is_related);
+        if stopped.iter().any(is_related) && !is_own_service {
+            return Err(Refusal::SelectedStopped);
+        }
+        let is_service_down = stopped.iter().any(|local| local.kind == Kind::Installed);
+        if access == Access::Change && need != Need::Machine && is_service_down {
+            return Err(Refusal::Ambiguous);
+        }
+    }
     if need == Need::Machine && !installed.is_empty() {
         return only(&installed);
     }
     if !running.is_empty() {
         return only(&running);
     }
-    if need == Need::Machine && !default.is_empty() {
+    if need == Need::Machine && default.iter().any(|local| local.state == State::Stopped) {
         return only(&default);
     }
-    let stopped = facts
-        .filter(|local| local.state == State::Stopped || (local.state == State::New && need != Need::Api));
+    // A directory that was never started is no cluster yet, and counts only if there is none.
+    if stopped.is_empty() && need != Need::Api {
+        stopped =
+            if installed.is_empty() { facts.filter(|local| local.state == State::New) } else { installed };
+    }
     if need == Need::Api {
-        // The same command must not go to another cluster because one has stopped.
         let is_elsewhere = facts.current_context.is_some()
             && stopped.iter().all(|local| local.relation == Relation::Unrelated);
         match (stopped.is_empty(), facts.has_server_kubeconfig) {
@@ -293,7 +323,14 @@ mod tests {
         ("default:running a:running", ["Ambiguous"; 3]),
         ("home=sampan-b a:running b:running:server default:stopped", ["UserKubeconfig", "b", "b"]),
         ("home=sampan-b a:running b:running", ["Ambiguous"; 3]),
-        ("home=sampan-b a:running b:stopped:server", ["a"; 3]),
+        ("home=sampan-b a:running b:stopped:server", ["SelectedStopped"; 3]),
+        ("home=sampan a:running b:stopped:server", ["SelectedStopped"; 3]),
+        ("home=sampan-b installed:running b:stopped:server", ["SelectedStopped"; 3]),
+        (
+            "home=sampan a:running installed:stopped:server",
+            ["SelectedStopped", "SelectedStopped", "installed"],
+        ),
+        ("home=sampan a:running:cluster b:stopped:server", ["a"; 3]),
         ("installed:running default:stopped home=work", ["installed"; 3]),
         ("installed:running a:running", ["Ambiguous", "Ambiguous", "installed"]),
         ("installed:stopped a:running", ["a", "a", "installed"]),
@@ -302,6 +339,9 @@ mod tests {
         ("", ["NoCluster"; 3]),
         ("home=work", ["UserKubeconfig", "NoCluster", "NoCluster"]),
         ("home=work default:new", ["UserKubeconfig", "default", "default"]),
+        ("default:new a:stopped", ["a"; 3]),
+        ("installed:new default:new", ["NoCluster", "installed", "installed"]),
+        ("home=sampan-b b:stopped:server", ["b"; 3]),
         ("home=work a:stopped", ["Ambiguous", "a", "a"]),
         ("home=sampan installed:stopped:server", ["installed"; 3]),
         ("a:stopped b:stopped", ["Ambiguous"; 3]),
@@ -312,17 +352,33 @@ mod tests {
         ("installed:unreadable sampan.yaml default:stopped", ["Ambiguous", "default", "default"]),
     ];
 
+    fn outcomes(words: &str, access: Access) -> [String; 3] {
+        let (flags, facts) = situation(words);
+        [Need::Api, Need::DataDir, Need::Machine].map(|need| match select(need, access, &flags, &facts) {
+            Ok(Choice::File(path) | Choice::DataDir(path)) => path.display().to_string(),
+            Ok(choice) => format!("{choice:?}"),
+            Err(refusal) => format!("{refusal:?}"),
+        })
+    }
+
     #[test]
     fn a_flag_comes_first_then_the_environment_then_the_only_cluster_to_mean() {
         for (words, expected) in CASES {
-            let (flags, facts) = situation(words);
-            let outcomes =
-                [Need::Api, Need::DataDir, Need::Machine].map(|need| match select(need, &flags, &facts) {
-                    Ok(Choice::File(path) | Choice::DataDir(path)) => path.display().to_string(),
-                    Ok(choice) => format!("{choice:?}"),
-                    Err(refusal) => format!("{refusal:?}"),
-                });
-            assert_eq!(outcomes, *expected, "{words}");
+            assert_eq!(outcomes(words, Access::Read), *expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn no_change_goes_to_a_development_cluster_because_the_installed_server_is_down() {
+        for (words, expected) in [
+            ("installed:stopped a:running", ["Ambiguous", "Ambiguous", "installed"]),
+            ("home=sampan-a installed:stopped a:running:server", ["UserKubeconfig", "a", "a"]),
+            ("home=sampan installed:stopped a:running:server", ["a", "a", "installed"]),
+            ("installed:new a:running", ["a", "a", "installed"]),
+            ("default:stopped a:running", ["a"; 3]),
+            ("installed:running a:stopped", ["installed"; 3]),
+        ] {
+            assert_eq!(outcomes(words, Access::Change), expected, "{words}");
         }
     }
 }

@@ -8,8 +8,8 @@ use sampan_http::connect::Origin;
 
 use super::catalog;
 use super::select::{
-    Choice, Facts, Flags, Kind, Local, Need, Refusal, Relation, SERVER_KUBECONFIG, State, UserKubeconfig,
-    select,
+    Access, Choice, Facts, Flags, Kind, Local, Need, Refusal, Relation, SERVER_KUBECONFIG, State,
+    UserKubeconfig, select,
 };
 use crate::api_client::{self, Context, Kubeconfig, Retry, Route};
 use crate::args::ConnectionArgs;
@@ -36,10 +36,14 @@ struct Survey {
 }
 
 /// The data directory of the selected cluster, which need not exist; `None` if there is no cluster.
-pub(crate) fn data_dir(need: Need, flag: Option<PathBuf>) -> Result<Option<PathBuf>, CommandError> {
+pub(crate) fn data_dir(
+    need: Need,
+    access: Access,
+    flag: Option<PathBuf>,
+) -> Result<Option<PathBuf>, CommandError> {
     let flags = Flags { data_dir: flag, ..Flags::default() };
     let survey = Survey::new(&flags);
-    match select(need, &flags, &survey.facts) {
+    match select(need, access, &flags, &survey.facts) {
         Ok(Choice::DataDir(path)) => Ok(Some(path)),
         Ok(Choice::File(_) | Choice::UserKubeconfig) | Err(Refusal::NoCluster) => Ok(None),
         Err(refusal) => Err(survey.explain(need, refusal)),
@@ -71,12 +75,12 @@ pub(crate) fn stored_kubeconfig(data_dir: &Path) -> Result<String, CommandError>
 
 impl Target {
     /// Selects the cluster of a command that is a client of the API.
-    pub(crate) fn select(args: ConnectionArgs) -> Result<Self, CommandError> {
+    pub(crate) fn select(access: Access, args: ConnectionArgs) -> Result<Self, CommandError> {
         let context = args.context.filter(|name| !name.is_empty());
         let flags = Flags { kubeconfig: args.kubeconfig, context, data_dir: args.data_dir };
         let mut survey = Survey::new(&flags);
-        let choice =
-            select(Need::Api, &flags, &survey.facts).map_err(|refusal| survey.explain(Need::Api, refusal))?;
+        let choice = select(Need::Api, access, &flags, &survey.facts)
+            .map_err(|refusal| survey.explain(Need::Api, refusal))?;
         let kubeconfig = match choice {
             Choice::File(file) => Kubeconfig::read(&file)?,
             Choice::UserKubeconfig => {
@@ -166,6 +170,7 @@ impl Survey {
                 );
             }
             Refusal::Ambiguous => "several clusters could be meant".to_owned(),
+            Refusal::SelectedStopped => format!("the cluster of {current} does not run"),
             Refusal::Conflict => "KUBECONFIG and SAMPAN_DATA_DIR name different clusters".to_owned(),
             Refusal::NotLocal => format!(
                 "this command needs a data directory on this machine, and none is known for {current}, which KUBECONFIG selects"

@@ -15,6 +15,7 @@ use crate::args::{
     CertificateArgs, CertificateCommand, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand, TokenArgs,
     TokenCommand,
 };
+use crate::clusters::select::Access;
 use crate::clusters::target;
 use crate::data_dir;
 use crate::data_dir::SERVER_FILE;
@@ -34,6 +35,32 @@ pub(crate) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), C
     Ok((AdminClient::from_kubeconfig(&kubeconfig).doing(missing)?, data_dir))
 }
 
+fn selected_client(access: Access, given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), CommandError> {
+    match access {
+        Access::Read => client(given),
+        Access::Change => client(Some(data_dir::to_change(given)?)),
+    }
+}
+
+/// The same as [`client`] for a command about a `subject` that only `sampan server` has. A change is announced.
+pub(super) fn server_client(
+    access: Access,
+    given: Option<PathBuf>,
+    subject: &str,
+) -> Result<(AdminClient, PathBuf), CommandError> {
+    let (client, data_dir) = selected_client(access, given)?;
+    if matches!(sampan_join::joined(&data_dir.join("tls")), Ok(None)) {
+        return Err(CommandError::new(format!(
+            "{} is a development cluster, which has no {subject}; this command is for clusters of 'sampan server'",
+            target::describe(&data_dir)
+        )));
+    }
+    if access == Access::Change {
+        target::announce(&data_dir);
+    }
+    Ok((client, data_dir))
+}
+
 pub(super) fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -43,10 +70,8 @@ pub(super) fn block<T>(work: impl Future<Output = Result<T, JoinError>>) -> Resu
 }
 
 pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
-    let (client, data_dir) = client(args.data.data_dir)?;
-    if !matches!(args.command, TokenCommand::List) {
-        target::announce(&data_dir);
-    }
+    let access = Access::change_if(!matches!(args.command, TokenCommand::List));
+    let (client, _) = server_client(access, args.data.data_dir, "join tokens")?;
     let text = match args.command {
         TokenCommand::Create {
             ttl,
@@ -137,10 +162,8 @@ fn option_list(options: &TokenOptions) -> String {
 }
 
 pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
-    let (client, data_dir) = client(args.data.data_dir)?;
-    if !matches!(args.command, MemberCommand::List) {
-        target::announce(&data_dir);
-    }
+    let access = Access::change_if(!matches!(args.command, MemberCommand::List));
+    let (client, _) = server_client(access, args.data.data_dir, "members")?;
     let text = match args.command {
         MemberCommand::List => members(&block(client.members())?),
         MemberCommand::Remove { member } => {
@@ -157,10 +180,8 @@ pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
 }
 
 pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
-    let (client, data_dir) = client(args.data.data_dir)?;
-    if !matches!(args.command, NodeCommand::Pending) {
-        target::announce(&data_dir);
-    }
+    let access = Access::change_if(!matches!(args.command, NodeCommand::Pending));
+    let (client, _) = server_client(access, args.data.data_dir, "other machines")?;
     match args.command {
         NodeCommand::Pending => super::print(&pending(&block(client.join_requests())?)),
         NodeCommand::Approve { all: true, .. } => {
@@ -293,8 +314,12 @@ fn group_level(members: &[MemberState]) -> String {
 }
 
 pub(super) fn certificate(args: CertificateArgs) -> Result<ExitCode, CommandError> {
-    let (client, data_dir) = client(args.data.data_dir)?;
-    if matches!(args.command, CertificateCommand::RotateCa | CertificateCommand::Revoke(_)) {
+    let access = Access::change_if(matches!(
+        args.command,
+        CertificateCommand::RotateCa | CertificateCommand::Revoke(_)
+    ));
+    let (client, data_dir) = selected_client(access, args.data.data_dir)?;
+    if access == Access::Change {
         target::announce(&data_dir);
     }
     let status = match args.command {

@@ -25,6 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::api_client::Retry;
 use crate::args::DashboardArgs;
+use crate::clusters::select::Access;
 use crate::clusters::target::Target;
 use crate::error::{CommandError, Doing};
 use crate::features::DASHBOARD;
@@ -51,7 +52,7 @@ pub(super) fn run(args: DashboardArgs) -> Result<ExitCode, CommandError> {
 
 async fn serve(args: DashboardArgs) -> Result<ExitCode, CommandError> {
     let mut stop = Stop::new()?;
-    let target = Target::select(args.connection)?;
+    let target = Target::select(Access::Read, args.connection)?;
     let client = target.client(Retry::WhenBusy)?;
     let mut token = [0; 24];
     getrandom::fill(&mut token)

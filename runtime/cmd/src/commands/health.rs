@@ -9,7 +9,7 @@ use sampan_upgrade::Directory;
 use sampan_upgrade::control::{self, PodState, Request, Status};
 
 use crate::args::HealthArgs;
-use crate::clusters::select::Need;
+use crate::clusters::select::{Access, Need};
 use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
@@ -28,8 +28,10 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
     let mut healthy_since = None;
     loop {
         // At the first boot, the service may not have created its directory yet.
-        let data_dir =
-            data_dir::choose(Mode::Server, target::data_dir(Need::Machine, args.data.data_dir.clone())?)?;
+        let data_dir = data_dir::choose(
+            Mode::Server,
+            target::data_dir(Need::Machine, Access::Read, args.data.data_dir.clone())?,
+        )?;
         let directory = Directory::new(&data_dir);
         let status = runtime.block_on(control::call(&directory, Request::Status));
         let has_pods = !args.ignore_pods && status.as_ref().is_ok_and(|status| !status.pods.is_empty());

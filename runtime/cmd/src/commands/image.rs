@@ -18,6 +18,7 @@ use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::{Engines, Tier};
 
 use crate::args::{ImageArgs, ImageCommand};
+use crate::clusters::select::Access;
 use crate::clusters::target;
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
@@ -30,13 +31,25 @@ const REDRAW: Duration = Duration::from_millis(100);
 const BAR: u64 = 30;
 
 pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
-    // Images may be imported before the cluster's first start.
-    let data_dir = data_dir::existing_or_new(args.data.data_dir)?;
-    let is_change = !matches!(args.command, ImageCommand::Ls);
-    let text = execute(args.command, &data_dir).doing(|| target::describe(&data_dir))?;
-    if is_change {
-        target::announce(&data_dir);
+    let access = Access::change_if(!matches!(args.command, ImageCommand::Ls));
+    let data_dir = data_dir::selected_or_default(access, args.data.data_dir)?;
+    if let ImageCommand::Import { file, .. } = &args.command {
+        std::fs::metadata(file).doing(|| format!("{} cannot be read", file.display()))?;
     }
+    // Only a command that stores images creates directories: it may do so before the cluster's first start.
+    let has_no_library = matches!(data_dir.join("images").try_exists(), Ok(false));
+    let text = match args.command {
+        ImageCommand::Ls if has_no_library => {
+            table(&Vec::from_iter(Library::built_in().map(|held| held.info)))
+        }
+        ImageCommand::Rm { .. } if has_no_library => {
+            return Err(CommandError::new(format!("{} has no stored images", target::describe(&data_dir))));
+        }
+        command => {
+            data_dir::prepare(&data_dir)?;
+            execute(command, &data_dir).doing(|| target::describe(&data_dir))?
+        }
+    };
     super::print(&text);
     Ok(ExitCode::SUCCESS)
 }
@@ -47,6 +60,12 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
     let unusable = || format!("the images in {} cannot be used", path.display());
     let library = Arc::new(Library::open(&path).doing(unusable)?);
     let volumes = VolumeLibrary::open(library.clone()).doing(unusable)?;
+    if let ImageCommand::Rm { names } = &command {
+        names.iter().try_for_each(|name| check_stored(&library, &volumes, name))?;
+    }
+    if !matches!(command, ImageCommand::Ls) {
+        target::announce(data_dir);
+    }
     Ok(match command {
         ImageCommand::Import { name, file, volume: true } => import_volume(&volumes, &name, &file)?,
         ImageCommand::Import { name, file, volume: false } => {
@@ -63,6 +82,17 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
             remove(&library, (&volumes, &Paths::new(&data_dir.join("kubelet"))), &names)?
         }
     })
+}
+
+fn check_stored(library: &Library, volumes: &VolumeLibrary, name: &str) -> Result<(), CommandError> {
+    let failed = |error: LibraryError| CommandError::new(sampan_util::error::chain(&error));
+    let is_stored =
+        library.find(name).map_err(failed)?.is_some() || volumes.find(name).map_err(failed)?.is_some();
+    if is_stored { Ok(()) } else { Err(no_image(name)) }
+}
+
+fn no_image(name: &str) -> CommandError {
+    CommandError::new(format!("no image {name:?}; 'sampan image ls' lists them"))
 }
 
 fn cannot_read() -> String {
@@ -211,7 +241,7 @@ fn remove(
             removed |= volumes.remove(&volume.id).map_err(failed)?;
         }
         if !removed {
-            return Err(CommandError::new(format!("no image {name:?}; 'sampan image ls' lists them")));
+            return Err(no_image(name));
         }
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{name}");

@@ -6,11 +6,13 @@ use sampan_kubectl::Command;
 
 use crate::api_client::Retry;
 use crate::args::ConnectionArgs;
+use crate::clusters::select::Access;
 use crate::clusters::target::Target;
 use crate::error::{CommandError, Doing};
 
 pub(super) fn run(command: &Command, args: ConnectionArgs) -> Result<ExitCode, CommandError> {
-    let target = Target::select(args)?;
+    let access = Access::change_if(matches!(command, Command::Apply(_) | Command::Delete(_)));
+    let target = Target::select(access, args)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

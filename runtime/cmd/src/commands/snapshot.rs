@@ -9,7 +9,7 @@ use sampan_store::Revision;
 
 use super::etcd_snapshot;
 use crate::args::{OnOtherKeys, S3Args, SnapshotArgs, SnapshotCommand};
-use crate::clusters::select::Need;
+use crate::clusters::select::{Access, Need};
 use crate::clusters::target;
 use crate::error::{CommandError, Doing};
 use crate::settings::Mode;
@@ -37,10 +37,8 @@ pub(super) fn run(args: SnapshotArgs) -> Result<ExitCode, CommandError> {
             }
             SnapshotCommand::Restore { source, passphrase_file, on_other_keys, s3, data } => {
                 let one = One::new(&source, &s3, passphrase_file)?;
-                let selected = target::data_dir(Need::DataDir, data.data_dir)?;
-                let text = restore(&one, on_other_keys, selected.clone()).await?;
-                selected.as_deref().into_iter().for_each(target::announce);
-                Ok(text)
+                let selected = target::data_dir(Need::DataDir, Access::Change, data.data_dir)?;
+                restore(&one, on_other_keys, selected).await
             }
         }
     })?;
@@ -110,7 +108,7 @@ async fn save(
     with_keys: bool,
     given: Option<PathBuf>,
 ) -> Result<String, CommandError> {
-    let (client, data_dir) = super::admin::client(given)?;
+    let (client, data_dir) = super::admin::server_client(Access::Read, given, "snapshots")?;
     let snapshot = client.snapshot().await.doing(|| "failed to get a snapshot from the server".to_owned())?;
     let known = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
     let (cluster, name) = known.map(|known| (known.cluster_id, known.name)).unwrap_or_default();
@@ -148,21 +146,23 @@ async fn restore(
         }
         let data_dir = data_dir::existing(given)?;
         let mut contents = etcd_snapshot::contents(path).await?;
+        target::announce(&data_dir);
         let revision = store::rebuild(&data_dir, &mut contents, &one.text).await?;
         return Ok(restored(&data_dir, one, revision));
     }
     let unusable = |error| one.refuse(error, "cannot be used");
+    // The whole snapshot is checked before anything is announced or changed.
+    sampan_backup::status(&one.location, one.passphrase.as_ref()).await.map_err(unusable)?;
     let mut contents = sampan_backup::open(&one.location, one.passphrase.as_ref()).await.map_err(unusable)?;
     let (data_dir, said) = match contents.private().cloned() {
         None if on_other.is_some() => return Err(no_keys()),
         None => {
             let found = data_dir::existing(given);
             let found = found.map_err(|error| CommandError::caused(without_keys(&one.text), error))?;
+            target::announce(&found);
             (found, String::new())
         }
         Some(keys) => {
-            // The whole snapshot is checked before anything is changed.
-            sampan_backup::status(&one.location, one.passphrase.as_ref()).await.map_err(unusable)?;
             let data_dir = match given {
                 Some(given) => {
                     let data_dir = data_dir::choose(Mode::Server, Some(given))?;
@@ -171,6 +171,7 @@ async fn restore(
                 }
                 None => data_dir::existing(None)?,
             };
+            target::announce(&data_dir);
             let said = cluster_keys::put(&data_dir, &keys, on_other)?;
             (data_dir, said)
         }

@@ -13,6 +13,7 @@ use sampan_volumes::{names, volume};
 
 use crate::api_client::Retry;
 use crate::args::{VolumeArgs, VolumeCommand};
+use crate::clusters::select::Access;
 use crate::clusters::target::Target;
 use crate::error::{CommandError, Doing};
 
@@ -23,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn run(args: VolumeArgs) -> Result<ExitCode, CommandError> {
     let VolumeCommand::Ls = args.command;
-    let target = Target::select(args.connection)?;
+    let target = Target::select(Access::Read, args.connection)?;
     // Without retries, an offline node is reported at once.
     super::upgrade::runtime()?.block_on(async { Box::pin(list(target.client(Retry::Never)?)).await })
 }

@@ -123,7 +123,15 @@ fn commands_act_on_the_cluster_that_is_meant_and_name_it_or_refuse() {
     fs::write(user.path("map"), MAP).unwrap();
     let changes = ["apply -f map", "delete -f map", "image import --volume files:v1 map"];
 
+    assert!(run("image ls", "").1.contains("sampan/hello"));
+    assert!(!run("image rm none", "").0 && !run("image import app missing", "").0);
+    user.assert_nothing_is_left();
+
     user.ok("dev", &["--name", "a", "--detach"]);
+    for line in ["token create", "member list", "node pending", "snapshot save s"] {
+        let (is_done, _, errors) = run(line, "");
+        assert!(!is_done && errors.contains("is a development cluster, which has no"), "{line}: {errors}");
+    }
     for line in changes {
         let (is_done, output, errors) = run(line, "");
         assert!(is_done && errors.contains("this changes cluster a in"), "{line}: {errors}");
@@ -143,6 +151,15 @@ fn commands_act_on_the_cluster_that_is_meant_and_name_it_or_refuse() {
     fs::copy(user.path(".local/share/sampan-clusters/b/data/kubeconfig.yaml"), user.path("copy")).unwrap();
     assert!(!run("image ls", "missing:copy").1.contains("files:v1"));
     assert!(run(changes[2], "missing:copy").2.contains("this changes cluster b in"));
+
+    // The current context still names a cluster that has stopped.
+    user.ok("cluster", &["stop", "b"]);
+    fs::copy(user.path("copy"), user.path(".kube/config")).unwrap();
+    for line in changes.into_iter().chain(["health --ignore-pods"]) {
+        let (is_done, _, errors) = run(line, "");
+        assert!(!is_done && errors.contains("does not run; choose one with"), "{line}: {errors}");
+    }
+    fs::write(user.path(".kube/config"), work).unwrap();
 
     user.ok("cluster", &["delete", "b"]);
     user.ok("cluster", &["stop", "a"]);
@@ -231,6 +248,20 @@ fn a_container_that_crashes_at_once_is_no_success() {
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(told.contains("has failed: pod/p: container c exited with code"), "{told}");
     assert!(!told.contains("Everything runs"), "{told}");
+}
+
+#[test]
+fn a_container_that_opens_its_port_and_then_crashes_is_no_success() {
+    let user = User::new();
+    let container = "{name: c, image: sampan/toolbox, ports: [{containerPort: 8080}], \
+        command: [sh, -c, 'nc -lk -p 8080 & sleep 0.6; exit 1']}";
+    let pod = format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec: {{restartPolicy: Never, containers: [{container}]}}\n"
+    );
+    fs::write(user.path("app.yaml"), pod).unwrap();
+    let output = user.run("dev", &["app.yaml", "--", "sh", "-c", "echo ran"]);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("container c exited with code 1"), "{output:?}");
 }
 
 #[test]

@@ -52,8 +52,11 @@ fn a_user_who_may_not_write_the_data_directory_is_told_about_root() {
     if rustix::process::geteuid().is_root() {
         command.uid(NOBODY);
     }
-    let output =
-        command.args(["image", "ls", "--data-dir"]).arg(directory.path().join("data")).output().unwrap();
+    let output = command
+        .args(["image", "import", "app", "/dev/null", "--data-dir"])
+        .arg(directory.path().join("data"))
+        .output()
+        .unwrap();
     assert!(
         String::from_utf8_lossy(&output.stderr).contains("run this as root ('sudo'), or name another"),
         "{output:?}"

@@ -90,7 +90,8 @@ async fn certificates_are_revoked_on_all_servers_by_id_user_file_and_time() {
         (vec!["--user", "kubernetes-admin"], &admin, &cat),
     ] {
         let output = one.run(&[&["certificate", "revoke"], &arguments[..]].concat());
-        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+        let warnings = String::from_utf8_lossy(&output.stderr).lines().skip(1).count();
+        assert!(output.status.success() && warnings == 0, "only the cluster is named: {output:?}");
         assert!(!accepts(&one, revoked).await && !accepts(&two, revoked).await, "{arguments:?}");
         // A use would record `old`, which is to be revoked without a record.
         assert!(*next == old || accepts(&two, next).await, "{arguments:?} revokes too much");

@@ -33,6 +33,7 @@ async fn a_saved_snapshot_restores_the_state_as_a_new_cluster() {
     }
     let running = server.run(&["snapshot", "restore", &plain]);
     assert!(!running.status.success(), "the server must be stopped: {running:?}");
+    assert!(running.stderr.starts_with(b"sampan: this changes"), "it names the cluster first: {running:?}");
     server.stop();
     let keyless = server.run(&["snapshot", "restore", &sealed]);
     assert!(String::from_utf8_lossy(&keyless.stderr).contains("--passphrase-file"), "{keyless:?}");
@@ -43,6 +44,27 @@ async fn a_saved_snapshot_restores_the_state_as_a_new_cluster() {
     write(&server, "after").await;
     let other = joined("s2", &server).await;
     assert!(reads(&other, "saved").await, "others join the restored cluster");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_had_joined_starts_alone_after_a_restore() {
+    let mut founder = first(&[]).await;
+    let mut server = joined("s2", &founder).await;
+    write(&server, "saved").await;
+    let directory = tempfile::tempdir().unwrap();
+    let file = path(directory.path(), "snapshot");
+    server.ok(&["snapshot", "save", &file]);
+    write(&server, "later").await;
+    server.stop();
+    founder.kill();
+    server.ok(&["snapshot", "restore", &file]);
+    // Its arguments still have --server and --token.
+    server.start().await;
+    assert!(reads(&server, "saved").await && !reads(&server, "later").await);
+    write(&server, "alone").await;
+    server.stop();
+    server.start().await;
+    assert!(reads(&joined("s3", &server).await, "alone").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
