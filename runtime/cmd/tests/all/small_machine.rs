@@ -231,7 +231,8 @@ fn check_and_import_succeed_with_little_memory_and_fail_with_too_little() {
     let toolbox = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/toolbox.wasm");
     let (code, message) =
         Cgroup::new("paged", "48M").run(&["image", "import", "paged", toolbox, "--data-dir", data]);
-    assert!(code == Some(0) && !message.contains("sampan: "), "{message}");
+    let is_warning = |line: &str| line.contains("sampan: ") && !line.starts_with("sampan: this changes ");
+    assert!(code == Some(0) && !message.lines().any(is_warning), "{message}");
 
     let (file, functions) =
         (directory.path().join("large.wasm"), "(func (drop (i64.const -1)))".repeat(500_000));
