@@ -31,8 +31,9 @@ impl Worker<'_> {
                 rendering.undefined.join(", ")
             )));
         }
-        // At a server's first start, its node registers a moment later.
-        let needs_node = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
+        // At a server's first start, its node registers a moment later. It may have data that install hooks must spare.
+        let has_files = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
+        let needs_node = has_files || !rendering.hooks.is_empty();
         let nodes = release.nodes().await.map_err(Report::Pending)?;
         if self.age() < NODE_WAIT && needs_node && nodes.is_empty() {
             return Ok(Report::Pending("the cluster has no node yet".to_owned()));
