@@ -1,5 +1,6 @@
 //! Compresses the descriptions for the binary: they are half a megabyte of text that is only read
 //! when an OpenAPI document is made.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,5 +1,6 @@
 //! Compresses the dashboard's script and style sheet, which most nodes never serve, and finds the commit that
 //! `--version` prints.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,6 @@
 //! Compresses the built-in modules: they are only read to be compiled, once for each node. A file begins with the
 //! module's SHA-256 digest, so that a node need not unpack it to know it.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 
 use std::error::Error;
 use std::path::PathBuf;

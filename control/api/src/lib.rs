@@ -2,6 +2,7 @@
 //! patched and selected, and how refusals are worded.
 //!
 //! Everything above the store imports this crate; it imports nothing of the project.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod apply;
 pub mod autonomy;

@@ -4,6 +4,7 @@
 //! tower service, [`ApiServer::serve`] opens it to the network. A request goes through the filters
 //! (`filters`) to an endpoint (`endpoints`), which calls the registry (`registry`) and the watch
 //! cache (`cacher`). Nothing else in the project touches the store.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod admission;
 mod aggregation;

@@ -1,6 +1,7 @@
 //! Text that must not be seen, and the keys that a passphrase gives.
 
 use argon2::{Algorithm, Argon2, Params, Version};
+use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -51,7 +52,7 @@ impl Passphrase {
     /// The text of a file without the line end that editors add.
     pub fn from_file(path: &std::path::Path) -> Result<Self, BackupError> {
         let unreadable = |source| BackupError::io("reading the passphrase in", &path.display(), source);
-        let bytes = std::fs::read(path).map_err(unreadable)?;
+        let bytes = bounded::read_small(path).map_err(unreadable)?;
         let text = sampan_util::text::decode(&bytes).map_err(std::io::Error::other).map_err(unreadable)?;
         let text = text.trim_end_matches('\n');
         let verbatim = std::str::from_utf8(&bytes).ok().map(|raw| raw.trim_end_matches(['\r', '\n']));

@@ -3,6 +3,7 @@
 //!
 //! Controllers, scheduler and kubelet talk to the API through [`kube::Client`], in process
 //! or over the network; nothing here knows which.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod batch;
 mod cache;

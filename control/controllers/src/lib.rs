@@ -1,5 +1,6 @@
 //! Kubernetes' controllers, a file each: a pure plan of what to do about what is observed, and
 //! a thin shell that does it. Clients of the API like any other.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod account_tokens;
 pub mod api_service;

@@ -4,6 +4,7 @@
 //! what the one writes under `/registry/` the other shows. Keys under `/sampan/` are the
 //! cluster's own: neither shown nor writable here. Services translate and decide nothing that the
 //! store could decide; [`Lessor`] is what makes leases end, and runs on every server.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod auth;
 mod bolt;

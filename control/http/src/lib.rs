@@ -4,6 +4,7 @@
 //! three are boxed, so that it is compiled once, and for speed.
 //!
 //! Clients of servers outside the cluster share the checks of certificates ([`tls`]) and the use of proxies ([`proxy`]).
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod client;
 pub mod connect;

@@ -3,13 +3,14 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use sampan_util::bounded;
 use sampan_util::file;
 
 use crate::JoinError;
 
 /// A file's text, if it is there.
 pub(crate) fn read(path: &Path) -> Result<Option<String>, JoinError> {
-    match std::fs::read(path) {
+    match bounded::read_small(path) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(source) => Err(error(path, source)),

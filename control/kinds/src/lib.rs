@@ -1,5 +1,6 @@
 //! The kinds that are served: a directory each, with the [`strategy::Strategy`] in `mod.rs` and beside it defaults,
 //! validation and columns. Nothing here does I/O; the API server's registry calls the strategies.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod addresses;
 mod admission_policy;

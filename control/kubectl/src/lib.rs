@@ -1,6 +1,7 @@
 //! `get`, `logs`, `apply` and `delete`, with the arguments, the output and the exit codes of kubectl.
 //!
 //! The server computes the tables, and `sampan-manifests` applies objects. The caller finds the cluster.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod apply;
 mod args;

@@ -1,6 +1,7 @@
 //! Manifests: parsed, validated, sorted, and applied as `kubectl apply` does.
 //!
 //! Used by `sampan dev PATH`, by releases, and for the data directory's subdirectory `manifests`.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod apply;
 mod directory;

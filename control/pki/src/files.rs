@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use sampan_util::bounded;
 use sampan_util::file;
 
 use crate::{Identity, PkiError};
@@ -39,7 +40,7 @@ impl Vault {
             Self::Memory(texts) => Ok(texts.lock().get(name).cloned()),
             Self::Directory(dir) => {
                 let path = dir.join(name);
-                match std::fs::read(&path) {
+                match bounded::read_small(&path) {
                     Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
                     Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
                     Err(source) => Err(file_error(&path, source)),

@@ -4,6 +4,7 @@
 //! [`Pki::load_or_create`] is idempotent: what exists and is good stays, what is missing or damaged is made,
 //! what is about to expire or does not name this machine any more is made anew. Private files are
 //! 0600 in a directory of 0700, and each is replaced atomically. Nothing here knows HTTP.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod authority;
 mod client;

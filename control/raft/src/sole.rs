@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use openraft::Membership;
 use openraft::async_runtime::WatchReceiver as _;
+use sampan_util::bounded;
 use sampan_util::file;
 
 use crate::store::Core;
@@ -50,7 +51,7 @@ fn is_only(id: MemberId, members: &Membership<MemberId, Member>) -> bool {
 }
 
 fn write(path: &Path, cluster: &str) -> io::Result<()> {
-    if std::fs::read(path).is_ok_and(|held| held == cluster.as_bytes()) {
+    if bounded::read_small(path).is_ok_and(|held| held == cluster.as_bytes()) {
         return Ok(());
     }
     file::replace_private(path, cluster.as_bytes())

@@ -7,6 +7,7 @@
 //! [`MemoryStore`] and [`Machine`] share one state machine (`machine`, `evaluate`, `read`). A
 //! transaction over the machine goes: prepared, into the [`wal`] by the part that orders commands,
 //! applied, [`Storage::watch`]'s hub; later, in the background, into the tables.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod attached;
 mod codec;

@@ -1,7 +1,7 @@
 //! The cost of connections and streams over loopback, of both kinds: time to connect, time of a question
 //! and its answer on a new stream, throughput of one stream, memory of an idle connection (both of its
 //! ends are in this process). `cargo bench -p sampan-transport`.
-
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::panic,

@@ -1,11 +1,12 @@
 //! The time floor, kept in a file: one line, the newest proven time in seconds since 1970. Written at
 //! most about once a day, because flash wears, and by rename, so that it is never half there.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use std::{fs, io};
 
 use parking_lot::Mutex;
+use sampan_util::bounded;
 
 use crate::clock::{BUILT, Clock, PeerTime, PeerTimes, Skew};
 use crate::error::TransportError;
@@ -120,7 +121,7 @@ impl Clock for FloorFile {
 }
 
 fn read(path: &Path) -> io::Result<Option<SystemTime>> {
-    let bytes = match fs::read(path) {
+    let bytes = match bounded::read_small(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -142,6 +143,8 @@ fn write(path: &Path, floor: SystemTime) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::identity::{KeyId, Role};
 

@@ -6,6 +6,7 @@
 //! for one [`Purpose`]. The peer's identity ([`PeerIdentity`]) follows from the certificate alone: never
 //! from an address or a DNS name. Whether that peer is still welcome (a removed member, a name taken by
 //! another key) is for the caller to decide, with [`Connection::close`].
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod certificate;
 mod chunk;

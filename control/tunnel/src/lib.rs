@@ -4,6 +4,7 @@
 //! before it came here, and nothing in a request can claim another name. A request to a node goes to
 //! this process's own node, over the node's connection, or over the server that the node is
 //! connected to ([`relay`]); a relayed request is never relayed again.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod compressed;
 pub mod content;

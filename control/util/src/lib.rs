@@ -1,7 +1,9 @@
 //! Small helpers that several crates share. Nothing here knows the cluster.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod architecture;
 pub mod backoff;
+pub mod bounded;
 pub mod error;
 pub mod file;
 pub mod hex;

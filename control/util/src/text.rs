@@ -4,14 +4,21 @@
 use std::io;
 use std::path::Path;
 
-/// The text of a file that a user has written. Text in another encoding is `InvalidData`.
+use crate::bounded::{SMALL_FILE, read_file, read_small};
+
+/// The text of a file of at most [`SMALL_FILE`] bytes that a user has written. Text in another encoding is `InvalidData`.
 pub fn read(file: &Path) -> io::Result<String> {
-    decode(&std::fs::read(file)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    read_up_to(file, SMALL_FILE)
+}
+
+/// Like [`read`], for a file of at most `limit` bytes.
+pub fn read_up_to(file: &Path, limit: u64) -> io::Result<String> {
+    decode(&read_file(file, limit)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
 /// The certificates or keys in a user's PEM file, as ASCII. Comments between them may be in any encoding.
 pub fn read_pem(file: &Path) -> io::Result<Vec<u8>> {
-    let bytes = std::fs::read(file)?;
+    let bytes = read_small(file)?;
     Ok(decode(&bytes).map_or(bytes, String::into_bytes))
 }
 

@@ -9,6 +9,7 @@
 //! [`sampan_network::remote::RemotePods`]). The servers' side is `sampan_tunnel`.
 //!
 //! Nothing here drives containers or accesses a server's store.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod agent;
 pub mod api;

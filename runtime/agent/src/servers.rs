@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use sampan_transport::{KeyId, Role, Target};
 use sampan_tunnel::{ServerInfo, ServersView};
+use sampan_util::bounded;
 use sampan_util::file;
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,7 @@ impl Known {
     /// Loads the list that an earlier run stored in `directory`; `seeds` are the configured addresses.
     pub(crate) fn load(directory: &Path, seeds: Vec<String>) -> Self {
         let path = directory.join("servers.json");
-        let servers = match std::fs::read(&path) {
+        let servers = match bounded::read_small(&path) {
             Ok(text) => match read(&text) {
                 Some(servers) => servers,
                 None => {

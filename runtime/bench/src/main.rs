@@ -1,5 +1,6 @@
 //! Benchmarks of the built binary. Each section prints the rows of a table beside the budget;
 //! nothing here asserts. Build with `cargo build --release` first.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(clippy::print_stdout, reason = "a benchmark's output is its purpose")]
 
 mod api;

@@ -4,6 +4,7 @@
 //! from a [`Source`] in three steps: [`Source::resolve`] tells cheaply whether there is a new revision,
 //! [`Source::offer`] verifies its table of [`Contents`], and [`Store::fetch`] downloads the files that the store lacks.
 //! [`Bundle::render`] returns its objects with the site's variables.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod archive;
 mod contents;

@@ -14,6 +14,7 @@ use sampan_backup::{Location, Passphrase};
 use sampan_client::{EventType, Recorder};
 use sampan_raft::{Peers, RaftConfig, RaftStore, Start};
 use sampan_store::{Machine, OpenError, Revision, StorageError};
+use sampan_util::bounded;
 use sampan_util::error::chain;
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +61,7 @@ impl fmt::Display for Restore {
 }
 
 fn read(data_dir: &Path) -> Option<Restore> {
-    serde_json::from_slice(&std::fs::read(data_dir.join(RECORD)).ok()?).ok()
+    serde_json::from_slice(&bounded::read_small(data_dir.join(RECORD)).ok()?).ok()
 }
 
 fn write(data_dir: &Path, restore: &Restore) -> Result<(), CommandError> {
@@ -112,7 +113,7 @@ pub(crate) async fn restore(
     let data_dir = &settings.node.data_dir;
     let refuse =
         |why: &str| CommandError::new(format!("{damage}; it was not restored automatically, because {why}"));
-    let Ok(cluster) = std::fs::read_to_string(sole_marker(data_dir)) else {
+    let Ok(cluster) = bounded::read_small_string(sole_marker(data_dir)) else {
         return Err(refuse(
             "this server may be one of several: remove it with 'sampan member remove' on another and join again with an \
              empty --data-dir, or run 'sampan snapshot restore'",

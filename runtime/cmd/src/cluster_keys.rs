@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use sampan_backup::KeyFiles;
+use sampan_util::bounded;
 use sampan_util::file;
 
 use crate::args::OnOtherKeys;
@@ -46,7 +47,7 @@ pub(crate) fn read(data_dir: &Path) -> std::io::Result<KeyFiles> {
         .map(|name| (*name, tls.join(name)))
         .chain(std::iter::once((SEALING, sealing_keys(data_dir))))
     {
-        match std::fs::read_to_string(path) {
+        match bounded::read_small_string(path) {
             Ok(text) => files.push((name.to_owned(), text)),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -141,7 +142,7 @@ fn is_same_cluster(held: &KeyFiles, wanted: &KeyFiles) -> bool {
 /// Copies the revocations from the files that were moved aside.
 fn keep_revocations(aside: &Path, data_dir: &Path) -> std::io::Result<()> {
     let name = Path::new("tls").join(sampan_pki::REVOCATIONS_FILE);
-    match std::fs::read(aside.join(&name)) {
+    match bounded::read_small(aside.join(&name)) {
         Ok(content) => file::replace_private(&data_dir.join(name), &content),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

@@ -4,6 +4,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
+use sampan_util::bounded;
 use serde_json::Value;
 
 use crate::error::{CommandError, Doing};
@@ -145,7 +146,7 @@ fn names(word: &OsStr, argument: &clap::Arg) -> bool {
 
 /// Reads a configuration file with one document.
 pub(crate) fn load_one(file: &std::path::Path) -> Result<serde_json::Value, CommandError> {
-    let bytes = std::fs::read(file).doing(|| format!("{} cannot be read", file.display()))?;
+    let bytes = bounded::read_small(file).doing(|| format!("{} cannot be read", file.display()))?;
     let document = sampan_util::text::decode(&bytes).and_then(|text| sampan_manifests::read_one(&text));
     document.map_err(|what| CommandError::new(format!("{}: {what}", file.display())))
 }

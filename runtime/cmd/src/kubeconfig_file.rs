@@ -3,6 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use sampan_util::bounded;
+
 use crate::data_dir::SERVER_FILE;
 use crate::error::{CommandError, Doing};
 use crate::settings::Settings;
@@ -37,7 +39,7 @@ pub(crate) fn keep_current(settings: &Settings, url: &str, pki: &sampan_pki::Pki
 /// Replaces a file atomically, unless it has the same text already.
 pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     let permissions = std::fs::Permissions::from_mode(mode);
-    if std::fs::read_to_string(path).is_ok_and(|held| held == text) {
+    if bounded::read_small_string(path).is_ok_and(|held| held == text) {
         return std::fs::set_permissions(path, permissions);
     }
     sampan_util::file::replace(path, text.as_bytes(), mode)

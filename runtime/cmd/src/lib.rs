@@ -1,6 +1,7 @@
 //! A WebAssembly edge orchestrator that speaks the Kubernetes API.
 //!
 //! [`Cluster`] runs a server or an agent inside another program; [`main`] is the `sampan` command.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod api_client;
 mod args;

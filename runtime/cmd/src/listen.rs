@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use sampan_util::bounded;
 use tokio::net::TcpListener;
 
 use crate::data_dir::SERVER_FILE;
@@ -22,7 +23,7 @@ pub(crate) fn address_is_pending(settings: &Settings) -> bool {
     let url = format!("https://{}", SocketAddr::new(settings.bind_address, settings.port));
     UdpSocket::bind((settings.bind_address, 0))
         .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-        && std::fs::read_to_string(settings.node.data_dir.join(SERVER_FILE)).is_ok_and(|last| last == url)
+        && bounded::read_small_string(settings.node.data_dir.join(SERVER_FILE)).is_ok_and(|last| last == url)
 }
 
 /// Waits until the machine has that address.

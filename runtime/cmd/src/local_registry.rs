@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_manifests::{Applier, ApplyError};
 use sampan_registry::{Limits, Registry};
+use sampan_util::bounded;
 use serde_json::{Value, json};
 
 use crate::args::RegistryArgs;
@@ -113,7 +114,7 @@ pub(crate) fn start<'a>(
 }
 
 fn last_port(directory: &Path) -> Option<u16> {
-    std::fs::read_to_string(directory.join(PORT_FILE)).ok()?.trim().parse().ok()
+    bounded::read_small_string(directory.join(PORT_FILE)).ok()?.trim().parse().ok()
 }
 
 fn remember_port(directory: &Path, port: u16) -> io::Result<()> {

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use sampan_join::{JoinError, Joined, Renewal};
 use sampan_pki::{MachineRole, Moment, Time};
 use sampan_transport::{Clock, Credentials, FloorFile, Identity};
+use sampan_util::bounded;
 
 use crate::error::{CommandError, Doing};
 
@@ -55,7 +56,7 @@ pub(crate) fn time(clock: &Arc<FloorFile>) -> Time {
 pub(crate) fn reset_key(data_dir: &Path) -> Result<[u8; 64], CommandError> {
     let path = data_dir.join("tls/reset.key");
     let unusable = || format!("{} cannot be used", path.display());
-    if let Ok(held) = std::fs::read(&path)
+    if let Ok(held) = bounded::read_small(&path)
         && let Ok(key) = <[u8; 64]>::try_from(held)
     {
         return Ok(key);

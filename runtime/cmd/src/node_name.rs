@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use sampan_join::UniqueName;
+use sampan_util::bounded;
 
 use crate::error::{CommandError, Doing};
 
@@ -34,7 +35,7 @@ pub(crate) fn unique(given: Option<&str>, always: bool) -> UniqueName {
 
 /// The contents of the files that identify the machine with this root directory.
 fn machine_id(root: &Path) -> Vec<u8> {
-    let ids = ID_FILES.iter().filter_map(|file| std::fs::read(root.join(file)).ok());
+    let ids = ID_FILES.iter().filter_map(|file| bounded::read_small(root.join(file)).ok());
     // systemd writes this word into images that have not been booted.
     ids.map(|id| id.trim_ascii().to_vec()).filter(|id| id != b"uninitialized").flatten().collect()
 }
@@ -52,7 +53,7 @@ pub(crate) fn store(tls: &Path, name: &str) -> Result<(), CommandError> {
 
 /// The stored name. Without its line feed, the file was truncated.
 fn stored(tls: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(tls.join(FILE)).ok()?;
+    let text = bounded::read_small_string(tls.join(FILE)).ok()?;
     let name = text.strip_suffix('\n')?;
     sampan_api::names::is_dns1123_subdomain(name).is_empty().then(|| name.to_owned())
 }

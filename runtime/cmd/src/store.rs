@@ -9,6 +9,7 @@ use bytes::Bytes;
 use sampan_raft::{OpenError, Peers, RaftConfig, RaftStore, Start};
 use sampan_store::{DurableConfig, Level, Machine, Revision, StorageError};
 use sampan_upgrade::Directory;
+use sampan_util::bounded;
 use tokio::io::AsyncRead;
 
 use crate::error::{CommandError, Doing};
@@ -87,7 +88,7 @@ async fn release_level(upgrades: Directory, store: Weak<RaftStore>) {
 
 /// The level of a database, without opening it: another process may have it open.
 pub(crate) fn level(data_dir: &Path) -> Option<Level> {
-    let text = std::fs::read_to_string(data_dir.join("db/format")).ok()?;
+    let text = bounded::read_small_string(data_dir.join("db/format")).ok()?;
     text.split_whitespace().next_back()?.parse().ok().map(Level::of_format)
 }
 

@@ -4,6 +4,7 @@
 //! containers; the kubelet drives both and observes them by listing and by events. One
 //! implementation runs WebAssembly in process; another uses a CRI socket. This
 //! crate does no I/O.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod counters;
 mod eviction;

@@ -4,6 +4,7 @@
 //! have it; the stream then gives access to the parts of that one thing, and to nothing else. Each part is compressed,
 //! against an earlier version if the node proves that it has one, and is requested in chunks that fit the link. A server
 //! is itself a client of the other servers.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod client;
 mod codec;

@@ -2,6 +2,7 @@
 //! compiles or runs them.
 //!
 //! [`Library`] manages the images on disk, for the node and for the command line; [`Puller`] adds those of registries.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod application;
 mod cluster;

@@ -6,6 +6,7 @@
 //! ([`dial`], [`pool`]). Endpoints come from the table of services that the service proxy has. Without an ingress
 //! nothing listens. Gateways of Gateway API are served in the same way, from a table that a controller makes
 //! ([`gateway`]).
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod access;
 #[cfg(test)]

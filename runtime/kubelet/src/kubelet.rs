@@ -11,6 +11,7 @@ use kube::api::Api;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{ApiLink, Change, Informer, Pace, Recorder};
 use sampan_cri::{ContainerEvent, ContainerId, EventStream, SandboxStatus};
+use sampan_util::bounded;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -376,7 +377,7 @@ async fn follow_link(manager: Arc<Manager>, mut link: watch::Receiver<ApiLink>) 
 
 /// The containers that ended only because the node was shut down.
 fn read_interrupted(paths: &Paths) -> HashSet<ContainerId> {
-    let text = std::fs::read(paths.interrupted()).unwrap_or_default();
+    let text = bounded::read_small(paths.interrupted()).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 

@@ -4,6 +4,7 @@
 //! events back → status ([`status`]) → API. The agent reads the objects that its pods refer to ([`objects`])
 //! and no others; it drives containers through [`sampan_cri`] and does not depend on a specific runtime.
 //! Only [`status`] writes pods' statuses.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod act;
 mod claim_usage;

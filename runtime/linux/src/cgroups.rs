@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use sampan_cri::{QosClass, SandboxConfig};
+use sampan_util::bounded;
 
 use crate::convert;
 
@@ -63,7 +64,7 @@ pub(crate) fn limits_huge_pages(root: &Path) -> bool {
 }
 
 fn has_in_version_2(root: &Path, controller: &str) -> bool {
-    let controllers = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
+    let controllers = bounded::read_small_string(root.join("cgroup.controllers")).unwrap_or_default();
     controllers.split_whitespace().any(|name| name == controller)
 }
 
@@ -173,7 +174,8 @@ impl Cgroups {
             pod.huge_pages.iter().map(|(size, bytes)| Setting::HugePages { size: *size, bytes: *bytes }),
         );
         // Below the present usage, version 1 refuses a limit, but version 2 kills programs.
-        let stat = fs::read_to_string(self.folder("memory", &group).join("memory.stat")).unwrap_or_default();
+        let stat =
+            bounded::read_small_string(self.folder("memory", &group).join("memory.stat")).unwrap_or_default();
         let bytes = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
         let used = bytes("anon ").map(|heap| heap + bytes("shmem ").unwrap_or_default());
         let fits = memory.zip(used).is_none_or(|(limit, used)| used <= limit);
@@ -237,8 +239,9 @@ impl Cgroups {
     fn weigh_class(&self, pod: &str, class: QosClass) -> io::Result<()> {
         let group = pod.rsplit_once('/').map_or(pod, |(parent, _)| parent);
         let (file, _) = Setting::Weight(0).file(self.version);
-        let read =
-            |pod: fs::DirEntry| fs::read_to_string(pod.path().join(&file)).ok()?.trim().parse::<i64>().ok();
+        let read = |pod: fs::DirEntry| {
+            bounded::read_small_string(pod.path().join(&file)).ok()?.trim().parse::<i64>().ok()
+        };
         let weight = match class {
             QosClass::Guaranteed => return Ok(()),
             QosClass::Burstable => {

@@ -1,10 +1,10 @@
 //! A container's CPU throttling and network traffic. The CRI does not report them for a container, so they are read
 //! from the kernel's files of its first process.
 
-use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
 use sampan_cri::{ContainerCounters, CpuThrottling, NetworkCounters, Traffic};
+use sampan_util::bounded::read_small_string;
 use serde_json::Value;
 
 use crate::calls::{ANSWER, Inner};
@@ -19,10 +19,10 @@ pub(crate) async fn read(inner: &Inner, id: &str) -> Option<ContainerCounters> {
     let status = within(ANSWER, "ContainerStatus", client.container_status(request)).await.ok()?;
     let info: Value = serde_json::from_str(status.info.get("info")?).ok()?;
     let pid = info.get("pid")?.as_u64()?;
-    let group = cpu_group(&read_to_string(format!("/proc/{pid}/cgroup")).ok()?, id)?;
+    let group = cpu_group(&read_small_string(format!("/proc/{pid}/cgroup")).ok()?, id)?;
     Some(ContainerCounters {
-        throttling: read_to_string(group.join("cpu.stat")).ok().and_then(|stat| throttling(&stat)),
-        pod_network: interfaces(&read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default()),
+        throttling: read_small_string(group.join("cpu.stat")).ok().and_then(|stat| throttling(&stat)),
+        pod_network: interfaces(&read_small_string(format!("/proc/{pid}/net/dev")).unwrap_or_default()),
         own_network: None,
     })
 }

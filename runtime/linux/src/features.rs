@@ -2,6 +2,7 @@
 //! one for its security is refused here.
 
 use sampan_cri::{LinuxContainer, LinuxSandbox, Profile, RecursiveReadOnly, RuntimeError};
+use sampan_util::bounded;
 use serde_json::Value;
 
 use crate::calls::{ANSWER, Inner};
@@ -78,8 +79,10 @@ impl Features {
 
 /// Refuses an AppArmor profile on a machine without AppArmor, where CRI-O would run the container unconfined.
 pub(crate) fn require_apparmor(profile: &Profile) -> Result<(), RuntimeError> {
-    let is_on =
-        || std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"));
+    let is_on = || {
+        bounded::read_small("/sys/module/apparmor/parameters/enabled")
+            .is_ok_and(|text| text.starts_with(b"Y"))
+    };
     if matches!(profile, Profile::Unset | Profile::Unconfined) || is_on() {
         return Ok(());
     }

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use sampan_cri::{SandboxConfig, hosts_file};
+use sampan_util::bounded;
 
 /// The pod's file under the runtime's directory.
 pub(crate) fn path(directory: &Path, config: &SandboxConfig) -> PathBuf {
@@ -18,7 +19,7 @@ fn folder(directory: &Path, config: &SandboxConfig) -> PathBuf {
 
 /// Writes the file.
 pub(crate) fn write(directory: &Path, config: &SandboxConfig) -> io::Result<()> {
-    let machine = if config.host_network { std::fs::read_to_string("/etc/hosts").ok() } else { None };
+    let machine = if config.host_network { bounded::read_small_string("/etc/hosts").ok() } else { None };
     let path = path(directory, config);
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;

@@ -5,6 +5,7 @@
 //! [`BothImages`] combine them with the WebAssembly runtime, so that each container runs where its image fits. The
 //! runtime is a separate program: every call has a time limit, it may be stopped for a while, and pods of other users
 //! are ignored.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod both;
 mod both_images;

@@ -15,6 +15,7 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
+use sampan_util::bounded;
 use serde_json::{Value, json};
 
 use crate::rtnetlink::{LO, Rtnetlink, Target};
@@ -225,7 +226,7 @@ pub fn install(programs: &Path, configurations: &Path, gateways: &[IpAddr]) -> i
     });
     let text = json!({ "cniVersion": "1.0.0", "name": "sampan", "plugins": [plugin] }).to_string();
     let file = configurations.join(CONFIGURATION);
-    if std::fs::read_to_string(&file).ok().as_ref() != Some(&text) {
+    if bounded::read_small_string(&file).ok().as_ref() != Some(&text) {
         // Runtimes read the file whenever the folder changes, so it must appear complete.
         let new = configurations.join(".sampan.new");
         std::fs::write(&new, text)?;

@@ -5,6 +5,7 @@
 //! ([`PodNetwork::allocate`], [`PodNetwork::release`]). Decisions ([`range`], [`plan`],
 //! [`conflict`]) are pure; the kernel is changed over netlink, without other programs. Addresses
 //! are not stored: a restarted node claims the addresses in its pods' statuses.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod announce;
 mod cidrs;

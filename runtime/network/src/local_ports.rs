@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sampan_client::ObjectKey;
+use sampan_util::bounded;
 
 use crate::service::PortName;
 
@@ -29,7 +30,8 @@ struct Recorded {
 impl LocalPorts {
     /// A missing or damaged file records nothing.
     pub(crate) fn new(file: PathBuf) -> Self {
-        let ports = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
+        let ports =
+            serde_json::from_slice(&bounded::read_small(&file).unwrap_or_default()).unwrap_or_default();
         Self(Arc::new(Mutex::new(Recorded { file, ports })))
     }
 

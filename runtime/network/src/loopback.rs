@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use sampan_resources::ports::has_only_localhost;
+use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 
 use crate::{LocalPorts, NetworkError, system};
@@ -97,7 +98,7 @@ impl LoopbackRanges {
 
     /// A missing or damaged file records nothing.
     fn recorded(&self) -> Recorded {
-        serde_json::from_slice(&std::fs::read(&self.0.file).unwrap_or_default()).unwrap_or_default()
+        serde_json::from_slice(&bounded::read_small(&self.0.file).unwrap_or_default()).unwrap_or_default()
     }
 }
 

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 
 use ipnet::IpNet;
 use rustix::net::{RecvFlags, SendFlags};
+use sampan_util::bounded;
 
 use crate::Family;
 use crate::packet::octets;
@@ -365,7 +366,7 @@ pub(crate) fn has_firewall(socket: &OwnedFd) -> io::Result<bool> {
     let foreign = messages(&chains).filter(|(_, chain)| own_table(chain).is_none());
     let fields = foreign.flat_map(|(_, chain)| attributes(chain.get(4..).unwrap_or_default()));
     let mut hooks = fields.filter(|(kind, _)| *kind == 4).flat_map(|(_, hook)| attributes(hook));
-    let legacy = std::fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
+    let legacy = bounded::read_small_string("/proc/net/ip_tables_names").unwrap_or_default();
     Ok(hooks.any(|(kind, hook)| kind == 1 && (hook == INPUT.to_be_bytes() || hook == FORWARD.to_be_bytes()))
         || legacy.contains("filter"))
 }

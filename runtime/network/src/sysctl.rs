@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use sampan_util::bounded;
+
 use crate::Family;
 
 const SETTINGS: &str = "/proc/sys/net";
@@ -95,7 +97,7 @@ fn forwards_by_interface() -> bool {
 }
 
 fn is_on(setting: &Path) -> bool {
-    std::fs::read_to_string(setting).is_ok_and(|value| value.trim() == "1")
+    bounded::read_small_string(setting).is_ok_and(|value| value.trim() == "1")
 }
 
 /// A setting that is on is not written: in a container the file may be read-only.
@@ -105,7 +107,7 @@ fn turn_on(setting: &Path) -> io::Result<()> {
 
 /// Records a setting's value, and replaces it.
 fn change(setting: &Path, value: &str) -> io::Result<()> {
-    let former = std::fs::read(setting)?;
+    let former = bounded::read_small(setting)?;
     std::fs::write(setting, value)?;
     // An interface's name contains no colon.
     let Ok(name) = setting.strip_prefix(SETTINGS).map(|name| name.to_string_lossy().replace('/', ":")) else {
@@ -139,7 +141,7 @@ pub(crate) fn restore() -> io::Result<()> {
         // If another program has made the machine a router since, it needs every interface to forward.
         let is_needed = setting.starts_with(IPV4) && is_router(Family::V4);
         if setting.exists() && !is_needed {
-            std::fs::write(&setting, std::fs::read(&record)?)?;
+            std::fs::write(&setting, bounded::read_small(&record)?)?;
         }
         std::fs::remove_file(record)?;
     }

@@ -5,6 +5,7 @@
 //! So all durable state is in that status and in the machines' journals of upgrades.
 //!
 //! Different versions share the status and the calls. Fields are only added, with defaults.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod controller;
 mod decide;

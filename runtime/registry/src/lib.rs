@@ -2,6 +2,7 @@
 //! without authentication.
 //!
 //! A [`Registry`] does not touch its directory before the first request, and has no timer while nobody pushes.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod api;
 mod error;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use sampan_bundle::Bundle;
 use sampan_images::Digest;
+use sampan_util::bounded;
 use sampan_util::file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -52,12 +53,12 @@ impl Offered {
 }
 
 fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
-    serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+    serde_json::from_slice(&bounded::read_small(file).ok()?).ok()
 }
 
 /// Replaces a file if it has other content.
 pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    if std::fs::read(path).is_ok_and(|present| present == content) {
+    if bounded::read_small(path).is_ok_and(|present| present == content) {
         return Ok(());
     }
     path.parent().map_or(Ok(()), file::make_private_dir)?;

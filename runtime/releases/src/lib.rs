@@ -7,6 +7,7 @@
 //! ```
 //!
 //! [`Window`] and [`node_call`] know nothing of bundles, and serve other kinds of updates too.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod api;
 pub mod controller;

@@ -3,6 +3,7 @@
 //! [`write()`] first learns the secrets that it can reach, then writes objects and settings through allow-lists. The
 //! archive masks the learned values in every file. Objects come from the API, or else from a copy of the database or from the node's
 //! mirror. A part that fails is listed in the archive with the reason, and never fails the bundle.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod archive;
 mod bundle;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use sampan_util::bounded;
 use serde_json::{Map, Value, json};
 
 use crate::archive::{Archive, Missing};
@@ -110,7 +111,7 @@ pub(crate) fn write(archive: &mut Archive, request: &Request, process: &Process)
 
 /// Runs `sampan check` with the port of the last run.
 pub(crate) fn check(archive: &mut Archive, request: &Request) {
-    let url = fs::read_to_string(request.data_dir.join("server")).unwrap_or_default();
+    let url = bounded::read_small_string(request.data_dir.join("server")).unwrap_or_default();
     let port = url.trim().rsplit(':').next().filter(|port| port.parse::<u16>().is_ok()).unwrap_or("6443");
     let mut arguments = Vec::from(["check", "--https-listen-port", port, "--data-dir"].map(OsStr::new));
     arguments.push(request.data_dir.as_os_str());

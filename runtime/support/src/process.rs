@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 
 use crate::settings;
@@ -65,7 +66,7 @@ impl Process {
     }
 
     pub(crate) fn read(directory: &Path) -> io::Result<Self> {
-        Ok(serde_json::from_slice(&std::fs::read(directory.join(FILE))?)?)
+        Ok(serde_json::from_slice(&bounded::read_small(directory.join(FILE))?)?)
     }
 
     /// The value of a flag that is not redacted.
@@ -80,7 +81,7 @@ impl Process {
     /// The process's directory in `/proc` and its arguments, if it still runs.
     pub(crate) fn running(&self) -> Option<(PathBuf, Vec<String>)> {
         let directory = crate::system::process_directory(self.pid)?;
-        let line = std::fs::read(directory.join("cmdline")).ok()?;
+        let line = bounded::read_small(directory.join("cmdline")).ok()?;
         let arguments: Vec<String> =
             String::from_utf8_lossy(&line).split_terminator('\0').skip(1).map(str::to_owned).collect();
         (!arguments.is_empty() && settings::redact_arguments(&arguments) == self.arguments)

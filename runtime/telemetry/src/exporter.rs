@@ -1,13 +1,14 @@
 //! The exporter's thread: rounds in which each class is sent, or else kept for later.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sampan_kubelet::unsent_logs;
+use sampan_util::bounded;
 use sampan_util::file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -171,7 +172,7 @@ pub(crate) enum Round {
 
 impl Worker {
     pub(crate) fn new(config: Config, options: Options, inbox: Arc<Inbox>, abort: CancellationToken) -> Self {
-        let stored = fs::read(options.directory.join(STATE_FILE)).ok();
+        let stored = bounded::read_small(options.directory.join(STATE_FILE)).ok();
         let state: State = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let batch_size =
             options.daily_limit.map_or(BATCH, |limit| (limit / 64).clamp(SMALLEST_BATCH, BATCH)) as usize;

@@ -3,6 +3,7 @@
 //! Producers put records into a bounded inbox ([`Telemetry`]). One thread ([`Exporter`]) takes them from there and from
 //! the pods' log files, and sends them within a daily budget. What cannot be sent goes to a spool on disk, except lines
 //! that can wait in their log file. Delivery is at least once.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod budget;
 mod config;

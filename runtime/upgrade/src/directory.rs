@@ -16,6 +16,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use sampan_util::bounded;
 use sampan_util::file;
 use serde::de::DeserializeOwned;
 
@@ -136,7 +137,7 @@ impl Directory {
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        serde_json::from_slice(&fs::read(self.path.join(name)).ok()?).ok()
+        serde_json::from_slice(&bounded::read_small(self.path.join(name)).ok()?).ok()
     }
 
     /// Sets space aside, so that the outcome can be recorded on a full disk.

@@ -16,6 +16,7 @@
 //!
 //! Different versions share the journal, the control protocol and the arguments of the trial. Fields are only added,
 //! with defaults.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod control;
 mod directory;

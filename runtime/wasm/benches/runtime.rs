@@ -2,6 +2,7 @@
 //! memory of an idle handler, and a handler's request rate compared with a plain server's.
 //!
 //! `cargo bench -p sampan-wasm [-- cpu | start | idle [COUNT] | rps]`, all of them by default.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -2,6 +2,7 @@
 //!
 //! [`runtime::WasmRuntime`] implements `ContainerRuntime`; [`ImageStore`] joins the images of
 //! `sampan-images` with their compiled code in `artifact`.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod artifact;
 pub mod engine;

@@ -11,6 +11,7 @@ use sampan_cri::{
     ContainerConfig, ContainerExit, ContainerId, ContainerState, ContainerStatus, PodRef, SandboxConfig,
     SandboxId, SandboxStatus,
 };
+use sampan_util::bounded;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -267,7 +268,7 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
         if !path.is_file() {
             continue;
         }
-        match serde_json::from_slice(&fs::read(&path)?) {
+        match serde_json::from_slice(&bounded::read_small(&path)?) {
             Ok(record) => records.push(record),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "removing an unreadable sandbox or container record");

@@ -5,6 +5,7 @@
 //!
 //! `cargo run -p sampan-api-gen` writes `control/api/generated/`; with `--check` it writes nothing
 //! and fails unless the files there are what it would write.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 
 mod enums;
 mod error;

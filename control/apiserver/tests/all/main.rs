@@ -1,4 +1,5 @@
 //! Behaviour of the API server: in process through `kube::Client` and raw requests, and over TLS.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,5 @@
 //! Backups as one uses them: made, read, damaged, scheduled, in files and in buckets.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

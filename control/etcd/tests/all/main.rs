@@ -1,4 +1,5 @@
 //! The etcd API as its clients see it: our server, and beside it Debian's etcd, given the same.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

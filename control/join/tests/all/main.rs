@@ -1,4 +1,5 @@
 //! Joining, over real HTTPS: an API server over a store in memory, and machines in temporary directories.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

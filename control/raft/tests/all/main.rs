@@ -1,4 +1,5 @@
 //! A member that is alone, as a whole: conformance, a model, restarts, crashes, damage.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,5 +1,6 @@
 //! Members together in one process: over streams in memory that can be cut, and over QUIC on
 //! loopback.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

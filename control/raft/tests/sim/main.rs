@@ -5,6 +5,7 @@
 //! with `SIM_TRACE=1`. Each seed runs on one thread of a process of its own (libraries count things
 //! per process) and always the same way, however it was compiled: `--config .ci/simulation.toml`
 //! makes seeds ten times as fast, and compiling slower.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

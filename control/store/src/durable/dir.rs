@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use sampan_util::bounded;
 use sampan_util::file;
 
 use super::error::OpenError;
@@ -125,7 +126,7 @@ impl DataDir {
 
     /// The member that waits here to be added to a group.
     pub(super) fn joining(&self) -> io::Result<Option<u64>> {
-        match std::fs::read(self.path.join(JOINING_FILE)) {
+        match bounded::read_small(self.path.join(JOINING_FILE)) {
             Ok(text) => Ok(u64::from_str_radix(String::from_utf8_lossy(&text).trim_end(), 16).ok()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -184,7 +185,7 @@ impl DataDir {
 /// The format of the store that `path` holds, if it holds one.
 fn is_ours(path: &Path, newest: Level) -> Result<Option<u32>, OpenError> {
     let file = path.join(FORMAT_FILE);
-    let content = match std::fs::read(&file) {
+    let content = match bounded::read_small(&file) {
         Ok(content) => Some(content),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(source) => return Err(OpenError::io(&file, source)),

@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use bytes::BytesMut;
+use sampan_util::bounded;
 use sampan_util::{file, hex};
 
 use super::dir::DataDir;
@@ -121,7 +122,7 @@ fn read_proofs(dir: &DataDir) -> Result<BTreeMap<u32, Vec<u8>>, OpenError> {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
+    Ok(String::from_utf8_lossy(&bounded::read_small(path)?).into_owned())
 }
 
 fn parse(text: &str) -> Option<BTreeMap<u32, Secret>> {

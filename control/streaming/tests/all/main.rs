@@ -1,5 +1,5 @@
 //! Both sides of connections that carry several streams.
-
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,12 +1,13 @@
 //! The usage of this process, from `/proc`.
 
+use crate::bounded;
 use crate::process::Usage;
 
 /// The unit of times in `/proc` (`USER_HZ`), which is the same on all supported architectures.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(super) fn process_usage() -> Usage {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let read = |path: &str| bounded::read_small_string(path).unwrap_or_default();
     parse(&read("/proc/self/stat"), &read("/proc/self/status"), &read("/proc/stat"))
 }
 

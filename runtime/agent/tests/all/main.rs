@@ -1,5 +1,5 @@
 //! Nodes and servers over real sockets of this machine, with a real API server in memory.
-
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

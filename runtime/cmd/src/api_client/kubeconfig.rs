@@ -10,6 +10,7 @@ use kube::config::{AuthInfo, Cluster, ExecAuthCluster};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use sampan_http::connect::{Origin, Scheme};
+use sampan_util::bounded;
 use serde_json::{Map, Value};
 
 use crate::error::{CommandError, Doing};
@@ -214,7 +215,7 @@ impl Context {
         if let Some(file) = self.user.get("tokenFile").and_then(Value::as_str) {
             match sampan_util::text::read(Path::new(file)) {
                 // kube reads the file again when the token is rotated, but neither decodes nor trims it.
-                Ok(text) if std::fs::read(file).is_ok_and(|bytes| bytes == text.trim().as_bytes()) => {
+                Ok(text) if bounded::read_small(file).is_ok_and(|bytes| bytes == text.trim().as_bytes()) => {
                     user.remove("token");
                 }
                 Ok(text) => drop(user.insert("token".to_owned(), text.trim().into())),

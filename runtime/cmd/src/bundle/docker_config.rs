@@ -10,13 +10,14 @@ use k8s_openapi::api::core::v1::Secret;
 use sampan_cri::PullCredentials;
 use sampan_images::{Access, Reference};
 use sampan_kubelet::act::credentials::from_secret;
+use sampan_util::bounded;
 use serde_json::Value;
 
 /// The user's credentials for an image, or for an address that begins with `oci://`.
 pub(crate) fn access(name: &str) -> Access {
     let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
     let directory = directory.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
-    let config = directory.and_then(|directory| std::fs::read(directory.join("config.json")).ok());
+    let config = directory.and_then(|directory| bounded::read_small(directory.join("config.json")).ok());
     let reference = name.strip_prefix("oci://").unwrap_or(name).parse::<Reference>().ok();
     let credentials = config.zip(reference).map(|(config, reference)| credentials(config, &reference));
     Access { credentials: credentials.unwrap_or_default(), ..Access::default() }

@@ -20,6 +20,7 @@ use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, Pid, Signal, fcntl_getlk, kill_process};
 use sampan_kubelet::paths::remove_tree;
 use sampan_upgrade::{Directory, control};
+use sampan_util::bounded;
 use sampan_util::file::{make_private_dir, replace_private};
 use serde::{Deserialize, Serialize};
 
@@ -102,7 +103,7 @@ impl Entry {
 
     /// `None` if the record is missing or damaged; the next start writes a new one.
     pub(super) fn record(&self) -> Option<Record> {
-        serde_json::from_slice(&std::fs::read(self.directory.join(RECORD)).ok()?).ok()
+        serde_json::from_slice(&bounded::read_small(self.directory.join(RECORD)).ok()?).ok()
     }
 
     /// See [`context_of`].

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use sampan_http::connect::Origin;
+use sampan_util::bounded;
 
 use super::catalog;
 use super::select::{
@@ -67,9 +68,9 @@ fn announce_described(cluster: &str) {
 /// The administrator's kubeconfig for a server's API, or that for an agent's local one.
 pub(crate) fn stored_kubeconfig(data_dir: &Path) -> Result<String, CommandError> {
     let failed = || "failed to read its credentials".to_owned();
-    match std::fs::read_to_string(data_dir.join(SERVER_FILE)) {
+    match bounded::read_small_string(data_dir.join(SERVER_FILE)) {
         Ok(url) => sampan_pki::stored_admin_kubeconfig(&data_dir.join("tls"), url.trim()).doing(failed),
-        Err(_) => std::fs::read_to_string(data_dir.join("agent/kubeconfig.yaml")).doing(failed),
+        Err(_) => bounded::read_small_string(data_dir.join("agent/kubeconfig.yaml")).doing(failed),
     }
 }
 
@@ -267,7 +268,7 @@ fn relation(data_dir: &Path, context: &Context) -> Relation {
         Ok(Some(trusted)) => {
             // An agent's local API has a CA of its own.
             let mut all = api_client::certificates(
-                &std::fs::read(data_dir.join("tls/server-ca.crt")).unwrap_or_default(),
+                &bounded::read_small(data_dir.join("tls/server-ca.crt")).unwrap_or_default(),
             );
             all.extend(own.and_then(|own| own.authorities().ok()?).unwrap_or_default());
             all.iter().any(|certificate| trusted.contains(certificate))

@@ -10,6 +10,7 @@ use sampan_join::{
     TokenOptions, TokenRole,
 };
 use sampan_store::Level;
+use sampan_util::bounded;
 
 use crate::args::{
     CertificateArgs, CertificateCommand, MemberArgs, MemberCommand, NodeAdminArgs, NodeCommand, TokenArgs,
@@ -30,7 +31,7 @@ pub(crate) fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), C
             data_dir.display()
         )
     };
-    let url = std::fs::read_to_string(data_dir.join(SERVER_FILE)).doing(missing)?;
+    let url = bounded::read_small_string(data_dir.join(SERVER_FILE)).doing(missing)?;
     let kubeconfig = sampan_pki::stored_admin_kubeconfig(&data_dir.join("tls"), url.trim()).doing(missing)?;
     Ok((AdminClient::from_kubeconfig(&kubeconfig).doing(missing)?, data_dir))
 }

@@ -13,6 +13,7 @@ use sampan_agent::{Agent, AgentConfig, LinkState};
 use sampan_join::{Joined, RenewFrom, Renewer, joined};
 use sampan_pki::MachineRole;
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
+use sampan_util::bounded;
 use tokio::sync::watch;
 
 use super::enrollment::{forget_removed, join, server_urls};
@@ -123,7 +124,7 @@ fn local_kubeconfig(settings: &AgentSettings, agent: &Agent) -> Result<(), Comma
     let Some((address, made)) = agent.local_api() else { return Ok(()) };
     let path = settings.node.data_dir.join("kubeconfig.yaml");
     let cannot = || format!("the kubeconfig {} cannot be written", path.display());
-    let text = std::fs::read_to_string(made).doing(cannot)?;
+    let text = bounded::read_small_string(made).doing(cannot)?;
     kubeconfig_file::replace(&path, &text, 0o600).doing(cannot)?;
     tracing::info!(%address, kubeconfig = %path.display(), "serving the read-only API for this node's pods");
     Ok(())

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use sampan_join::{AdminClient, CertificateList, JoinError, ListedCertificate, Member, Revoke};
 use sampan_pki::Revoked;
+use sampan_util::bounded;
 use sampan_util::error::chain;
 
 use super::admin::{block, client};
@@ -51,7 +52,7 @@ pub(super) fn list(data_dir: &Path) -> Result<ExitCode, CommandError> {
 }
 
 pub(super) fn revoke(data_dir: &Path, args: RevokeArgs) -> Result<ExitCode, CommandError> {
-    let admin = || std::fs::read(data_dir.join("tls/admin.crt")).ok();
+    let admin = || bounded::read_small(data_dir.join("tls/admin.crt")).ok();
     let (first, _) = client(Some(data_dir.to_owned()))?;
     let (now, old_admin) = (block(first.certificates())?.now, admin());
     let wanted = request(args, now)?;

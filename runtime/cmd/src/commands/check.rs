@@ -11,6 +11,7 @@ use sampan_kubelet::Reserved;
 use sampan_kubelet::eviction::Eviction;
 use sampan_resources::Memory;
 use sampan_util::architecture::Architecture;
+use sampan_util::bounded;
 use sampan_util::system::is_portable;
 use sampan_wasm::Budget;
 use sampan_wasm::artifact::Compiler;
@@ -116,7 +117,7 @@ fn portable_limits() -> [Finding; 3] {
 }
 
 fn proc_sys(name: &str) -> String {
-    std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default().trim().to_owned()
+    bounded::read_small_string(Path::new("/proc/sys").join(name)).unwrap_or_default().trim().to_owned()
 }
 
 fn kernel() -> Finding {
@@ -192,8 +193,8 @@ fn port(port: u16, data_dir: &Path) -> Finding {
 /// Whether the program that listens on a port is the server of this data directory: if so, it presents a certificate
 /// of the directory's authority.
 fn is_own(port: u16, data_dir: &Path) -> bool {
-    let url = std::fs::read_to_string(data_dir.join(SERVER_FILE)).unwrap_or_default();
-    let authority = std::fs::read_to_string(data_dir.join("tls/server-ca.crt"));
+    let url = bounded::read_small_string(data_dir.join(SERVER_FILE)).unwrap_or_default();
+    let authority = bounded::read_small_string(data_dir.join("tls/server-ca.crt"));
     let (Ok(authority), true) = (authority, url.trim().ends_with(&format!(":{port}"))) else { return false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Any response proves it: the TLS connection succeeds only with such a certificate.

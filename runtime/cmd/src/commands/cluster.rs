@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use sampan_util::bounded;
+
 use crate::args::{ClusterNames, ClustersArgs, ClustersCommand};
 use crate::clusters::catalog::{self, Entry};
 use crate::data_dir::SERVER_FILE;
@@ -25,7 +27,7 @@ fn list() -> Result<ExitCode, CommandError> {
     for (entry, record) in catalog::list()? {
         let status = if entry.is_running() { "running" } else { "stopped" };
         let url =
-            std::fs::read_to_string(record.data_dir.join(SERVER_FILE)).unwrap_or_else(|_| "-".to_owned());
+            bounded::read_small_string(record.data_dir.join(SERVER_FILE)).unwrap_or_else(|_| "-".to_owned());
         rows.push([entry.name, status.to_owned(), url, record.kubeconfig.display().to_string()]);
     }
     let width =

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use sampan_join::{Enrollment, JoinError, JoinToken, Joined, UniqueName, enroll_as, joined, renew};
 use sampan_pki::MachineRole;
 use sampan_util::backoff::jitter;
+use sampan_util::bounded;
 
 use crate::error::{CommandError, Doing};
 use crate::machine;
@@ -178,7 +179,7 @@ pub(super) fn forget_removed(settings: &AgentSettings, why: &str) -> Result<(), 
     let data_dir = &settings.node.data_dir;
     let tls = data_dir.join("tls");
     let given = settings.join.as_ref().and_then(|join| join.token.as_deref());
-    let used = std::fs::read_to_string(tls.join(TOKEN_FILE)).ok();
+    let used = bounded::read_small_string(tls.join(TOKEN_FILE)).ok();
     if !is_new(given, used.as_deref()) {
         let old = if used.is_none() {
             "; it joined as an older version, and needs an empty --data-dir, too"

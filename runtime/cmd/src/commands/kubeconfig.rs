@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use sampan_util::bounded;
+
 use crate::args::KubeconfigArgs;
 use crate::data_dir;
 use crate::error::{CommandError, Doing};
@@ -17,7 +19,7 @@ pub(super) fn run(args: KubeconfigArgs) -> Result<ExitCode, CommandError> {
     };
     let server = match args.server {
         Some(server) => server,
-        None => std::fs::read_to_string(data_dir.join(crate::data_dir::SERVER_FILE))
+        None => bounded::read_small_string(data_dir.join(crate::data_dir::SERVER_FILE))
             .doing(missing)?
             .trim()
             .to_owned(),

@@ -8,6 +8,7 @@ use futures::FutureExt as _;
 use sampan_cri::{ContainerRuntime as _, RuntimeError};
 use sampan_linux::{Client, Config, LinuxRuntime, Rotation};
 use sampan_network::cni;
+use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, Doing};
@@ -42,7 +43,7 @@ pub(super) fn has_pods(data_dir: &Path) -> bool {
 impl Installed {
     /// The record in a data directory, if its node has ever used a runtime.
     pub(crate) fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(directory(data_dir).join(RECORD)).ok()?).ok()
+        serde_json::from_slice(&bounded::read_small(directory(data_dir).join(RECORD)).ok()?).ok()
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {

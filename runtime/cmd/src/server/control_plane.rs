@@ -15,6 +15,7 @@ use sampan_pki::{Identity, MachineRole, Pki};
 use sampan_scheduler::Scheduler;
 use sampan_transport::{ALPN, Clock};
 use sampan_tunnel::TunnelServer;
+use sampan_util::bounded;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -156,7 +157,7 @@ async fn joining(
     config.node_parts = setup.facts.node_parts();
     let keys = machines.sealing_keys.clone();
     config.time = machine::time(&machines.clock);
-    config.sealing_keys = Some(Arc::new(move || std::fs::read_to_string(&keys)));
+    config.sealing_keys = Some(Arc::new(move || bounded::read_small_string(&keys)));
     let service = JoinService::new(config);
     with_quorum(|| service.share_authorities())
         .await

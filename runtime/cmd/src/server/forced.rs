@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, Doing};
@@ -57,7 +58,7 @@ impl Forced {
         let directory = data_dir.join("db");
         let file = directory.join(FILE);
         let unusable = || format!("{} cannot be used", file.display());
-        let note = match std::fs::read(&file) {
+        let note = match bounded::read_small(&file) {
             // Without the option, the note is only removed.
             _ if !asked => None,
             Ok(text) => serde_json::from_slice::<Note>(&text)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use sampan_agent::NodeRouter;
 use sampan_apiserver::LocalService;
 use sampan_join::NODE_INDEX;
+use sampan_util::bounded;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -230,7 +231,7 @@ fn remember(file: &Path, place: &Place) -> std::io::Result<()> {
 }
 
 fn remembered(file: &Path, port: u16) -> Option<Place> {
-    let text = std::fs::read(file).ok()?;
+    let text = bounded::read_small(file).ok()?;
     let map: BTreeMap<String, String> = serde_json::from_slice(&text).ok()?;
     let facts = ClusterFacts::from_map(&map)?;
     Some(Place {

@@ -1,4 +1,5 @@
 //! Black-box tests: the built binary with a real client over TLS.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, Device, Mount};
+use sampan_util::bounded;
 
 use self::grant::Granted;
 pub use self::grant::{Grant, GrantError};
@@ -140,7 +141,7 @@ impl Devices {
 }
 
 fn read(file: &Path) -> io::Result<Table> {
-    match std::fs::read(file) {
+    match bounded::read_small(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Table::default()),
         text => Ok(serde_json::from_slice(&text?)?),
     }

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use rustix::fs::StatVfs;
 use rustix::mount::{MountFlags, UnmountFlags};
+use sampan_util::bounded;
 
 use super::Identity;
 
@@ -14,7 +15,10 @@ pub(super) fn huge_pages() -> Vec<(i64, i64)> {
     let pool = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let size: i64 = name.to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
-        Some((size * 1024, fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?))
+        Some((
+            size * 1024,
+            bounded::read_small_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?,
+        ))
     };
     fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten().filter_map(pool).collect()
 }
@@ -59,7 +63,7 @@ pub(super) fn pids() -> (u64, u64) {
 
 /// A file's text; empty if the file cannot be read.
 fn read(path: &str) -> String {
-    fs::read_to_string(path).unwrap_or_default()
+    bounded::read_small_string(path).unwrap_or_default()
 }
 
 pub(super) fn inodes(stat: &StatVfs) -> (u64, u64) {

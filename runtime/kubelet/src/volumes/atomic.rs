@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use jiff::Timestamp;
+use sampan_util::bounded;
 
 use super::payload::{File, Payload};
 
@@ -96,7 +97,7 @@ fn is_current(volume: &Path, payload: &Payload) -> bool {
         let place = data.join(path);
         seen.contains(path)
             && fs::metadata(&place).is_ok_and(|meta| meta.permissions().mode() & 0o777 == file.mode)
-            && fs::read(&place).is_ok_and(|held| held == file.data)
+            && bounded::read_small(&place).is_ok_and(|held| held == file.data)
     })
 }
 

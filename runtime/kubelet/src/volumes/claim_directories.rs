@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use sampan_util::bounded;
 use sampan_util::file;
 use sampan_volumes::directory::{Directory, PREFIX, claim_of};
 
@@ -65,7 +66,8 @@ impl ClaimDirectories {
             self.revive(path).map_err(|error| format!("cannot create {}: {error}", place.path))?;
         }
         // A truncated record counts too; one with another UID is of an earlier volume of this name.
-        let is_recorded = std::fs::read(&record).is_ok_and(|uid| place.uid.as_bytes().starts_with(&uid));
+        let is_recorded =
+            bounded::read_small(&record).is_ok_and(|uid| place.uid.as_bytes().starts_with(&uid));
         if path.exists() {
             host_path::check(&place.path, &place.type_)?;
         } else if is_recorded || history == History::Used || place.own && path.parent() != Some(&self.storage)

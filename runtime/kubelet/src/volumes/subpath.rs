@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
+use sampan_util::bounded;
 
 use super::{Content, Mounted, MountedVolumes};
 
@@ -83,7 +84,7 @@ pub fn outdated(copies: &Path, volumes: &MountedVolumes) -> BTreeSet<String> {
     for (volume, container, mount) in mounts(copies) {
         let configuration = |volume: &&Mounted| volume.content == Content::Configuration;
         let Some(volume) = volumes.get(&volume).filter(configuration) else { continue };
-        let Ok(part) = fs::read_to_string(mount.with_extension(NAME_OF_PART)) else { continue };
+        let Ok(part) = bounded::read_small_string(mount.with_extension(NAME_OF_PART)) else { continue };
         // If the part was removed, the container is not restarted: it could not start again.
         let now = volume.path.join(part);
         if now.exists() && !is_same(&now, &mount) {
@@ -117,7 +118,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
         Some(fs::read_dir(path).ok()?.flatten().map(|entry| entry.file_name()).collect())
     };
     match (names(one), names(other)) {
-        (None, None) => fs::read(one).ok() == fs::read(other).ok(),
+        (None, None) => bounded::read_small(one).ok() == bounded::read_small(other).ok(),
         (Some(here), Some(there)) => {
             here == there && here.iter().all(|name| is_same(&one.join(name), &other.join(name)))
         }

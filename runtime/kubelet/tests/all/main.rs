@@ -1,4 +1,5 @@
 //! Behaviour of the whole node agent, against an API server and a container runtime made for tests.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

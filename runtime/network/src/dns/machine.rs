@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
+use sampan_util::bounded;
 
 use super::PORT;
 
@@ -147,7 +148,7 @@ impl<T> Watched<T> {
         {
             return content.clone();
         }
-        let text = std::fs::read(&self.path).unwrap_or_default();
+        let text = bounded::read_small(&self.path).unwrap_or_default();
         let content = Arc::new((self.parse)(&String::from_utf8_lossy(&text)));
         *seen = Some((stamp, content.clone()));
         content

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use rustix::net::{RecvFlags, SendFlags};
+use sampan_util::bounded;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio_util::sync::CancellationToken;
@@ -91,7 +92,7 @@ pub async fn run(policies: Policies, services: ServiceRange, shutdown: Cancellat
         }
     };
     shutdown.run_until_cancelled(work).await;
-    if std::fs::read_to_string("/proc/net/dev").is_ok_and(|interfaces| !has_pods(&interfaces)) {
+    if bounded::read_small_string("/proc/net/dev").is_ok_and(|interfaces| !has_pods(&interfaces)) {
         remove_table(&policies);
     }
 }

@@ -15,6 +15,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use sampan_util::bounded;
 use socket2::{Domain, Socket, Type};
 
 use crate::Cidrs;
@@ -168,7 +169,7 @@ fn is_in_use(ip: IpAddr, port: u16) -> bool {
 }
 
 fn ephemeral_ports() -> RangeInclusive<u16> {
-    let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let text = bounded::read_small_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut numbers = text.split_whitespace().filter_map(|number| number.parse::<u16>().ok());
     numbers.next().zip(numbers.next()).map_or(EPHEMERAL, |(first, last)| first..=last)
 }

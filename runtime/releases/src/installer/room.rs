@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use sampan_kubelet::eviction::Eviction;
 use sampan_kubelet::eviction::thresholds::Signal;
+use sampan_util::bounded;
 
 use super::Outcome;
 
@@ -17,7 +18,7 @@ fn reserve_file(data_dir: &Path) -> PathBuf {
 
 /// The bytes that must stay free on the data directory's disk, by what its node has last recorded.
 pub(crate) fn recorded_reserve(data_dir: &Path) -> u64 {
-    std::fs::read_to_string(reserve_file(data_dir))
+    bounded::read_small_string(reserve_file(data_dir))
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or_default()

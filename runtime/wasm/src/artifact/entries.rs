@@ -18,6 +18,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
+use sampan_util::bounded;
 use tempfile::TempDir;
 use wasmtime::Engine;
 
@@ -108,7 +109,7 @@ impl Entries {
             }
             Err(error) => return Err(error),
         };
-        let mac = fs::read(entry.join(MAC)).or_else(|error| match error.kind() {
+        let mac = bounded::read_small(entry.join(MAC)).or_else(|error| match error.kind() {
             io::ErrorKind::NotFound => Ok(Vec::new()),
             _ => Err(error),
         })?;

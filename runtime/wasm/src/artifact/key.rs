@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use hmac::{Hmac, Mac as _};
+use sampan_util::bounded;
 use sha2::Sha256;
 
 use super::durable;
@@ -52,7 +53,7 @@ impl NodeKey {
         if found.mode() & 0o077 != 0 || found.uid() != rustix::process::geteuid().as_raw() {
             return Ok(Err(Some("other users can read or write the key")));
         }
-        Ok(fs::read(path)?.try_into().map(Self).map_err(|_| Some("the key has the wrong length")))
+        Ok(bounded::read_small(path)?.try_into().map(Self).map_err(|_| Some("the key has the wrong length")))
     }
 
     /// The authentication code of `content` under a name.

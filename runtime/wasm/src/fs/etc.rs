@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use sampan_cri::{DnsConfig, SandboxConfig, hosts_file};
+use sampan_util::bounded;
 
 use super::{Materialised, Plan, inside};
 
@@ -16,7 +17,7 @@ pub(crate) struct NameFiles([(&'static str, Box<str>); 3]);
 impl NameFiles {
     /// The files of a pod.
     pub(crate) fn of(pod: &SandboxConfig) -> Self {
-        let machine = if pod.host_network { fs::read_to_string("/etc/hosts").ok() } else { None };
+        let machine = if pod.host_network { bounded::read_small_string("/etc/hosts").ok() } else { None };
         Self([
             ("hostname", format!("{}\n", pod.hostname).into()),
             ("hosts", hosts_file(pod, machine.as_deref()).into()),

@@ -1,4 +1,5 @@
 //! Behaviour of the runtime, with guests written in WebAssembly's text format.
+#![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

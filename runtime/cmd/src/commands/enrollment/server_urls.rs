@@ -7,6 +7,7 @@ use std::sync::Arc;
 use sampan_agent::LinkState;
 use sampan_http::proxy::Proxies;
 use sampan_transport::ProxyRoute;
+use sampan_util::bounded;
 
 use crate::settings::AgentSettings;
 
@@ -21,7 +22,7 @@ pub(super) fn candidates(url: &str) -> Vec<String> {
 
 /// Returns the URLs of `--server`, or else those of an earlier start. The machine must have joined.
 pub(crate) fn remember(settings: &AgentSettings) -> Vec<String> {
-    let text = std::fs::read_to_string(settings.node.data_dir.join(FILE)).unwrap_or_default();
+    let text = bounded::read_small_string(settings.node.data_dir.join(FILE)).unwrap_or_default();
     // Without its line feed, a line was truncated.
     let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
     let stored: Vec<String> = lines.filter(|line| line.starts_with("https://")).map(str::to_owned).collect();

@@ -4,6 +4,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use sampan_util::bounded;
+
 use crate::error::{CommandError, Doing};
 
 /// The comment of the accounts that `install` creates. Only these are removed again.
@@ -43,7 +45,7 @@ pub(super) fn give(root: &Path, name: &str, folder: &Path) -> Result<(), Command
 
 /// The IDs of a user and of its group.
 fn look_up(root: &Path, name: &str) -> Option<(u32, u32)> {
-    let accounts = std::fs::read_to_string(root.join("etc/passwd")).ok()?;
+    let accounts = bounded::read_small_string(root.join("etc/passwd")).ok()?;
     let mut fields = accounts.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':');
     Some((fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?))
 }
@@ -62,7 +64,7 @@ fn create(root: &Path, name: &str) -> Result<(u32, u32), CommandError> {
 
 /// Removes the users that [`give`] has created in the root file system `root`, with their groups.
 pub(super) fn remove_created(root: &Path) -> Result<(), CommandError> {
-    let accounts = std::fs::read_to_string(root.join("etc/passwd")).unwrap_or_default();
+    let accounts = bounded::read_small_string(root.join("etc/passwd")).unwrap_or_default();
     for name in created(&accounts) {
         let cannot = || format!("userdel cannot remove the user {name}; remove it yourself");
         let output = Command::new("userdel").arg("--prefix").arg(root).arg(name).output().doing(cannot)?;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_raft::RaftStore;
 use sampan_releases::Inbox;
+use sampan_util::bounded;
 use sampan_util::error::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -136,7 +137,7 @@ impl Keeper {
 
     /// The ledger; a damaged one counts as empty.
     fn ledger(&self) -> Ledger {
-        let content = std::fs::read(self.data_dir.join(LEDGER)).unwrap_or_default();
+        let content = bounded::read_small(self.data_dir.join(LEDGER)).unwrap_or_default();
         serde_json::from_slice(&content).unwrap_or_default()
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use sampan_cri::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
+use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 
 use super::Proof;
@@ -63,7 +64,7 @@ impl SignedImages {
 
     fn save(&self, image: &Reference, record: &Record) -> io::Result<()> {
         let (path, bytes) = (self.record(image), serde_json::to_vec(record)?);
-        if std::fs::read(&path).is_ok_and(|saved| saved == bytes) {
+        if bounded::read_small(&path).is_ok_and(|saved| saved == bytes) {
             return Ok(());
         }
         durable::private_directory(&self.proofs)?;
@@ -72,7 +73,7 @@ impl SignedImages {
 }
 
 fn read_record(path: &Path) -> Option<Record> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+    serde_json::from_slice(&bounded::read_small(path).ok()?).ok()
 }
 
 /// The parsed name, if its image needs a signature.

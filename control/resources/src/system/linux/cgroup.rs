@@ -1,12 +1,13 @@
 //! Finds the cgroups above this process, in version 1 and 2, and reads their limits of CPU time.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+
+use sampan_util::bounded;
 
 /// The directories of this process's cgroup and of all its ancestors, in the unified hierarchy and in that of
 /// `controller`. In a container, the mount's root is the container's own cgroup and the deeper directories are missing.
 pub(crate) fn directories(root: &Path, controller: &str) -> Vec<PathBuf> {
-    let membership = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let membership = bounded::read_small_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let mut directories = Vec::new();
     for (controllers, path) in membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"))
     {
@@ -25,7 +26,7 @@ pub(crate) fn field(text: &str, label: &str) -> Option<u64> {
 
 /// The number at the beginning of a file; `None` also for `max` and `-1`, which mean that there is no limit.
 pub(crate) fn number(file: &Path) -> Option<u64> {
-    field(&fs::read_to_string(file).ok()?, "")
+    field(&bounded::read_small_string(file).ok()?, "")
 }
 
 /// The CPUs that this process may use, in thousandths of a core: by its affinity and the quotas of its cgroups.
@@ -37,7 +38,7 @@ pub(crate) fn cpu_millis() -> u64 {
 
 fn quota_millis(root: &Path) -> Option<u64> {
     let quota = |cgroup: &PathBuf| {
-        let (quota, period) = match fs::read_to_string(cgroup.join("cpu.max")) {
+        let (quota, period) = match bounded::read_small_string(cgroup.join("cpu.max")) {
             Ok(text) => (field(&text, "")?, field(text.split_once(' ')?.1, "")?),
             Err(_) => (number(&cgroup.join("cpu.cfs_quota_us"))?, number(&cgroup.join("cpu.cfs_period_us"))?),
         };
@@ -48,6 +49,8 @@ fn quota_millis(root: &Path) -> Option<u64> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::fs;
+
     use super::*;
 
     pub(crate) fn write(root: &Path, file: &str, text: &str) {

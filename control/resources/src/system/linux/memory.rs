@@ -1,8 +1,9 @@
 //! Measures memory: that of the machine, or less if a cgroup above this process has a limit (a container, a service
 //! with `MemoryMax=`).
 
-use std::fs;
 use std::path::Path;
+
+use sampan_util::bounded;
 
 use super::cgroup::{directories, field, number};
 use crate::Memory;
@@ -34,12 +35,12 @@ pub(crate) fn memory() -> Memory {
 
 pub(crate) fn anonymous_memory(pid: Option<u32>) -> u64 {
     let process = pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let status = bounded::read_small_string(format!("/proc/{process}/status")).unwrap_or_default();
     field(&status, "RssAnon:").unwrap_or(0).saturating_mul(1024)
 }
 
 fn measure(root: &Path) -> Memory {
-    let meminfo = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
+    let meminfo = bounded::read_small_string(root.join("proc/meminfo")).unwrap_or_default();
     let bytes = |label| field(&meminfo, label).map(|kibibytes| kibibytes.saturating_mul(1024));
     let mut least = bytes("MemTotal:").zip(bytes("MemAvailable:"));
     for cgroup in directories(root, "memory") {
@@ -59,7 +60,7 @@ impl Version {
         let limits = self.limits.iter().filter_map(|file| number(&cgroup.join(file)));
         let total = limits.filter(|limit| *limit < 1 << 62).min()?;
         let usage = number(&cgroup.join(self.usage)).unwrap_or(0);
-        let stat = fs::read_to_string(cgroup.join("memory.stat")).unwrap_or_default();
+        let stat = bounded::read_small_string(cgroup.join("memory.stat")).unwrap_or_default();
         let reclaimable: u64 = self.reclaimable.iter().filter_map(|label| field(&stat, label)).sum();
         Some(Memory { total, available: total.saturating_sub(usage.saturating_sub(reclaimable)) })
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// The least time between two reports that a share is at its cap.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,6 +27,8 @@ struct Ledger {
     used: u64,
     /// The parts of all shares' guarantees that they do not use now.
     owed: u64,
+    /// Present while somebody waits for units to be returned.
+    waiters: Option<Arc<Notify>>,
 }
 
 impl Ledger {
@@ -41,6 +44,9 @@ impl Ledger {
     fn record(&mut self, before: u64, after: u64) {
         self.used = self.used + after - before;
         self.owed = self.owed + self.guarantee.saturating_sub(after) - self.guarantee.saturating_sub(before);
+        if let Some(waiters) = self.waiters.take_if(|_| after < before) {
+            waiters.notify_waiters();
+        }
     }
 }
 
@@ -48,13 +54,18 @@ impl Pool {
     /// A pool of `capacity` units, of which each share is sure to get `guarantee`.
     #[must_use]
     pub fn new(capacity: u64, guarantee: u64) -> Self {
-        Self(Arc::new(Mutex::new(Ledger { capacity, guarantee, used: 0, owed: 0 })))
+        Self(Arc::new(Mutex::new(Ledger { capacity, guarantee, used: 0, owed: 0, waiters: None })))
     }
 
     /// The number of its units.
     #[must_use]
     pub fn capacity(&self) -> u64 {
         self.0.lock().capacity
+    }
+
+    /// Completes when units are returned after this call, even if it is first polled later.
+    pub fn released(&self) -> impl Future<Output = ()> + Send + use<> {
+        Arc::clone(self.0.lock().waiters.get_or_insert_default()).notified_owned()
     }
 
     /// Adds a user.
@@ -91,6 +102,17 @@ impl Share {
     pub fn take(&self, amount: u64) -> Option<Lease> {
         let mut lease = self.empty_lease();
         lease.grow(amount).then_some(lease)
+    }
+
+    /// Takes units from the pool, and waits until this share may have them. The caller limits the time.
+    pub async fn wait_for(&self, amount: u64) -> Lease {
+        loop {
+            let released = self.0.pool.released();
+            match self.take(amount) {
+                Some(lease) => return lease,
+                None => released.await,
+            }
+        }
     }
 
     /// A lease of nothing, which can grow.
@@ -240,6 +262,17 @@ mod tests {
         (1..1000).for_each(|key| drop(shares.get(&key)));
         assert_eq!(shares.get(&0).held(), 3);
         assert!(shares.known.lock().len() < 16);
+    }
+
+    #[tokio::test]
+    async fn a_share_that_waits_gets_what_another_returns() {
+        let pool = Pool::new(1, 1);
+        let (taken, share) = (pool.share().take(1).unwrap(), pool.share());
+        let (lease, ()) = tokio::join!(biased; share.wait_for(1), async {
+            assert_eq!(share.held(), 0);
+            drop(taken);
+        });
+        assert_eq!(lease.amount(), 1);
     }
 
     #[test]
