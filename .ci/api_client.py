@@ -38,6 +38,7 @@ class Client:
             file.flush()
             context.load_cert_chain(file.name)
         port = port or int(field("server").rsplit(":", 1)[1])
+        self.context = context
         self.connection = http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=60)
 
     def send(self, method: str, path: str, body: Object | None = None) -> tuple[int, str]:

@@ -38,8 +38,7 @@ impl Consumer {
     pub const ALL: [Self; 4] = [Self::Api, Self::Links, Self::Traffic, Self::Files];
 
     /// Its name in metrics.
-    #[must_use]
-    pub fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Api => "api",
             Self::Links => "links",
@@ -193,6 +192,25 @@ impl Budget {
         self.0.loans.lock().held()
     }
 
+    /// Its state in Prometheus' text format.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        let by_consumer = |name: &str, kind: &str, value: fn(&Self, Consumer) -> u64| {
+            let sample = |consumer: Consumer| {
+                format!("{name}{{consumer=\"{}\"}} {}\n", consumer.name(), value(self, consumer))
+            };
+            format!("# TYPE {name} {kind}\n{}", Consumer::ALL.map(sample).concat())
+        };
+        let gauge = |name: &str, value: u64| format!("# TYPE {name} gauge\n{name} {value}\n");
+        [
+            gauge("sampan_memory_budget_bytes", self.capacity()),
+            gauge("sampan_memory_budget_borrowed_bytes", self.borrowed()),
+            by_consumer("sampan_memory_budget_leased_bytes", "gauge", Self::leased),
+            by_consumer("sampan_memory_budget_refusals_total", "counter", Self::refusals),
+        ]
+        .concat()
+    }
+
     fn account(&self, consumer: Consumer) -> &Account {
         let [api, links, traffic, files] = &self.0.accounts;
         match consumer {
@@ -258,6 +276,14 @@ mod tests {
         assert_eq!((budget.borrowed(), budget.leased(Consumer::Files)), (15 * MIB, 0));
         let refusal = budget.try_acquire(Consumer::Api, 15 * MIB).unwrap_err();
         assert_eq!(refusal.to_string(), "sampan's memory budget of 8 MiB has no room for 15 MiB now");
+        for line in [
+            "sampan_memory_budget_bytes 8388608",
+            "sampan_memory_budget_borrowed_bytes 15728640",
+            "sampan_memory_budget_leased_bytes{consumer=\"files\"} 0",
+            "sampan_memory_budget_refusals_total{consumer=\"api\"} 1",
+        ] {
+            assert!(budget.metrics().lines().any(|found| found == line), "{line}");
+        }
         drop(loan);
         let refusal = budget.try_acquire(Consumer::Api, 21 * MIB).unwrap_err();
         assert_eq!(refusal.to_string(), "this needs 21 MiB of memory, and the machine can spare 20 MiB");

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::settings::NodeSettings;
+use crate::watchdog::Liveness;
 use crate::{live, snapshot_text, standalone};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -50,9 +51,15 @@ struct Parts {
     node: Option<Readiness>,
     handlers: Option<Weak<dyn LocalPods>>,
     api: Weak<Applier>,
+    liveness: Liveness,
 }
 
 impl Health {
+    /// The parts that the watchdog probes.
+    pub(crate) fn liveness(&self) -> Liveness {
+        self.0.lock().liveness.clone()
+    }
+
     pub(crate) fn set_store(&self, store: &Arc<RaftStore>) {
         self.0.lock().store = Some(Arc::downgrade(store));
     }
@@ -62,6 +69,9 @@ impl Health {
     }
 
     pub(crate) fn set_node(&self, node: Readiness) {
+        let probed = node.clone();
+        let runtime = tokio::runtime::Handle::current();
+        self.liveness().watch_blocking("the kubelet", runtime, move || probed.wait_for_locks());
         self.0.lock().node = Some(node);
     }
 
@@ -167,6 +177,11 @@ async fn serve_client(mut stream: UnixStream, settings: &NodeSettings) {
 async fn status(settings: &NodeSettings) -> Status {
     let Parts { store, link, node, api, .. } = settings.health.parts();
     let mut status = Status { pid: std::process::id(), version: VERSION.to_owned(), ..Status::default() };
+    if let Some(problem) = settings.health.liveness().problem() {
+        // The other checks might get stuck too.
+        status.problems.push(problem);
+        return status;
+    }
     status.offline = link.is_some_and(|link| link.borrow().connected.is_none());
     if !settings.supervisor.is_ready() {
         status.problems.push("it is starting, waiting for other machines, or stopping".to_owned());

@@ -52,6 +52,7 @@ mod store;
 mod supervisor;
 mod system;
 mod ui;
+mod watchdog;
 
 use std::process::ExitCode;
 

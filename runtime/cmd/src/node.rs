@@ -222,6 +222,8 @@ fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reach
         settings.pods.autonomy.clone().map(|value| (sampan_api::autonomy::ANNOTATION.to_owned(), value));
     config.node_annotations.extend(machine.into_iter().chain(autonomy));
     config.stand_ins = settings.stand_ins;
+    let liveness = settings.health.liveness();
+    config.stall = Some(Arc::new(move || liveness.problem()));
     config.server_port = settings.kubelet_port.filter(|port| *port != 0);
     config.server_certificate = Some(reached.serving_certificate());
     let router = reached.clone();
@@ -325,6 +327,9 @@ fn containers(
     config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())
         .doing(|| "the WebAssembly runtime cannot start".to_owned())?;
+    for (name, threads) in runtime.threads() {
+        settings.health.liveness().watch_blocking(name, threads, || ());
+    }
     let releases = NodeParts { runtime: runtime.clone(), wasm: images.clone(), servers };
     Ok((runtime, images, releases))
 }

@@ -6,10 +6,12 @@ use std::time::Duration;
 use sampan_kubelet::devices::Grant;
 use sampan_kubelet::eviction::{Eviction, thresholds};
 use sampan_kubelet::{LogStorage, Reserved};
+use sampan_resources::{MemoryPlan, Role};
 use sampan_wasm::{Budget, Rotation};
 
 use crate::args::{LogStorageArg, PodArgs};
 use crate::error::CommandError;
+use crate::settings::Mode;
 
 /// The default folder in the data directory.
 const FOLDER: &str = "static-pods";
@@ -37,7 +39,7 @@ pub(crate) struct PodSettings {
 }
 
 impl PodSettings {
-    pub(crate) fn new(args: PodArgs, data_dir: &Path) -> Result<Self, CommandError> {
+    pub(crate) fn new(mode: Mode, args: PodArgs, data_dir: &Path) -> Result<Self, CommandError> {
         let thresholds = thresholds::parse(thresholds::Flags {
             hard: args.eviction_hard.as_deref(),
             soft: &args.eviction_soft,
@@ -65,7 +67,7 @@ impl PodSettings {
             reserved: Reserved::total(
                 args.kube_reserved.unwrap_or_default(),
                 args.system_reserved.unwrap_or_default(),
-                sampan_resources::memory().total,
+                own_memory(mode),
             ),
             eviction: Eviction {
                 thresholds: thresholds.map_err(CommandError::new)?,
@@ -82,6 +84,11 @@ impl PodSettings {
             shutdown_grace_critical: critical,
         })
     }
+}
+
+/// The memory that sampan keeps for itself on this machine, unless `--kube-reserved` names an amount.
+pub(crate) fn own_memory(mode: Mode) -> u64 {
+    MemoryPlan::of_this_machine().reserved(if mode == Mode::Agent { Role::Agent } else { Role::Server })
 }
 
 /// What the WebAssembly containers of this machine may have together: the node's allocatable memory.

@@ -362,6 +362,7 @@ pub(crate) fn start(
     own_node.on_change(move |change| by_node.node_changed(change));
     // This runs only once, so the value is not set yet.
     drop(around.network.proxy.set(proxy.clone()));
+    around.settings.health.liveness().watch_tasks("the service proxy", proxy.threads().first().clone());
     let network = Arc::clone(around.network);
     components.start("forbidden connections", STOP_TIMEOUT, |shutdown| async move {
         shutdown.run_until_cancelled(network.end_forbidden()).await;

@@ -114,7 +114,7 @@ impl NodeSettings {
             loopback: LoopbackRanges::new(data_dir.join("agent/loopback.json")),
             registries: RegistriesFile::new(args.private_registry, &data_dir),
             plans: crate::plans::executor(mode, &data_dir, args.upgrade_key),
-            pods: PodSettings::new(args.pods, &data_dir)?,
+            pods: PodSettings::new(mode, args.pods, &data_dir)?,
             storage_dir: args.default_local_storage_path.unwrap_or_else(|| data_dir.join("storage")),
             name: node_name::choose(args.node_name.as_deref(), &data_dir)?,
             data_dir,

@@ -40,7 +40,26 @@ impl Supervisor {
     pub(crate) fn start_components(&self, components: &mut Components) {
         if self.owns_process() {
             idle_memory::start(components);
-            start_watchdog(components);
+        }
+    }
+
+    /// How often the init system wants to hear that the process is [alive](Self::alive), if at all.
+    pub(crate) fn watchdog_interval(&self) -> Option<Duration> {
+        let variable = |name| std::env::var(name).ok().filter(|_| self.owns_process());
+        interval(variable("WATCHDOG_USEC"), variable("WATCHDOG_PID"), std::process::id())
+    }
+
+    /// Reports that nothing is stuck. Without these reports, the init system restarts the process.
+    pub(crate) fn alive(&self) {
+        if self.owns_process() {
+            notify("WATCHDOG=1");
+        }
+    }
+
+    /// Sets the line that the init system shows as the service's status.
+    pub(crate) fn status(&self, line: &str) {
+        if self.owns_process() {
+            notify(&format!("STATUS={line}"));
         }
     }
 
@@ -91,21 +110,6 @@ impl Supervisor {
             });
         }
     }
-}
-
-/// Sends watchdog notifications if the init system requests them. They come from the threads that serve requests: if
-/// these threads hang, the notifications stop, and the init system restarts the process.
-fn start_watchdog(components: &mut Components) {
-    let variable = |name| std::env::var(name).ok();
-    let Some(interval) = interval(variable("WATCHDOG_USEC"), variable("WATCHDOG_PID"), std::process::id())
-    else {
-        return;
-    };
-    components.start("watchdog", Duration::from_secs(1), |shutdown: CancellationToken| async move {
-        while tokio::time::timeout(interval, shutdown.cancelled()).await.is_err() {
-            notify("WATCHDOG=1");
-        }
-    });
 }
 
 /// The interval of the watchdog notifications: half the time after which the init system restarts the process.

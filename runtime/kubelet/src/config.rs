@@ -95,6 +95,9 @@ impl Default for Periods {
 /// agree, or if no server's time is known yet.
 pub type ClockSkew = Arc<dyn Fn() -> SignedDuration + Send + Sync>;
 
+/// A sentence about the parts of the process that are stuck, if there are any.
+pub type Stall = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
 /// When the node's client certificate expires, if it has one.
 pub type CertificateExpiry = Arc<dyn Fn() -> Option<std::time::SystemTime> + Send + Sync>;
 
@@ -132,6 +135,8 @@ pub struct Config {
     /// The difference between this machine's clock and the servers', if it is measured: the node then has the
     /// condition `ClockSkew`.
     pub clock_skew: Option<ClockSkew>,
+    /// Reports what is stuck, if that is watched: the node is then not ready.
+    pub stall: Option<Stall>,
     /// The number of requests that this node has answered for ingresses.
     pub ingress: sampan_ingress::Counts,
     /// The network policies, which must know a pod before it starts.
@@ -225,6 +230,7 @@ impl Config {
             metered: false,
             link: None,
             clock_skew: None,
+            stall: None,
             ingress: sampan_ingress::Counts::default(),
             policies: None,
             local_pods: None,

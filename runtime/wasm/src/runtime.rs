@@ -242,6 +242,16 @@ impl WasmRuntime {
         handler.take(connection, client, to.port())
     }
 
+    /// The runtimes that all guests share, with their names, for a watchdog.
+    #[must_use]
+    pub fn threads(&self) -> [(&'static str, tokio::runtime::Handle); 2] {
+        let threads = &self.inner.threads;
+        [
+            ("the threads of commands", threads.batch().clone()),
+            ("the threads of handlers", threads.http().clone()),
+        ]
+    }
+
     /// The HTTP handler that listens at `to`, for one request without a connection.
     #[must_use]
     pub fn handler(&self, to: SocketAddr) -> Option<HandlerCall> {

@@ -26,7 +26,7 @@ pub(crate) struct PodArgs {
     #[arg(long, value_name = "PATH")]
     pub(crate) device_plugin_dir: Option<PathBuf>,
     /// Resources reserved for sampan itself: cpu, memory, ephemeral-storage
-    /// [default: memory of 20Mi and an eighth of the machine's, at most 256Mi]
+    /// [default: the memory that sampan needs on this machine, at most 256Mi]
     #[arg(long, value_name = "RESOURCE=AMOUNT,...", value_parser = Reserved::parse)]
     pub(crate) kube_reserved: Option<Reserved>,
     /// Resources reserved for the machine's other programs: cpu=200m,memory=64Mi

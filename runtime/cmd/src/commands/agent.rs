@@ -23,6 +23,7 @@ use crate::error::{CommandError, Doing};
 use crate::server;
 use crate::settings::AgentSettings;
 use crate::stop::Stop;
+use crate::watchdog::Watchdog;
 use crate::{data_dir, kubeconfig_file, machine, node};
 
 /// How long a component may take to stop.
@@ -41,6 +42,7 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
+    let _watchdog = Watchdog::start(&settings.node.health.liveness(), &settings.node.supervisor);
     data_dir::prepare(&settings.node.data_dir)?;
     crate::diagnosis::start(&settings.node);
     let _control = crate::health::ControlSocket::start(&settings.node);

@@ -20,6 +20,7 @@ use crate::args::CheckArgs;
 use crate::data_dir::SERVER_FILE;
 use crate::error::CommandError;
 use crate::features::LINUX_CONTAINERS;
+use crate::settings::Mode;
 use crate::{data_dir, pod_settings};
 
 /// How long a server on this machine may take to answer.
@@ -64,17 +65,20 @@ fn bad(what: &'static str, detail: impl Into<String>) -> Finding {
 pub(super) fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
     let data_dir = data_dir::choose(crate::system::default_mode(), args.data.data_dir)?;
     let machine = sampan_resources::memory();
-    let reserved = Reserved::total(Reserved::default(), Reserved::default(), machine.total);
-    let budget = pod_settings::budget(&reserved, &Eviction::default());
+    let [server, agent] = [Mode::Server, Mode::Agent].map(|mode| {
+        let reserved =
+            Reserved::total(Reserved::default(), Reserved::default(), pod_settings::own_memory(mode));
+        pod_settings::budget(&reserved, &Eviction::default())
+    });
     let mut findings = vec![
         kernel(),
         clock(SystemTime::now()),
-        memory(machine, budget.memory),
+        memory(machine, [server.memory, agent.memory]),
         data_directory(&data_dir),
         port(args.https_listen_port, &data_dir),
     ];
     findings.extend(if is_portable() { portable_limits() } else { linux_limits() });
-    findings.extend([pod(&data_dir, budget), linux_containers(), kubectl()]);
+    findings.extend([pod(&data_dir, agent), linux_containers(), kubectl()]);
     super::print(&report(&findings));
     let failed = findings.iter().any(|finding| finding.outcome == Outcome::Bad);
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -144,9 +148,14 @@ fn clock(now: SystemTime) -> Finding {
     }
 }
 
-fn memory(Memory { total, available }: Memory, allocatable: u64) -> Finding {
-    let detail =
-        format!("{} MiB, {} MiB available, {} MiB for pods", total >> 20, available >> 20, allocatable >> 20);
+fn memory(Memory { total, available }: Memory, [server, agent]: [u64; 2]) -> Finding {
+    let detail = format!(
+        "{} MiB, {} MiB available; for pods {} MiB on a server, {} MiB on an agent",
+        total >> 20,
+        available >> 20,
+        server >> 20,
+        agent >> 20
+    );
     match (total, available) {
         (0, _) => less("memory", "unknown: not found in /proc/meminfo"),
         (_, ..MIN_AVAILABLE) => {
@@ -301,9 +310,9 @@ mod tests {
 
     #[test]
     fn findings_are_judged() {
-        assert_eq!(memory(Memory { total: 64 << 20, available: 60 << 20 }, 0).outcome, Outcome::Good);
-        assert_eq!(memory(Memory { total: 1 << 30, available: 9 << 20 }, 0).outcome, Outcome::Less);
-        assert_eq!(memory(Memory::default(), 0).outcome, Outcome::Less);
+        assert_eq!(memory(Memory { total: 64 << 20, available: 60 << 20 }, [0; 2]).outcome, Outcome::Good);
+        assert_eq!(memory(Memory { total: 1 << 30, available: 9 << 20 }, [0; 2]).outcome, Outcome::Less);
+        assert_eq!(memory(Memory::default(), [0; 2]).outcome, Outcome::Less);
         assert_eq!(clock(SystemTime::UNIX_EPOCH).outcome, Outcome::Less);
         assert_eq!(clock(SystemTime::now()).outcome, Outcome::Good);
         let directory = tempfile::tempdir().unwrap();

@@ -35,6 +35,7 @@ use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
 use crate::stop::Stop;
+use crate::watchdog::Watchdog;
 use crate::{bring_up, data_dir, kubeconfig_file, listen};
 use control_plane::ControlPlane;
 use own_node::OwnNode;
@@ -65,6 +66,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 
 async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
+    let _watchdog = Watchdog::start(&settings.node.health.liveness(), &settings.node.supervisor);
     let listener = if listen::address_is_pending(settings) { None } else { Some(bind(settings).await?) };
     let port = match &listener {
         Some(listener) => listener.local_addr().doing(|| "the API's port".to_owned())?.port(),

@@ -209,7 +209,7 @@ async fn an_application_runs_beside_pods_with_mistakes() {
     let (capacity, allocatable) = (status.capacity.unwrap(), status.allocatable.unwrap());
     assert_eq!(
         [&capacity["memory"].0, &allocatable["memory"].0, &capacity["pods"].0],
-        ["128Mi", "81100Ki", "117"]
+        ["128Mi", "56524Ki", "117"]
     );
 
     leaks_end_alone(&cluster).await;

@@ -48,6 +48,12 @@ impl Readiness {
         Some(manager.all().iter().filter_map(|slot| describe(slot)).collect())
     }
 
+    /// Takes and releases the lock of each pod, and so never returns if one is deadlocked.
+    pub fn wait_for_locks(&self) {
+        let slots = self.manager.upgrade().map(|manager| manager.all());
+        slots.iter().flatten().for_each(|slot| drop(slot.inner.lock()));
+    }
+
     /// The IDs of the images of these pods' containers.
     ///
     /// # Errors

@@ -74,6 +74,13 @@ pub fn find(measured: &Measured) -> Vec<Finding> {
     findings
 }
 
+/// Makes the node not ready, because a part of its process is stuck.
+pub fn report_stall(findings: &mut [Finding], problem: String) {
+    if let Some(ready) = findings.iter_mut().find(|finding| finding.type_ == "Ready") {
+        (ready.holds, ready.reason, ready.message) = (false, "KubeletNotReady", problem.into());
+    }
+}
+
 /// The condition for the runtime of Linux containers, from the result of its check. The node stays ready without
 /// that runtime, because it still runs WebAssembly.
 pub fn linux_runtime(checked: Result<(), String>) -> Finding {

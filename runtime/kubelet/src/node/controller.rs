@@ -238,6 +238,12 @@ impl NodeController {
             clock_skew: config.clock_skew.as_ref().map(|skew| skew()),
         };
         let mut findings = conditions::find(&measured);
+        if let Some(problem) = config.stall.as_ref().and_then(|stall| stall()) {
+            // The calls below might wait for what is stuck. A patch leaves the rest of the status as it is.
+            conditions::report_stall(&mut findings, problem);
+            let conditions = conditions::dated(&findings, known, whole_seconds(Timestamp::now()));
+            return NodeStatus { conditions: Some(conditions), ..NodeStatus::default() };
+        }
         let (images, checked) = tokio::join!(config.images.list(), config.runtime.check());
         if config.images.has_linux() {
             findings.insert(

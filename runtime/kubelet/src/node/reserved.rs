@@ -43,13 +43,11 @@ impl Reserved {
         Ok(reserved)
     }
 
-    /// The sum of both flags on a machine with `memory` bytes. Unless `kube` names an amount of memory, sampan keeps
-    /// what it needs when idle, with its code, and an eighth of the machine for API objects and clients.
-    pub fn total(kube: Self, system: Self, memory: u64) -> Self {
+    /// The sum of both flags. Unless `kube` names an amount of memory, sampan keeps `own` bytes.
+    pub fn total(kube: Self, system: Self, own: u64) -> Self {
         let sum = |kube: Option<u64>, system: Option<u64>| {
             Some(kube.unwrap_or(0).saturating_add(system.unwrap_or(0)))
         };
-        let own = ((20 << 20) + memory / 8).min(256 << 20);
         Self {
             cpu_millis: sum(kube.cpu_millis, system.cpu_millis),
             memory_bytes: sum(kube.memory_bytes.or(Some(own)), system.memory_bytes),
@@ -70,17 +68,13 @@ mod tests {
 
     #[test]
     fn both_flags_add_up_and_sampan_has_a_default() {
-        for (kube, system, machine, cpu, memory) in [
-            ("", "", 64, 0, 28),
-            ("", "", 256, 0, 52),
-            ("", "memory=100Mi", 24_000, 0, 356),
+        for (kube, system, own, cpu, memory) in [
+            ("", "", 50, 0, 50),
+            ("", "memory=100Mi", 256, 0, 356),
             ("cpu=0.1, memory=0", "cpu=50m,ephemeral-storage=1Gi", 256, 150, 0),
         ] {
-            let total = Reserved::total(
-                Reserved::parse(kube).unwrap(),
-                Reserved::parse(system).unwrap(),
-                machine << 20,
-            );
+            let total =
+                Reserved::total(Reserved::parse(kube).unwrap(), Reserved::parse(system).unwrap(), own << 20);
             assert_eq!(
                 (total.cpu_millis, total.memory_bytes),
                 (Some(cpu), Some(memory << 20)),

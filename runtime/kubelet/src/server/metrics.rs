@@ -69,6 +69,7 @@ pub(super) async fn agent(State(manager): State<Arc<Manager>>) -> Response {
     }
     let mut text = text.finish();
     text.push_str(&sampan_util::process::metrics());
+    text.push_str(&sampan_resources::Budget::default().metrics());
     answer(text)
 }
 

@@ -59,6 +59,26 @@ async fn an_idle_node_writes_only_its_lease() {
 }
 
 #[tokio::test]
+async fn a_node_is_not_ready_while_a_part_of_its_process_is_stuck() {
+    let (problem, read) = tokio::sync::watch::channel(None);
+    let node = TestNode::start_with(|config| {
+        config.periods.node_check = Duration::from_millis(20);
+        config.stall = Some(std::sync::Arc::new(move || read.borrow().clone()));
+    })
+    .await;
+    for (stall, status, message) in
+        [(Some("it is stuck"), "False", "it is stuck"), (None, "True", "kubelet is posting ready status")]
+    {
+        problem.send_replace(stall.map(str::to_owned));
+        let reported =
+            || node.api.get("nodes", "", "n1").filter(|node| condition(node, "Ready")["status"] == status);
+        let object = eventually(message, reported, String::new).await;
+        assert_eq!(condition(&object, "Ready")["message"], message);
+        assert!(object["status"]["capacity"]["pods"].is_string());
+    }
+}
+
+#[tokio::test]
 async fn a_stopping_node_reports_that_it_is_not_ready() {
     let node = TestNode::start().await;
     let (api, ..) = node.stop().await;

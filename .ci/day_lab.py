@@ -1,0 +1,203 @@
+"""The machines of the random day: each has a memory cgroup, a disk, a clock and an uncached copy of the binary."""
+
+import ctypes
+import glob
+import http.client
+import os
+import re
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from api_client import UNAVAILABLE, Client, until
+
+SERVER_ADDRESS = "198.51.100.1"
+AGENT_ADDRESS = "198.51.100.2"
+REGISTRY = f"{SERVER_ADDRESS}:5000"
+CLONE_NEWNET = 0x40000000
+T = TypeVar("T")
+
+
+class Failure(Exception):
+    """Sampan has not done what it must."""
+
+
+def run(*command: str | Path, stdin: str = "", timeout: float = 300) -> str:
+    """Returns a command's output, or raises `Failure`."""
+    words = [str(word) for word in command]
+    try:
+        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=timeout, check=False)
+    except subprocess.TimeoutExpired as error:
+        raise Failure(f"{' '.join(words)} has not ended") from error
+    if done.returncode != 0:
+        raise Failure(f"{' '.join(words)}: {(done.stdout + done.stderr)[-600:]}")
+    return done.stdout
+
+
+def eventually(what: str, look: Callable[[], T | None], timeout: float = 240) -> T:
+    """Repeats a call until it returns something, whatever commands and requests fail meanwhile."""
+    deadline, last = time.monotonic() + timeout, ""
+    while time.monotonic() < deadline:
+        try:
+            if found := look():
+                return found
+        except (Failure, *UNAVAILABLE) as error:
+            last = f": {error}"
+        time.sleep(0.5)
+    raise Failure(f"timed out waiting for {what}{last}")
+
+
+def http_status(address: str, port: int, host: str = "localhost") -> int:
+    connection = http.client.HTTPConnection(address, port, timeout=30)
+    try:
+        connection.request("GET", "/", headers={"Host": host})
+        return connection.getresponse().status
+    finally:
+        connection.close()
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What a process holds."""
+
+    anonymous_mib: float
+    files: int
+    threads: int
+
+
+class Machine:
+    """A server or an agent; its name is its role."""
+
+    def __init__(self, name: str, work: Path, sampan: Path, memory: str) -> None:
+        self.name, self.directory = name, work / name
+        self.disk, self.image, self.clock = self.directory / "disk", self.directory / "disk.img", self.directory / "clock"
+        self.data, self.log, self.binary = self.disk / "sampan", self.directory / "log", self.directory / "sampan"
+        self.namespace = f"/run/netns/{name}"
+        self.options: list[str | Path] = []
+        self.process: subprocess.Popen[bytes] | None = None
+        # Set while the machine's neighbour pod must answer.
+        self.is_serving = threading.Event()
+        self.disk.mkdir(parents=True)
+        self.set_clock("+0")
+        run("truncate", "-s", "600M", self.image)
+        run("mkfs.ext4", "-q", "-m", "0", self.image)
+        self.mount()
+        # The cgroup pays for the pages of code that it reads first.
+        shutil.copy(sampan, self.binary)
+        with self.binary.open("rb") as file:
+            os.fsync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        own = re.search(r":memory:(.*)", Path("/proc/self/cgroup").read_text())
+        parent, limit = (f"memory{own[1]}", "memory.limit_in_bytes") if own else ("", "memory.max")
+        self.cgroup = Path("/sys/fs/cgroup", parent, f"sampan-day-{name}-{os.getpid()}")
+        self.cgroup.mkdir()
+        (self.cgroup / limit).write_text(memory)
+
+    def mount(self) -> None:
+        run("mount", "-o", "loop,errors=remount-ro", self.image, self.disk)
+
+    def set_clock(self, offset: str) -> None:
+        """Sets the difference to the real time, in libfaketime's syntax."""
+        new = self.clock.with_suffix(".new")
+        new.write_text(f"{offset}\n")
+        new.replace(self.clock)
+
+    def start(self) -> None:
+        clock = [f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}", f"FAKETIME_TIMESTAMP_FILE={self.clock}"]
+        clock += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
+        enter = f'echo $$ >{self.cgroup}/cgroup.procs && ulimit -n 1024 && exec "$@"'
+        command: list[str | Path] = ["sh", "-c", enter, "sh", "nsenter", f"--net={self.namespace}", "env", *clock]
+        command += [self.binary, self.name, "--node-name", self.name, "--data-dir", self.data, *self.options]
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def kill(self) -> None:
+        self.is_serving.clear()
+        if process := self.process:
+            self.process = None
+            process.kill()
+            process.wait()
+
+    def enter_network(self) -> None:
+        """Moves the calling thread into the machine's network namespace."""
+        with open(self.namespace, "rb") as file:
+            if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), CLONE_NEWNET) != 0:
+                raise OSError(ctypes.get_errno(), f"failed to enter {self.namespace}")
+
+    def check_alive(self) -> None:
+        events = "".join(file.read_text() for name in ("oom_control", "events") for file in self.cgroup.glob(f"memory.{name}"))
+        if re.search(r"^oom_kill [1-9]", events, re.MULTILINE):
+            raise Failure(f"the kernel has killed a process of the {self.name}")
+        if (process := self.process) and process.poll() is not None and process is self.process:
+            raise Failure(f"the {self.name} has ended with {process.returncode}")
+
+    def usage(self) -> Usage:
+        if not self.process:
+            raise Failure(f"the {self.name} does not run")
+        directory = Path("/proc", str(self.process.pid))
+        anonymous = re.search(r"RssAnon:\s+(\d+)", (directory / "status").read_text())
+        if not anonymous:
+            raise Failure(f"the {self.name} has ended")
+        return Usage(round(int(anonymous[1]) / 1024, 1), len(os.listdir(directory / "fd")), len(os.listdir(directory / "task")))
+
+    def remove(self) -> None:
+        self.kill()
+        run("umount", "--recursive", "--lazy", self.disk)
+        until("the end of the cgroup's processes", lambda: not (self.cgroup / "cgroup.procs").read_text())
+        self.cgroup.rmdir()
+
+
+class Lab:
+    """A server in this network namespace, and an agent in another one."""
+
+    def __init__(self, work: Path, sampan: Path, server_memory: str, agent_memory: str) -> None:
+        self.work, self.sampan, self.kubeconfig = work, sampan, work / "kubeconfig.yaml"
+        os.environ.update(KUBECONFIG=str(self.kubeconfig), HOME=str(work), SAMPAN_CONTAINER_RUNTIME_ENDPOINT="none")
+        for name in ("http_proxy", "https_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"):
+            os.environ.pop(name, None)
+        run("mount", "-t", "tmpfs", "tmpfs", "/run")
+        run("ip", "netns", "attach", "server", str(os.getpid()))
+        run("ip", "netns", "add", "agent")
+        run("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", "agent")
+        for name, own, other in (("server", SERVER_ADDRESS, AGENT_ADDRESS), ("agent", AGENT_ADDRESS, SERVER_ADDRESS)):
+            setup = f"link set lo up\nlink set eth0 up\naddress add {own}/24 dev eth0\nroute add default via {other}\n"
+            run("ip", "-n", name, "-batch", "-", stdin=setup)
+        self.server = Machine("server", work, sampan, server_memory)
+        self.agent = Machine("agent", work, sampan, agent_memory)
+        self.machines = [self.server, self.agent]
+
+    def start(self) -> None:
+        registries, resolver = self.work / "registries.yaml", self.work / "resolv.conf"
+        registries.write_text(f'mirrors: {{"{REGISTRY}": {{endpoint: ["http://{REGISTRY}"]}}}}\n')
+        resolver.touch()
+        common: list[str | Path] = ["--private-registry", registries, "--resolv-conf", resolver]
+        common += ["--eviction-pressure-transition-period", "10s"]
+        self.server.options = [*common, "--write-kubeconfig", self.kubeconfig, "--ui"]
+        self.server.start()
+        eventually("the server", lambda: self.api().get("/api/v1/namespaces/default/serviceaccounts/default"))
+        token = run(self.sampan, "token", "create", "--data-dir", self.server.data).split()[-1]
+        self.agent.options = [*common, "--server", f"https://{SERVER_ADDRESS}:6443", "--token", token]
+        self.agent.start()
+        self.await_health()
+
+    def api(self) -> Client:
+        return Client(self.kubeconfig.read_text())
+
+    def await_health(self) -> None:
+        """Waits until both machines are healthy, and take new pods."""
+
+        def is_healthy() -> bool:
+            for machine in self.machines:
+                run(self.sampan, "health", "--ignore-pods", "--data-dir", machine.data)
+                node = self.api().get(f"/api/v1/nodes/{machine.name}")
+                holding = [found["type"] for found in node["status"]["conditions"] if found["status"] == "True"]
+                if holding != ["Ready"] or node["spec"].get("taints"):
+                    raise Failure(f"the {machine.name} has the conditions {holding} and the taints {node['spec'].get('taints')}")
+            return True
+
+        eventually("healthy machines", is_healthy)

@@ -1,0 +1,187 @@
+//! Finds the parts of this process that are stuck, and feeds the init system's watchdog while none is.
+//!
+//! It has a thread of its own, so that it still reports when all other threads hang. Each part gets a probe: a piece of
+//! work that only completes if the part does any.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::supervisor::Supervisor;
+
+/// The time between two probes of a part, unless the init system wants notifications more often.
+const INTERVAL: Duration = Duration::from_secs(15);
+/// A part is stuck if its probe has not completed for so long. A slow SD card can hold a thread for ten seconds.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+
+/// A probe is in progress until this is dropped.
+type InProgress = Arc<()>;
+
+struct Part {
+    start_probe: Box<dyn Fn(InProgress) + Send>,
+    probe: Weak<()>,
+    /// Counted in intervals and not by a clock, so that a machine that was suspended does not look stuck.
+    waited: Duration,
+}
+
+/// The watched parts by name. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Liveness(Arc<Mutex<BTreeMap<&'static str, Part>>>);
+
+impl Liveness {
+    /// Watches the threads that run a runtime's tasks.
+    pub(crate) fn watch_tasks(&self, name: &'static str, runtime: Handle) {
+        self.watch(name, move |probe| drop(runtime.spawn(async move { drop(probe) })));
+    }
+
+    /// Watches a runtime's tasks and its threads for blocking calls, on one of which `check` must return.
+    pub(crate) fn watch_blocking(
+        &self,
+        name: &'static str,
+        runtime: Handle,
+        check: impl Fn() + Send + Sync + 'static,
+    ) {
+        let check: Arc<dyn Fn() + Send + Sync> = Arc::new(check);
+        self.watch(name, move |probe| {
+            let check = Arc::clone(&check);
+            runtime.spawn(async move {
+                tokio::task::spawn_blocking(move || {
+                    check();
+                    drop(probe);
+                });
+            });
+        });
+    }
+
+    fn watch(&self, name: &'static str, start_probe: impl Fn(InProgress) + Send + 'static) {
+        let part = Part { start_probe: Box::new(start_probe), probe: Weak::new(), waited: Duration::ZERO };
+        self.0.lock().insert(name, part);
+    }
+
+    /// A sentence that names the stuck parts, if there are any.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let parts = self.0.lock();
+        let is_stuck = |part: &Part| part.waited >= STUCK_AFTER && part.probe.strong_count() > 0;
+        let stuck: Vec<&str> =
+            parts.iter().filter(|(_, part)| is_stuck(part)).map(|(name, _)| *name).collect();
+        (!stuck.is_empty())
+            .then(|| format!("sampan is stuck: no response from {}", stuck.join(", nor from ")))
+    }
+
+    /// Probes each part whose last probe has completed; `interval` has passed since the last call.
+    fn probe(&self, interval: Duration) {
+        for part in self.0.lock().values_mut() {
+            if part.probe.strong_count() > 0 {
+                part.waited += interval;
+            } else {
+                let probe = InProgress::default();
+                (part.probe, part.waited) = (Arc::downgrade(&probe), Duration::ZERO);
+                (part.start_probe)(probe);
+            }
+        }
+    }
+}
+
+/// The watchdog's thread, which ends when this is dropped.
+pub(crate) struct Watchdog {
+    _stop: mpsc::Sender<()>,
+}
+
+impl Watchdog {
+    /// Starts the thread, and watches the current runtime. The service runs even if this fails.
+    pub(crate) fn start(liveness: &Liveness, supervisor: &Supervisor) -> Self {
+        liveness.watch_blocking("the node's own threads", Handle::current(), || ());
+        let (liveness, supervisor) = (liveness.clone(), supervisor.clone());
+        let (stop, stopped) = mpsc::channel();
+        let requested = supervisor.watchdog_interval();
+        let interval = requested.map_or(INTERVAL, |requested| requested.min(INTERVAL));
+        let started = std::thread::Builder::new().name("sampan-watchdog".to_owned()).spawn(move || {
+            let mut reported = None;
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                liveness.probe(interval);
+                let problem = liveness.problem();
+                if problem.is_none() && requested.is_some() {
+                    supervisor.alive();
+                }
+                if problem != reported {
+                    report(&supervisor, problem.as_deref());
+                    reported = problem;
+                }
+            }
+        });
+        if let Err(error) = started {
+            tracing::warn!(%error, "failed to start the watchdog's thread");
+        }
+        Self { _stop: stop }
+    }
+}
+
+fn report(supervisor: &Supervisor, problem: Option<&str>) {
+    // The init system first: the log may be what is stuck.
+    supervisor.status(problem.unwrap_or("running"));
+    match problem {
+        Some(problem) => tracing::error!("{problem}; restart it, unless the init system does"),
+        None => tracing::info!("sampan is no longer stuck"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    fn probe_until(liveness: &Liveness, expected: Option<&str>) {
+        for _ in 0..60_000 {
+            if liveness.problem().as_deref() == expected {
+                return;
+            }
+            liveness.probe(INTERVAL);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        panic!("{:?} is not {expected:?}", liveness.problem());
+    }
+
+    #[test]
+    fn a_part_is_stuck_after_two_intervals_without_a_response_and_no_longer_than_that_lasts() {
+        let (liveness, probes) = (Liveness::default(), Arc::new(Mutex::new(Vec::new())));
+        let held = Arc::clone(&probes);
+        liveness.watch("a", move |probe| held.lock().push(probe));
+        liveness.watch("b", drop);
+        let problems = [(); 3].map(|()| {
+            liveness.probe(INTERVAL);
+            liveness.problem()
+        });
+        assert_eq!(problems, [None, None, Some("sampan is stuck: no response from a".to_owned())]);
+        assert_eq!(probes.lock().drain(..).count(), 1);
+        assert_eq!(liveness.problem(), None);
+    }
+
+    #[test]
+    fn blocked_workers_and_a_full_pool_of_blocking_threads_are_found() {
+        let runtime = Builder::new_multi_thread().worker_threads(1).max_blocking_threads(1).build().unwrap();
+        let liveness = Liveness::default();
+        liveness.watch_tasks("tasks", runtime.handle().clone());
+        liveness.watch_blocking("calls", runtime.handle().clone(), || ());
+
+        let (release, released) = mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv());
+        probe_until(&liveness, Some("sampan is stuck: no response from calls"));
+
+        let (release_worker, released) = mpsc::channel::<()>();
+        runtime.spawn(async move { released.recv() });
+        probe_until(&liveness, Some("sampan is stuck: no response from calls, nor from tasks"));
+
+        drop((release, release_worker));
+        probe_until(&liveness, None);
+
+        // A runtime that has ended is not stuck.
+        drop(runtime);
+        (0..3).for_each(|_| liveness.probe(INTERVAL));
+        assert_eq!(liveness.problem(), None);
+    }
+}
