@@ -59,7 +59,8 @@ def release(lab: Lab, chance: random.Random) -> None:
     run("kubectl", "apply", "-f", "-", stdin=json.dumps(owner))
     text = chance.randbytes(chance.randint(1, 50_000)).hex()
     settings = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}, "data": {"text": text}}
-    manifests = "\n---\n".join(map(json.dumps, [deployment("shop", chance.choice(lab.machines).name, 2, text[:8]), settings]))
+    objects = [deployment("shop", chance.choice(lab.machines).name, 2, text[:8]), settings]
+    manifests = "".join(f"---\n{json.dumps(found)}\n" for found in objects)
     run(lab.sampan, "bundle", "make", bundle, "-", "--name", "shop", "--key", key, "--version", str(version), stdin=manifests)
     run(lab.sampan, "bundle", "apply", bundle, "--key", f"{key}.pub", "--data-dir", lab.server.data, "--wait")
     if lab.api().get(f"{CONFIG_MAPS}/shop")["data"]["text"] != text:
