@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use http::header::{CONNECTION, UPGRADE};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use hyper_util::rt::TokioIo;
 use sampan_kinds::validation::view::{int, list, text, texts, walk};
 use sampan_streaming::upgrade::Upgraded;
@@ -16,7 +15,7 @@ use crate::nodes::NodeConnector;
 /// The protocol to which a node switches a connection: the bytes are passed on as they are.
 const BYTES: &str = "tcp";
 /// How much of a node's refusal is passed on.
-const REFUSAL: usize = 4 << 10;
+const REFUSAL: u64 = 4 << 10;
 
 /// A pod whose ports can be reached.
 #[derive(Clone)]
@@ -66,8 +65,8 @@ impl PodPorts {
                 Ok(TokioIo::new(connection.map_err(|error| error.to_string())?))
             }
             status => {
-                let text = Limited::new(answer.into_body(), REFUSAL).collect().await;
-                let text = text.map(|text| String::from_utf8_lossy(&text.to_bytes()).trim().to_owned());
+                let text = sampan_util::bounded::collect(answer.into_body(), REFUSAL).await;
+                let text = text.map(|text| String::from_utf8_lossy(&text).trim().to_owned());
                 match text {
                     Ok(text) if !text.is_empty() => Err(text),
                     // A node of an older release has no such path.

@@ -24,6 +24,7 @@ mod errors;
 mod filters;
 mod flow;
 pub mod http1;
+mod memory;
 mod metrics;
 mod nodes;
 mod objects;

@@ -1,82 +1,148 @@
-//! The OpenAPI documents of what is served, made when first asked for and kept compressed.
+//! The OpenAPI documents of what is served, made when first asked for. A document is compressed in blocks while it is
+//! written, and unpacked a block at a time while it is sent, so its text is never in memory as a whole.
 
 use std::collections::HashMap;
 use std::hash::{Hash as _, Hasher as _};
+use std::io::{self, Write};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use sampan_api::openapi::{self, Features};
+use sampan_api::openapi::{self, Features, Form, Group};
 use sampan_api::scheme::{GroupVersion, Scheme};
 use sampan_api::status::Status;
+
+use crate::body::Body;
+use crate::memory::{Account, Urgency};
 
 /// The version that we claim to be: Kubernetes' and, behind the plus, our own.
 pub(crate) const GIT_VERSION: &str = concat!("v1.35.0+sampan.", env!("CARGO_PKG_VERSION"));
 
 const FEATURES: Features = Features { server_side_apply: true };
-const LEVEL: i32 = 3;
+/// Of Zstandard.
+const LEVEL: i32 = 1;
+const BLOCK: usize = 64 << 10;
 
-/// The documents made so far, compressed.
-#[derive(Default)]
+/// Names a document: its form, and for v3 its group and version.
+pub(crate) type Key = (Form, Option<GroupVersion>);
+
+/// The documents made so far.
 pub(crate) struct Documents {
-    /// Version 3: by group and version, with the hash of what they were made from.
-    v3: Mutex<HashMap<GroupVersion, (String, Bytes)>>,
-    v2: Mutex<Option<V2>>,
+    /// Each with the hash of what it was made from.
+    kept: Mutex<HashMap<Key, (String, Arc<Document>)>>,
+    /// The most bytes that are kept.
+    capacity: u64,
+    /// One document is made at a time, so that clients that want the same one share it.
+    making: tokio::sync::Mutex<()>,
 }
 
-/// The one document of OpenAPI v2, in both forms, compressed.
-#[derive(Clone)]
-pub(crate) struct V2 {
-    /// Changes when the served resources do.
-    pub(crate) hash: String,
-    json: Bytes,
-    protobuf: Bytes,
-}
-
-impl V2 {
-    /// The document as JSON.
-    pub(crate) fn json(&self) -> Result<Vec<u8>, Status> {
-        unpack(&self.json)
-    }
-
-    /// The document in the protobuf form that kubectl reads.
-    pub(crate) fn protobuf(&self) -> Result<Vec<u8>, Status> {
-        unpack(&self.protobuf)
-    }
+/// A compressed document.
+#[derive(Default)]
+struct Document {
+    blocks: Vec<Box<[u8]>>,
+    /// The text that is not yet in a block.
+    unpacked: Vec<u8>,
 }
 
 impl Documents {
-    /// The v3 document of a group and version; `hash` is [`v3_hash`]'s.
-    pub(crate) fn v3(&self, scheme: &Scheme, gv: &GroupVersion, hash: &str) -> Result<Vec<u8>, Status> {
-        let kept = self.v3.lock().get(gv).cloned();
-        if let Some((_, kept)) = kept.filter(|(of, _)| of == hash) {
-            return unpack(&kept);
-        }
-        let text = v3_document(scheme, gv).to_string().into_bytes();
-        self.v3.lock().insert(gv.clone(), (hash.to_owned(), pack(&text)?));
-        Ok(text)
+    pub(crate) fn new(capacity: u64) -> Self {
+        Self { kept: Mutex::default(), capacity, making: tokio::sync::Mutex::default() }
     }
 
-    /// Drops the documents of groups and versions that are no longer served.
-    pub(crate) fn retain(&self, scheme: &Scheme) {
-        self.v3.lock().retain(|gv, _| scheme.group_versions().contains(gv));
-    }
-
-    /// The v2 document of everything that is served.
-    pub(crate) fn v2(&self, scheme: &Scheme) -> Result<V2, Status> {
-        let hash = v2_hash(scheme);
-        if let Some(kept) = self.v2.lock().clone().filter(|kept| kept.hash == hash) {
-            return Ok(kept);
-        }
-        let documents = scheme.group_versions().iter().map(|gv| v3_document(scheme, gv));
-        let document = openapi::v2_document(documents, GIT_VERSION);
-        let kept = V2 {
-            hash,
-            protobuf: pack(&openapi::v2_protobuf(&document))?,
-            json: pack(document.to_string().as_bytes())?,
+    /// The text of a document; `hash` is that of [`v3_hash`] or [`v2_hash`].
+    pub(crate) async fn body(
+        &self,
+        account: &Account,
+        scheme: &Scheme,
+        key: Key,
+        hash: &str,
+    ) -> Result<Body, Status> {
+        let document = match self.find(&key, hash) {
+            Some(document) => document,
+            None => self.make(account, scheme, key, hash).await?,
         };
-        *self.v2.lock() = Some(kept.clone());
-        Ok(kept)
+        account.retain(3 * BLOCK as u64);
+        let mut blocks = 0..;
+        let unpack = move || Some(zstd::bulk::decompress(document.blocks.get(blocks.next()?)?, BLOCK));
+        Ok(Body::from_stream(futures::stream::iter(std::iter::from_fn(unpack))))
     }
+
+    /// Drops the documents that no longer describe what is served.
+    pub(crate) fn retain(&self, scheme: &Scheme) {
+        self.kept.lock().retain(|(_, gv), (hash, _)| match gv {
+            Some(gv) => scheme.group_versions().contains(gv),
+            None => *hash == v2_hash(scheme),
+        });
+    }
+
+    fn find(&self, key: &Key, hash: &str) -> Option<Arc<Document>> {
+        self.kept.lock().get(key).filter(|(of, _)| of == hash).map(|(_, document)| Arc::clone(document))
+    }
+
+    async fn make(
+        &self,
+        account: &Account,
+        scheme: &Scheme,
+        key: Key,
+        hash: &str,
+    ) -> Result<Arc<Document>, Status> {
+        let _turn = self.making.lock().await;
+        if let Some(document) = self.find(&key, hash) {
+            return Ok(document);
+        }
+        let groups = groups(scheme, key.1.as_ref());
+        let customs = groups.iter().flat_map(|group| &group.resources).filter_map(|row| row.custom.as_ref());
+        let packed = customs.map(|custom| custom.footprint.text / 2).sum::<u64>() + (512 << 10);
+        account.work(openapi::working_memory(&groups) + packed, Urgency::Ordinary).await?;
+        let mut document = Document::default();
+        openapi::write(&mut document, key.0, &groups, GIT_VERSION, FEATURES)
+            .and_then(|()| document.flush())
+            .map_err(|error| Status::internal(format!("failed to write the OpenAPI document: {error}")))?;
+        let document = Arc::new(document);
+        if document.size() > self.capacity {
+            account.retain(document.size());
+        } else {
+            self.keep(key, hash, Arc::clone(&document));
+        }
+        Ok(document)
+    }
+
+    fn keep(&self, key: Key, hash: &str, document: Arc<Document>) {
+        let mut kept = self.kept.lock();
+        kept.remove(&key);
+        if kept.values().map(|(_, other)| other.size()).sum::<u64>() + document.size() > self.capacity {
+            kept.clear();
+        }
+        kept.insert(key, (hash.to_owned(), document));
+    }
+}
+
+impl Document {
+    fn size(&self) -> u64 {
+        self.blocks.iter().map(|block| block.len() as u64).sum()
+    }
+}
+
+impl Write for Document {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unpacked.len() == BLOCK {
+            self.flush()?;
+        }
+        self.unpacked.write(bytes.get(..BLOCK - self.unpacked.len()).unwrap_or(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let block = zstd::bulk::compress(&std::mem::take(&mut self.unpacked), LEVEL)?;
+        self.blocks.push(block.as_slice().into());
+        Ok(())
+    }
+}
+
+/// One group and version, or all.
+fn groups<'a>(scheme: &'a Scheme, only: Option<&GroupVersion>) -> Vec<Group<'a>> {
+    let wanted = scheme.group_versions().iter().filter(|gv| only.is_none_or(|only| only == *gv));
+    wanted
+        .map(|gv| Group { group: &gv.group, version: &gv.version, resources: scheme.resources_of(gv) })
+        .collect()
 }
 
 /// A text that changes when the v3 document of a group and version would.
@@ -84,27 +150,11 @@ pub(crate) fn v3_hash(scheme: &Scheme, gv: &GroupVersion) -> String {
     openapi::v3_hash(&gv.group, &gv.version, &scheme.resources_of(gv), GIT_VERSION, FEATURES)
 }
 
-fn v3_document(scheme: &Scheme, gv: &GroupVersion) -> serde_json::Value {
-    openapi::v3_document(&gv.group, &gv.version, &scheme.resources_of(gv), GIT_VERSION, FEATURES)
-}
-
-fn v2_hash(scheme: &Scheme) -> String {
+/// A text that changes when the v2 document would.
+pub(crate) fn v2_hash(scheme: &Scheme) -> String {
     let mut hasher = std::hash::DefaultHasher::new();
     scheme.group_versions().iter().for_each(|gv| v3_hash(scheme, gv).hash(&mut hasher));
     format!("{:016X}", hasher.finish())
-}
-
-fn pack(text: &[u8]) -> Result<Bytes, Status> {
-    zstd::encode_all(text, LEVEL).map(Bytes::from).map_err(failed)
-}
-
-fn unpack(packed: &[u8]) -> Result<Vec<u8>, Status> {
-    zstd::decode_all(packed).map_err(failed)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn failed(error: std::io::Error) -> Status {
-    Status::internal(format!("failed to cache the OpenAPI document: {error}"))
 }
 
 #[cfg(test)]
@@ -112,14 +162,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_go_with_their_groups() {
-        let (documents, scheme) = (Documents::default(), Scheme::built_in());
-        let without_jobs = scheme.replaced(|resource| resource.group == "batch", &[]);
-        for gv in scheme.group_versions().iter().filter(|gv| ["batch", "policy"].contains(&&*gv.group)) {
-            documents.v3(scheme, gv, "").unwrap();
-        }
-        documents.retain(&without_jobs);
-        let kept = documents.v3.lock();
-        assert!(!kept.is_empty() && kept.keys().all(|gv| gv.group == "policy"));
+    fn documents_go_with_their_groups_and_stay_within_their_capacity() {
+        let (documents, scheme) = (Documents::new(25), Scheme::built_in());
+        let keep = |group: &str| {
+            let document = Document { blocks: vec![[0; 10].into()], unpacked: Vec::new() };
+            documents.keep((Form::V3, scheme.group_version(group, "v1").cloned()), "", Arc::new(document));
+        };
+        let kept =
+            || documents.kept.lock().keys().map(|(_, gv)| gv.clone().unwrap().group).collect::<Vec<_>>();
+        ["batch", "policy"].into_iter().for_each(keep);
+        documents.retain(&scheme.replaced(|resource| resource.group == "batch", &[]));
+        assert_eq!(kept(), ["policy"]);
+        ["apps", "batch"].into_iter().for_each(keep);
+        assert_eq!(kept(), ["batch"]);
     }
 }

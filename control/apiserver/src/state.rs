@@ -20,6 +20,7 @@ use crate::cacher::Caches;
 use crate::catalog::Catalog;
 use crate::encryption::EncryptedStorage;
 use crate::flow::Flows;
+use crate::memory::Memory;
 use crate::metrics::RequestMetrics;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
@@ -55,6 +56,8 @@ pub(crate) struct ServerState {
     pub(crate) webhooks: WebhookClient,
     /// Flow control: decides which requests are processed at once and which have to wait.
     pub(crate) flows: Flows,
+    /// The leases of connections and requests.
+    pub(crate) memory: Arc<Memory>,
     /// The aggregated APIs, which other servers serve.
     pub(crate) remotes: Remotes,
     pub(crate) authorizer: Arc<dyn Authorizer>,

@@ -182,22 +182,19 @@ pub fn apply(write: &Write<'_>, live: &Value, config: &Value, owned: Owned) -> R
         [only] => return Err(ApplyError::Mistyped(only.clone())),
         many => return Err(ApplyError::Mistyped(format!("errors:\n  {}", many.join("\n  ")))),
     }
-    let mut bare = live.clone();
-    let managed = meta::remove(&mut bare, "managedFields");
-    let managed = managed.as_ref().and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let mut entries = managers::read(managed).unwrap_or_default();
+    let mut entries = managers::read(ObjectMeta::of(live).managed_fields()).unwrap_or_default();
     if entries.is_empty() {
         let before = Write { author: Author { manager: BEFORE_FIRST_APPLY, ..write.author }, ..*write };
-        entries = update(&before, &Value::Object(Map::new()), &bare, entries);
+        entries = update(&before, &Value::Object(Map::new()), live, entries);
     }
-    let mut applied = match merge_config(write, ty, &bare, config, entries.clone(), owned) {
+    let mut applied = match merge_config(write, ty, live, config, entries.clone(), owned) {
         Err(conflicts) if write.author.manager == KUBECTL => {
-            let allowed = conflict::applied_by_client(ty, &bare, version);
+            let allowed = conflict::applied_by_client(ty, live, version);
             let left = conflict::beyond(conflicts, &allowed);
             if !left.is_empty() {
                 return Err(ApplyError::Conflicts(conflict::list(left)));
             }
-            merge_config(write, ty, &bare, config, entries, Owned::Take)
+            merge_config(write, ty, live, config, entries, Owned::Take)
         }
         result => result,
     }
@@ -217,6 +214,7 @@ fn merge_config(
     owned: Owned,
 ) -> Result<Value, Vec<Entry>> {
     let mut merged = merge::merge(ty, live, config);
+    meta::remove(&mut merged, "managedFields");
     let mut set = fields::fields(ty, config);
     set.forget(write.ignored);
     let mut own = write.author.entry(Operation::Apply, set);

@@ -3,6 +3,7 @@
 //! Objects are JSON inside. Nothing is encoded here: answers are JSON, which every client accepts.
 
 pub mod extent;
+pub mod footprint;
 pub mod json;
 pub mod protobuf;
 mod wire;

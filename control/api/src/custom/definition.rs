@@ -7,12 +7,14 @@ use std::sync::{Arc, OnceLock};
 use serde_json::Value;
 
 use super::{Column, Conversion, Custom, JsonPath, Scale, announce};
+use crate::codec::footprint::Footprint;
 use crate::intern;
 use crate::meta::ObjectMeta;
 use crate::scheme::{GroupVersion, Resource, Subresource, Verb};
 use crate::structural::Schema;
 
-const LEVEL: i32 = 3;
+/// Of Zstandard; higher levels need megabytes for their tables.
+const LEVEL: i32 = 1;
 const STATUS_VERBS: [Verb; 3] = [Verb::Get, Verb::Patch, Verb::Update];
 
 /// A definition, ready to be served.
@@ -129,6 +131,7 @@ fn custom(
         format!("{version}{list_kind}{}", conversion.map(|of| of.client.to_string()).unwrap_or_default());
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
+    drop(text);
     let reversed: Vec<&str> = group.rsplit('.').collect();
     let full_name = format!("{}.{name}.{kind}#{:016x}", reversed.join("."), hasher.finish());
     if let Some(known) = super::find(&full_name) {
@@ -141,6 +144,7 @@ fn custom(
         .filter_map(|field| field.get("jsonPath")?.as_str())
         .map(|path| path.trim_start_matches('.'))
         .collect();
+    let document = schema.to_string();
     let custom = Arc::new(Custom {
         name: intern::text(&full_name),
         kind: (intern::text(group), intern::text(name), intern::text(kind)),
@@ -152,7 +156,8 @@ fn custom(
         selectable: intern::list(selectable),
         deprecation: deprecated.then(|| warned.map_or_else(usual, str::to_owned)),
         conversion: conversion.cloned(),
-        document: zstd::encode_all(schema.to_string().as_bytes(), LEVEL).unwrap_or_default().into(),
+        document: zstd::bulk::compress(document.as_bytes(), LEVEL).unwrap_or_default().as_slice().into(),
+        footprint: Footprint::of_json(document.as_bytes()),
         message: OnceLock::new(),
     });
     announce(&custom);

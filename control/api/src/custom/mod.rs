@@ -14,6 +14,7 @@ use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock, Weak};
 
 use serde_json::Value;
 
+use crate::codec::footprint::Footprint;
 use crate::schema::Message;
 use crate::structural::{self, Schema};
 
@@ -46,6 +47,8 @@ pub struct Custom {
     pub conversion: Option<Arc<Conversion>>,
     /// Its OpenAPI schema as it was written, compressed.
     document: Box<[u8]>,
+    /// The memory that [`Self::document`] takes.
+    pub footprint: Footprint,
     message: OnceLock<&'static Message>,
 }
 
@@ -95,7 +98,8 @@ impl Custom {
     /// Its OpenAPI schema, as the definition has it.
     pub fn document(&self) -> Value {
         // Compressed by us, from a tree.
-        let text = zstd::decode_all(&*self.document).unwrap_or_default();
+        let length = usize::try_from(self.footprint.text).unwrap_or_default();
+        let text = zstd::bulk::decompress(&self.document, length).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 }

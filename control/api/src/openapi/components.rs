@@ -27,8 +27,8 @@ const COMMON: &[&str] = &["DeleteOptions", "WatchEvent"];
 
 /// Collects what is referred to, then writes its schemas.
 pub(super) struct Components<'t> {
-    group: String,
-    version: String,
+    /// The groups and versions of the document.
+    versions: Vec<(&'t str, &'t str)>,
     descriptions: &'t Descriptions<'t>,
     messages: BTreeSet<&'static str>,
     pending: Vec<&'static Message>,
@@ -38,10 +38,9 @@ pub(super) struct Components<'t> {
 }
 
 impl<'t> Components<'t> {
-    pub(super) fn new(group: &str, version: &str, descriptions: &'t Descriptions<'t>) -> Self {
+    pub(super) fn new(versions: Vec<(&'t str, &'t str)>, descriptions: &'t Descriptions<'t>) -> Self {
         Self {
-            group: group.to_owned(),
-            version: version.to_owned(),
+            versions,
             descriptions,
             messages: BTreeSet::new(),
             pending: Vec::new(),
@@ -73,25 +72,24 @@ impl<'t> Components<'t> {
         schema::message(name).map(|message| self.reference(message))
     }
 
-    /// All schemas, by name.
-    pub(super) fn finish(mut self) -> Map<String, Value> {
-        let mut schemas = Map::new();
-        for message in std::mem::take(&mut self.lists).into_values() {
-            let list = custom::list(self.metadata("ListMeta"), message, pointer(public_name(message.name)));
-            schemas.insert(format!("{}List", public_name(message.name)), list);
+    /// Makes the next schema, and returns it with its name.
+    pub(super) fn next_schema(&mut self) -> Option<(String, Value)> {
+        if let Some((_, message)) = self.lists.pop_first() {
+            let name = public_name(message.name);
+            return Some((
+                format!("{name}List"),
+                custom::list(self.metadata("ListMeta"), message, pointer(name)),
+            ));
         }
-        while let Some(message) = self.pending.pop() {
+        if let Some(message) = self.pending.pop() {
             let schema = if message.custom {
                 custom::object(self.metadata("ObjectMeta"), message)
             } else {
                 self.message(message)
             };
-            schemas.insert(public_name(message.name).to_owned(), schema);
+            return Some((public_name(message.name).to_owned(), schema));
         }
-        for name in std::mem::take(&mut self.specials) {
-            schemas.insert(name.to_owned(), self.special(name));
-        }
-        schemas
+        self.specials.pop_first().map(|name| (name.to_owned(), self.special(name)))
     }
 
     /// The schema of metadata within a custom resource or a list of them.
@@ -134,15 +132,17 @@ impl<'t> Components<'t> {
             return vec![group_version_kind(group, version, kind)];
         }
         let short = message.short_name();
-        let common = schema::kind(&self.group, &self.version, short).is_some_and(|m| m.name == message.name);
-        if !common || !COMMON.contains(&short) {
+        if !COMMON.contains(&short) {
             return Vec::new();
         }
-        let mut kinds = vec![group_version_kind(&self.group, &self.version, short)];
-        if !self.group.is_empty() {
-            kinds.insert(0, group_version_kind("", "v1", short));
+        let has_it = |(group, version): &(&str, &str)| {
+            schema::kind(group, version, short).is_some_and(|common| common.name == message.name)
+        };
+        let mut versions: Vec<(&str, &str)> = self.versions.iter().copied().filter(has_it).collect();
+        if !versions.is_empty() && !versions.contains(&("", "v1")) {
+            versions.insert(0, ("", "v1"));
         }
-        kinds
+        versions.into_iter().map(|(group, version)| group_version_kind(group, version, short)).collect()
     }
 
     fn field(&mut self, field: &Field, description: &str) -> Value {

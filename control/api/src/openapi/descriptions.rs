@@ -7,6 +7,7 @@ use std::collections::HashMap;
 pub(super) static COMPRESSED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions.zst"));
 
 /// The generated text. It is unpacked for each document and not kept.
+#[allow(clippy::disallowed_methods, reason = "the input is built into the binary")]
 pub(super) fn text() -> String {
     // The bytes are part of the program, and the tests unpack them.
     let bytes = zstd::stream::decode_all(COMPRESSED).unwrap_or_default();

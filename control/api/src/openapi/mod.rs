@@ -1,9 +1,9 @@
-//! OpenAPI v3 documents, one per group and version, from the scheme's rows and the schema table, and
-//! the one of v2 that is made of them.
+//! OpenAPI documents from the scheme's rows and the schema table: one of v3 for each group and version, and one of v2
+//! for all.
 //!
 //! kubectl reads them to explain, to validate and to compute patches; what is said here about merge
-//! keys decides what `kubectl apply` sends. Making a document costs some milliseconds and megabytes:
-//! the caller keeps the bytes it serves.
+//! keys decides what `kubectl apply` sends. As a tree, a document would take tens of megabytes, so it is written
+//! piece by piece: the paths of one resource, or one schema.
 
 mod components;
 mod custom;
@@ -12,7 +12,9 @@ mod parameters;
 mod paths;
 mod v2;
 
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io::{self, Write};
 
 use serde_json::{Map, Value, json};
 
@@ -21,8 +23,6 @@ use crate::scheme::Resource;
 use components::Components;
 use descriptions::Descriptions;
 
-pub use v2::{to_protobuf as v2_protobuf, v2_document};
-
 /// What the server can do beyond the verbs in the scheme.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Features {
@@ -30,37 +30,136 @@ pub struct Features {
     pub server_side_apply: bool,
 }
 
-/// The document of one group and version, with paths for `resources` and schemas for all that they
-/// refer to.
-pub fn v3_document(
-    group: &str,
-    version: &str,
-    resources: &[&Resource],
+/// The forms of a document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Form {
+    /// OpenAPI v3, as JSON.
+    V3,
+    /// OpenAPI v2, as JSON.
+    V2,
+    /// OpenAPI v2, in the protobuf form that kubectl reads.
+    V2Protobuf,
+}
+
+/// A group and version with the resources that it serves.
+#[derive(Clone, Debug)]
+pub struct Group<'a> {
+    /// The group; empty for the core.
+    pub group: &'a str,
+    /// The version.
+    pub version: &'a str,
+    /// The resources.
+    pub resources: Vec<&'a Resource>,
+}
+
+/// The two large parts of a document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Section {
+    Paths,
+    Schemas,
+}
+
+/// About the most memory that [`write`] needs at a time: for the descriptions, and for the largest custom schema, of
+/// which text, tree and translation exist together in part.
+pub fn working_memory(groups: &[Group<'_>]) -> u64 {
+    let customs = groups.iter().flat_map(|group| &group.resources).filter_map(|row| row.custom.as_ref());
+    let largest = customs.map(|custom| custom.footprint.tree() * 3 / 2 + custom.footprint.text).max();
+    (3 << 19) + largest.unwrap_or_default()
+}
+
+/// Writes the document with paths for the groups' resources, and schemas for all that they refer to.
+pub fn write(
+    out: &mut dyn Write,
+    form: Form,
+    groups: &[Group<'_>],
     git_version: &str,
     features: Features,
-) -> Value {
+) -> io::Result<()> {
     let text = descriptions::text();
     let descriptions = Descriptions::parse(&text);
-    let mut components = Components::new(group, version, &descriptions);
-    let mut paths = Map::new();
-    paths.insert(format!("{}/", prefix(group, version)), paths::discovery(group, version, &mut components));
-    for resource in resources {
-        paths::add(resource, features, &descriptions, &mut components, &mut paths);
+    let versions = groups.iter().map(|group| (group.group, group.version)).collect();
+    let mut components = Components::new(versions, &descriptions);
+    let mut document = Document { out, form, names: HashSet::new() };
+    document.begin(git_version)?;
+    for Group { group, version, resources } in groups {
+        let discovery = paths::discovery(group, version, &mut components);
+        document.entry(Section::Paths, format!("{}/", prefix(group, version)), discovery)?;
+        for resource in resources {
+            let mut paths = Map::new();
+            paths::add(resource, features, &descriptions, &mut components, &mut paths);
+            paths.into_iter().try_for_each(|(path, item)| document.entry(Section::Paths, path, item))?;
+        }
     }
-    json!({
-        "openapi": "3.0.0",
-        "info": {"title": "Kubernetes", "version": git_version},
-        "paths": paths,
-        "components": {
-            "schemas": components.finish(),
-            "securitySchemes": {"BearerToken": {
-                "description": "Bearer Token authentication",
-                "in": "header",
-                "name": "authorization",
-                "type": "apiKey",
-            }},
-        },
-    })
+    document.begin_schemas()?;
+    while let Some((name, schema)) = components.next_schema() {
+        document.entry(Section::Schemas, name, schema)?;
+    }
+    document.end()
+}
+
+/// A document that is being written.
+struct Document<'a> {
+    out: &'a mut dyn Write,
+    form: Form,
+    /// The names in the current section. Two custom kinds may claim one, as `FooList` and the list of `Foo` do.
+    names: HashSet<String>,
+}
+
+impl Document<'_> {
+    fn begin(&mut self, git_version: &str) -> io::Result<()> {
+        let info = json!({"title": "Kubernetes", "version": git_version});
+        match self.form {
+            Form::V3 => write!(self.out, r#"{{"openapi":"3.0.0","info":{info},"paths":{{"#),
+            Form::V2 => write!(self.out, r#"{{"swagger":"2.0","info":{info},"paths":{{"#),
+            Form::V2Protobuf => self.out.write_all(&v2::gnostic::head(&info)),
+        }
+    }
+
+    fn begin_schemas(&mut self) -> io::Result<()> {
+        self.names.clear();
+        self.out.write_all(match self.form {
+            Form::V3 => br#"},"components":{"schemas":{"#.as_slice(),
+            Form::V2 => br#"},"definitions":{"#,
+            Form::V2Protobuf => b"",
+        })
+    }
+
+    /// Writes a path or a schema, given in the form of v3.
+    fn entry(&mut self, section: Section, name: String, value: Value) -> io::Result<()> {
+        if !self.names.insert(name.clone()) {
+            return Ok(());
+        }
+        let value = match (self.form, section) {
+            (Form::V3, _) => value,
+            (_, Section::Paths) => v2::path_item(value),
+            (_, Section::Schemas) => v2::definition(value),
+        };
+        match (self.form, section) {
+            (Form::V2Protobuf, Section::Paths) => self.out.write_all(&v2::gnostic::path(name, &value)),
+            (Form::V2Protobuf, Section::Schemas) => self.out.write_all(&v2::gnostic::definition(name, value)),
+            _ => {
+                let comma = if self.names.len() > 1 { "," } else { "" };
+                write!(self.out, "{comma}{}:", Value::from(name))?;
+                Ok(serde_json::to_writer(&mut *self.out, &value)?)
+            }
+        }
+    }
+
+    fn end(self) -> io::Result<()> {
+        let security = json!({"BearerToken": {
+            "description": "Bearer Token authentication",
+            "in": "header",
+            "name": "authorization",
+            "type": "apiKey",
+        }});
+        match self.form {
+            Form::V3 => write!(self.out, r#"}},"securitySchemes":{security}}}}}"#),
+            Form::V2 => {
+                write!(self.out, r#"}},"securityDefinitions":{security},"security":[{{"BearerToken":[]}}]}}"#)
+            }
+            Form::V2Protobuf => Ok(()),
+        }
+    }
 }
 
 /// A short text that changes when the document would: for the index, before any document is made.

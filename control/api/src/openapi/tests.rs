@@ -5,6 +5,31 @@ fn rows(group: &str) -> Vec<&'static Resource> {
     scheme::resources().iter().filter(|r| r.group == group).map(|r| &**r).collect()
 }
 
+fn v3_document(
+    group: &str,
+    version: &str,
+    rows: &[&Resource],
+    git_version: &str,
+    features: Features,
+) -> Value {
+    let mut text = Vec::new();
+    let groups = [Group { group, version, resources: rows.to_vec() }];
+    write(&mut text, Form::V3, &groups, git_version, features).unwrap();
+    serde_json::from_slice(&text).unwrap()
+}
+
+#[test]
+fn a_kind_that_groups_share_names_all_of_them_in_v2() {
+    let groups = ["batch", "policy"].map(|group| Group { group, version: "v1", resources: rows(group) });
+    let mut text = Vec::new();
+    write(&mut text, Form::V2, &groups, "v1", Features::default()).unwrap();
+    let document: Value = serde_json::from_slice(&text).unwrap();
+    let options = &document["definitions"]["io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions"];
+    let kinds = options["x-kubernetes-group-version-kind"].as_array().unwrap();
+    assert_eq!(kinds.iter().map(|kind| &kind["group"]).collect::<Vec<_>>(), ["", "batch", "policy"]);
+    assert!(document["paths"]["/apis/policy/v1/poddisruptionbudgets"]["get"].is_object());
+}
+
 fn document(group: &str) -> Value {
     v3_document(group, "v1", &rows(group), "v1.35.0+test", Features::default())
 }

@@ -30,8 +30,8 @@ impl Schema {
             properties,
             additional: match schema.get("additionalProperties") {
                 None | Some(Value::Null | Value::Bool(false)) => Additional::None,
-                Some(Value::Object(members)) if !members.is_empty() => {
-                    Additional::Each(Box::new(Self::read(&Value::Object(members.clone()))))
+                Some(each @ Value::Object(members)) if !members.is_empty() => {
+                    Additional::Each(Box::new(Self::read(each)))
                 }
                 Some(_) => Additional::Any,
             },

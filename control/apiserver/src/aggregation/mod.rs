@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Request;
-use http_body_util::{BodyExt, Limited};
 use jiff::Timestamp;
 use sampan_api::scheme;
 use sampan_api::status::Status;
@@ -40,7 +39,7 @@ const SOON: Duration = Duration::from_secs(2);
 
 /// The timeout of a discovery request, and the maximum size of its response in bytes.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-const LONGEST: usize = 8 << 20;
+const LONGEST: u64 = 8 << 20;
 
 /// The result of checking a server, as its `Available` condition has it.
 #[derive(Clone, Debug, PartialEq)]
@@ -170,9 +169,7 @@ async fn resources(state: &ServerState, remote: &Remote) -> Result<Value, String
     if !answer.status().is_success() {
         return Err(format!("bad status {}", answer.status()));
     }
-    let body =
-        Limited::new(answer.into_body(), LONGEST).collect().await.map_err(|error| error.to_string())?;
-    serde_json::from_slice(&body.to_bytes()).map_err(|error| error.to_string())
+    crate::memory::read_json(answer.into_body(), LONGEST).await
 }
 
 /// The new status of an `APIService`; `None` if the current one is still right.

@@ -17,6 +17,7 @@ use http::request::Parts;
 use jiff::Timestamp;
 use sampan_api::status::Status;
 use sampan_api::{meta, time};
+use sampan_resources::{Budget, Lease, Pool, Share};
 use serde_json::{Value, json};
 
 use crate::auth::UserInfo;
@@ -30,7 +31,10 @@ const QUEUE: usize = 4096;
 
 /// The audit log.
 pub(crate) struct AuditLog {
-    queue: SyncSender<Value>,
+    queue: SyncSender<(String, Lease)>,
+    /// The bytes of the entries that wait. They are apart from the budget, so that no client can suppress entries by
+    /// using it up.
+    waiting: Share,
     dropped: AtomicU64,
     policy: Option<Policy>,
 }
@@ -41,7 +45,8 @@ impl AuditLog {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         let (queue, entries) = sync_channel(QUEUE);
         std::thread::Builder::new().name("audit".into()).spawn(move || write_all(file, &entries))?;
-        Ok(Self { queue, dropped: AtomicU64::new(0), policy })
+        let bytes = Budget::default().capacity() / 2;
+        Ok(Self { queue, waiting: Pool::new(bytes, bytes).share(), dropped: AtomicU64::new(0), policy })
     }
 
     /// What the audit policy says about a request.
@@ -57,7 +62,10 @@ impl AuditLog {
     }
 
     pub(crate) fn write(&self, entry: Value) {
-        if let Err(TrySendError::Full(_)) = self.queue.try_send(entry) {
+        let line = entry.to_string();
+        let lease = self.waiting.take(line.len() as u64);
+        if lease.is_none_or(|lease| matches!(self.queue.try_send((line, lease)), Err(TrySendError::Full(_))))
+        {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
             if dropped.is_power_of_two() {
                 tracing::warn!(dropped, "the audit log cannot keep up; dropping entries");
@@ -66,11 +74,11 @@ impl AuditLog {
     }
 }
 
-fn write_all(file: std::fs::File, entries: &Receiver<Value>) {
+fn write_all(file: std::fs::File, entries: &Receiver<(String, Lease)>) {
     let mut out = std::io::BufWriter::new(file);
     while let Ok(first) = entries.recv() {
         let mut waiting = std::iter::once(first).chain(entries.try_iter());
-        let written = waiting.try_for_each(|entry| writeln!(out, "{entry}"));
+        let written = waiting.try_for_each(|(line, _lease)| writeln!(out, "{line}"));
         if let Err(error) = written.and_then(|()| out.flush()) {
             tracing::error!(error = &error as &dyn std::error::Error, "failed to write the audit log");
         }

@@ -6,11 +6,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 /// A watcher that is so many events behind is cut off; its client lists again.
 const LIMIT: usize = 1024;
+/// A watcher that has taken no event for so long, although some wait, has stalled.
+const STALLED: Duration = Duration::from_secs(2);
 
 struct Shared<T>(Mutex<State<T>>);
 
@@ -20,6 +23,15 @@ struct State<T> {
     /// Whether one of the two ends was dropped.
     is_closed: bool,
     has_rung: bool,
+    /// When memory was first found short, unless the receiver has taken an item since.
+    warned: Option<Instant>,
+}
+
+impl<T> State<T> {
+    fn pop(&mut self) -> Option<T> {
+        self.warned = None;
+        self.items.pop_front()
+    }
 }
 
 impl<T> Shared<T> {
@@ -57,7 +69,8 @@ pub(crate) enum Next<T> {
 
 /// Makes an empty queue.
 pub(crate) fn new<T>() -> (Sender<T>, Receiver<T>) {
-    let state = State { items: VecDeque::new(), waiting: None, is_closed: false, has_rung: false };
+    let state =
+        State { items: VecDeque::new(), waiting: None, is_closed: false, has_rung: false, warned: None };
     let shared = Arc::new(Shared(Mutex::new(state)));
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
@@ -71,6 +84,20 @@ impl<T> Sender<T> {
                 state.items.push_back(item);
             }
             has_room
+        })
+    }
+
+    /// Called when memory is short. Drops the items and closes the queue if the receiver has stalled, or if they weigh
+    /// more than `most`. Returns whether it is still open.
+    pub(crate) fn shed(&self, now: Instant, most: usize, weight: impl Fn(&T) -> usize) -> bool {
+        self.0.change(|state| {
+            if !state.items.is_empty()
+                && (now - *state.warned.get_or_insert(now) >= STALLED
+                    || state.items.iter().map(weight).sum::<usize>() > most)
+            {
+                (state.items, state.is_closed) = (VecDeque::new(), true);
+            }
+            !state.is_closed
         })
     }
 }
@@ -87,7 +114,7 @@ impl<T: Send + 'static> Receiver<T> {
         let mut state = self.0.0.lock();
         let next = if std::mem::take(&mut state.has_rung) {
             Next::Alarm
-        } else if let Some(item) = state.items.pop_front() {
+        } else if let Some(item) = state.pop() {
             Next::Item(item)
         } else if state.is_closed {
             Next::End
@@ -112,7 +139,7 @@ impl<T: Send + 'static> Receiver<T> {
 
     /// The next item, if one is waiting.
     pub(crate) fn try_recv(&mut self) -> Option<T> {
-        self.0.0.lock().items.pop_front()
+        self.0.0.lock().pop()
     }
 
     /// Whether the sender was dropped.
@@ -151,6 +178,21 @@ mod tests {
         assert_eq!((0..=LIMIT).find(|item| !sender.send(*item)), Some(LIMIT));
         drop(sender);
         assert_eq!(received.await.unwrap(), Vec::from_iter(0..LIMIT));
+    }
+
+    #[test]
+    fn a_stalled_or_heavy_queue_is_shed_and_one_that_moves_is_not() {
+        let start = Instant::now();
+        for (reads, most, expected) in [(true, 9, true), (false, 9, false), (true, 2, false)] {
+            let (sender, mut receiver) = new();
+            assert!([1, 1, 1].into_iter().all(|item| sender.send(item)));
+            sender.shed(start, most, |item| *item);
+            if reads {
+                receiver.try_recv();
+            }
+            assert_eq!(sender.shed(start + STALLED, most, |item| *item), expected);
+            assert_eq!(receiver.try_recv().is_some(), expected);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use sampan_api::status::Status;
+use sampan_resources::Budget;
 use sampan_store::{KeyValue, RangeRequest, Revision, WatchEvent, WatchRequest};
 
 use super::state::Event;
@@ -47,7 +48,8 @@ impl Replay<'_> {
         let within = RangeRequest::prefix(format!("{}{}", self.prefix, self.selection.key_prefix()));
         let request = WatchRequest { start: within.start, end: within.end, from: Revision(after + 1) };
         let mut batches = self.caches.storage.watch(request).await.ok()?;
-        let (mut deliveries, mut spare) = (Vec::new(), MAX_BYTES);
+        let budget = usize::try_from(Budget::default().capacity()).unwrap_or(usize::MAX);
+        let (mut deliveries, mut spare) = (Vec::new(), MAX_BYTES.min(budget / 4));
         loop {
             let batch = batches.next().await?.ok()?;
             for event in &batch.events {

@@ -1,14 +1,20 @@
 //! Watchers, and the events that each of them gets.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Instant;
 
 use bytes::Bytes;
+use sampan_resources::{Budget, Lease, Pool, Share};
 
 use super::object::Object;
 use super::queue::{self, Receiver, Sender};
 use super::selection::Selection;
 use super::state::{Cacher, Event};
 use sampan_kinds::strategy::Strategy;
+
+/// The bytes of the events that wait for watchers, and how many of them are no cause for concern.
+static QUEUED: LazyLock<(Share, u64)> =
+    LazyLock::new(|| (Pool::new(0, 0).share(), Budget::default().capacity() / 4));
 
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,11 +62,13 @@ pub(crate) struct Delivery {
     pub(crate) revision: u64,
     /// The event's line for clients that want the object as it is stored. The first of them writes it.
     pub(crate) line: OnceLock<Bytes>,
+    /// Its part of [`QUEUED`].
+    _queued: Option<Arc<Lease>>,
 }
 
 impl Delivery {
     fn new(kind: DeliveryKind, revision: u64, object: Arc<Object>) -> Self {
-        Self { kind, object, before: None, revision, line: OnceLock::new() }
+        Self { kind, object, before: None, revision, line: OnceLock::new(), _queued: None }
     }
 
     pub(super) fn added(object: Arc<Object>) -> Self {
@@ -146,9 +154,23 @@ impl Watchers {
     /// Delivers an event to those that want it, and removes those that cannot keep up.
     pub(super) fn offer(&mut self, strategy: &dyn Strategy, event: &Event) {
         for (selection, slots) in &mut self.groups {
-            if let Some(delivery) = Delivery::of(selection, strategy, event).map(Arc::new) {
-                slots.retain(|slot| event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery)));
+            let Some(delivery) = Delivery::of(selection, strategy, event) else { continue };
+            let (queued, most) = &*QUEUED;
+            if queued.held() > *most {
+                let (now, most) = (Instant::now(), usize::try_from(*most).unwrap_or(usize::MAX));
+                slots.retain(|slot| slot.queue.shed(now, most, |waiting| waiting.object.size()));
             }
+            let mut lease = queued.empty_lease();
+            lease.set(delivery.object.size() as u64);
+            let delivery = Arc::new(Delivery { _queued: Some(Arc::new(lease)), ..delivery });
+            slots.retain(|slot| {
+                let is_served = event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery));
+                // Nothing would shed the queue of a watcher that has been removed.
+                if !is_served && queued.held() > *most {
+                    slot.queue.shed(Instant::now(), 0, |_| 1);
+                }
+                is_served
+            });
         }
     }
 }

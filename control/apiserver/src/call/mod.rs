@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::admission::{Manager, Write};
 use crate::auth::UserInfo;
 use crate::catalog::Catalog;
+use crate::memory::Account;
 use crate::registry::Registry;
 use crate::request::negotiate::{Include, Output, negotiate, negotiate_without_tables};
 use crate::request::{Query, RequestInfo};
@@ -38,6 +39,8 @@ pub(crate) struct Call {
     pub(crate) upgrade: Option<OnUpgrade>,
     pub(crate) user: UserInfo,
     pub(crate) body: Bytes,
+    /// The request's memory.
+    pub(crate) account: Arc<Account>,
     pub(crate) warnings: Warnings,
     pub(crate) now: Timestamp,
 }

@@ -67,7 +67,7 @@ async fn empty(state: &ServerState, place: &str) -> Result<bool, Status> {
     let (all, options) = (Selection::default(), DeleteOptions::default());
     let author = Author::new("DeleteOptions");
     let write = author.write(&state.admission, registry.resource(), Part::Main);
-    registry.delete_collection(&write, &all, &options).await?;
+    registry.delete_all(&write, registry.to_delete(registry.resource(), &all).await?, &options).await?;
     state.caches.wait_current().await?;
     Ok(registry.cacher().counts().0 == 0)
 }

@@ -15,15 +15,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::codec::footprint::Footprint;
 use sampan_api::custom::Definition;
 use sampan_api::scheme;
 use sampan_api::status::Status;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::admission::Author;
 use crate::cacher::{Cacher, Object, Page, Selection, Start};
 use crate::catalog::Catalog;
+use crate::memory::cost;
 use crate::request::RequestInfo;
 use crate::state::ServerState;
 use cleanup::Cleanups;
@@ -189,10 +192,11 @@ impl Keeper {
         let (name, revision) = (object.name().to_owned(), object.revision());
         let known = match before {
             Some(known) if known.revision == revision => known,
-            before => {
-                let value = object.to_value(None, revision);
-                Known { revision, subject: Subject::of(&value), read: before.and_then(|known| known.read) }
-            }
+            before => Known {
+                revision,
+                subject: Subject::of(&without_schemas(object)),
+                read: before.and_then(|known| known.read),
+            },
         };
         self.known.insert(name, known);
     }
@@ -230,6 +234,27 @@ impl Keeper {
         }
         written
     }
+}
+
+/// The parts of a definition that its names depend on.
+fn without_schemas(object: &Object) -> Value {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Head {
+        metadata: Value,
+        spec: Spec,
+        status: Value,
+    }
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Spec {
+        group: Value,
+        names: Value,
+    }
+    let mut text = Vec::new();
+    object.write(&mut text, None, object.revision());
+    let Head { metadata, spec, status } = serde_json::from_slice(&text).unwrap_or_default();
+    json!({"metadata": metadata, "spec": {"group": spec.group, "names": spec.names}, "status": status})
 }
 
 /// Returns when this server begins or ceases to lead.
@@ -277,6 +302,9 @@ async fn update(
         |current: Option<&Value>| current.map(change).ok_or_else(|| Status::not_found(resource, name));
     let author = Author::new("UpdateOptions");
     let write = author.write(&state.admission, resource, Part::Status);
+    // The write goes on without a lease too; with one, it does not coincide with the client's next large request.
+    let current = registry.cacher().get(name).map(|object| cost::of_object(&object)).unwrap_or_default();
+    let _lease = state.memory.acquire(cost::write(Footprint::default(), current), RETRY).await;
     match registry.update(&write, name, &change).await {
         Err(status) if status.code == 404 => Ok(()),
         other => other.map(drop),

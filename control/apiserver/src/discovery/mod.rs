@@ -45,8 +45,8 @@ pub(crate) async fn serve(call: &Call) -> Result<Response<Body>, Status> {
         ["metrics", "slis"] => Ok(health::indicators(&call.state).await),
         [".well-known", "openid-configuration"] => Ok(issuer::configuration(call)),
         ["openid", "v1", "jwks"] => Ok(issuer::keys(call)),
-        ["openapi", "v2"] => openapi::serve_v2(call),
-        ["openapi", "v3", rest @ ..] => openapi::serve_v3(call, rest),
+        ["openapi", "v2"] => openapi::serve_v2(call).await,
+        ["openapi", "v3", rest @ ..] => openapi::serve_v3(call, rest).await,
         ["api"] => Ok(discovery(call, groups::aggregated_core, |scheme| {
             groups::versions(scheme, &(call.state.advertise)())
         })),

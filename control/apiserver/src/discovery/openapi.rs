@@ -5,32 +5,39 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
 use http::{Response, StatusCode};
-use sampan_api::openapi;
+use sampan_api::openapi::{self, Form};
 use sampan_api::scheme::{GroupVersion, Scheme};
 use sampan_api::status::Status;
 
 use crate::body::Body;
 use crate::call::Call;
-use crate::openapi::v3_hash;
+use crate::openapi::{Key, v2_hash, v3_hash};
 use crate::remotes::Remote;
 use crate::respond;
 
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// Answers `/openapi/v2`, as JSON or in the protobuf form that kubectl reads.
-pub(super) fn serve_v2(call: &Call) -> Result<Response<Body>, Status> {
-    let document = call.state.documents.v2(&call.catalog.scheme)?;
-    if is_known(call, &document.hash) {
-        return Ok(unchanged(&document.hash));
+pub(super) async fn serve_v2(call: &Call) -> Result<Response<Body>, Status> {
+    let hash = v2_hash(&call.catalog.scheme);
+    if is_known(call, &hash) {
+        return Ok(unchanged(&hash));
     }
     // kubectl names the form with an `@` that Kubernetes' answer has not.
-    let accepted = call.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let as_protobuf = accepted.into_iter().any(|accept| accept.contains("com.github.proto-openapi.spec.v2"));
-    let (media, body) =
-        if as_protobuf { (PROTOBUF, document.protobuf()?) } else { ("application/json", document.json()?) };
-    let mut response = respond::bytes(StatusCode::OK, media, body);
+    let is_protobuf = |accept: &HeaderValue| {
+        accept.to_str().is_ok_and(|accept| accept.contains("com.github.proto-openapi.spec.v2"))
+    };
+    let as_protobuf = call.headers.get_all(ACCEPT).iter().any(is_protobuf);
+    let (media, form) =
+        if as_protobuf { (PROTOBUF, Form::V2Protobuf) } else { ("application/json", Form::V2) };
+    document(call, media, (form, None), &hash).await
+}
+
+async fn document(call: &Call, media: &'static str, key: Key, hash: &str) -> Result<Response<Body>, Status> {
+    let body = call.state.documents.body(&call.account, &call.catalog.scheme, key, hash).await?;
+    let mut response = respond::bytes(StatusCode::OK, media, "").map(|_| body);
     let headers = response.headers_mut();
-    if let Ok(tag) = HeaderValue::from_str(&format!("\"{}\"", document.hash)) {
+    if let Ok(tag) = HeaderValue::from_str(&format!("\"{hash}\"")) {
         headers.insert(ETAG, tag);
     }
     headers.insert(VARY, HeaderValue::from_static("Accept"));
@@ -38,7 +45,7 @@ pub(super) fn serve_v2(call: &Call) -> Result<Response<Body>, Status> {
 }
 
 /// Answers `/openapi/v3` and below.
-pub(super) fn serve_v3(call: &Call, rest: &[&str]) -> Result<Response<Body>, Status> {
+pub(super) async fn serve_v3(call: &Call, rest: &[&str]) -> Result<Response<Body>, Status> {
     let scheme = &call.catalog.scheme;
     let (group, version) = match rest {
         [] => return Ok(index(scheme, &call.state.remotes.all())),
@@ -55,13 +62,8 @@ pub(super) fn serve_v3(call: &Call, rest: &[&str]) -> Result<Response<Body>, Sta
     if is_known(call, &hash) {
         return Ok(unchanged(&hash));
     }
-    let document = call.state.documents.v3(scheme, gv, &hash)?;
-    let mut response = respond::bytes(StatusCode::OK, "application/json", document);
+    let mut response = document(call, "application/json", (Form::V3, Some(gv.clone())), &hash).await?;
     let headers = response.headers_mut();
-    if let Ok(tag) = HeaderValue::from_str(&format!("\"{hash}\"")) {
-        headers.insert(ETAG, tag);
-    }
-    headers.insert(VARY, HeaderValue::from_static("Accept"));
     if asked.is_some() {
         // What a hash names never changes.
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable, max-age=31536000"));

@@ -1,6 +1,9 @@
 //! `delete` and `deletecollection`.
 
+use std::sync::Arc;
+
 use http::{Response, StatusCode};
+use sampan_api::codec::footprint::Footprint;
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::meta::ObjectMeta;
 use sampan_api::status::{Status, StatusDetails};
@@ -8,12 +11,13 @@ use serde_json::{Value, json};
 
 use super::list::selection;
 use crate::body::Body;
+use crate::cacher::Listing;
 use crate::call::{Call, Target};
-use crate::conversion;
+use crate::memory::{Urgency, cost};
 use crate::registry::{DeleteOptions, Propagation};
 use crate::request::decode::{self, Decoded};
 use crate::request::options::{FieldValidation, ListOptions, invalid_options};
-use crate::respond;
+use crate::respond::{self, ListWriter};
 use sampan_kinds::strategy::Part;
 
 const KIND: &str = "DeleteOptions";
@@ -58,20 +62,26 @@ pub(super) async fn delete(call: &Call, target: Target<'_>) -> Result<Response<B
     Ok(renderer.object(code, deleted.object))
 }
 
-/// Deletes the selected objects; the answer lists them.
-pub(super) async fn delete_collection(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
+/// Deletes the selected objects; the answer lists them as they were.
+pub(super) async fn delete_collection(
+    call: &Arc<Call>,
+    target: Target<'_>,
+) -> Result<Response<Body>, Status> {
+    let renderer = call.renderer(target)?;
     let Options { deletion, dry_run, object } = options(call)?;
     let selection = selection(call, target, &ListOptions::parse(&call.query)?)?;
     let write = call.write(target, Part::Main, dry_run, &object);
-    let mut items = target.registry.delete_collection(&write, &selection, &deletion).await?;
-    for item in &mut items {
-        conversion::from_stored(target.resource, item);
-    }
-    let list = json!({
-        "kind": target.resource.list_kind(), "apiVersion": target.resource.api_version(),
-        "metadata": {"resourceVersion": call.state.caches.progress().to_string()}, "items": items,
-    });
-    Ok(respond::json(StatusCode::OK, &list))
+    let objects = target.registry.to_delete(target.resource, &selection).await?;
+    let largest = objects.iter().max_by_key(|object| object.size()).map(|object| cost::of_object(object));
+    call.account
+        .work(cost::write(Footprint::default(), largest.unwrap_or_default()), Urgency::Essential)
+        .await?;
+    let objects = target.registry.delete_all(&write, objects, &deletion).await?;
+    let objects = target.registry.converted(target.resource, objects).await?;
+    let listing = Listing { revision: call.state.caches.progress(), objects, ..Listing::default() };
+    let writer = ListWriter::new(&renderer, listing);
+    let bytes = writer.cost(&renderer);
+    Ok(super::list::respond(call, target, &renderer, writer, bytes))
 }
 
 /// The options of a deletion.

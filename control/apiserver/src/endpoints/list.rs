@@ -9,13 +9,15 @@ use sampan_api::selector::fields::FieldSelector;
 use sampan_api::status::Status;
 
 use crate::body::Body;
-use crate::cacher::Selection;
+use crate::cacher::{Object, Page, Selection};
 use crate::call::{Call, Target};
 use crate::conversion;
+use crate::memory::{Reader, Urgency, cost};
+use crate::registry::{Consistency, ListRequest};
 use crate::request::ContinueToken;
-use crate::request::negotiate::{Form, Format};
+use crate::request::negotiate::Form;
 use crate::request::options::ListOptions;
-use crate::respond::{self, ListWriter};
+use crate::respond::{self, ListWriter, Renderer};
 use crate::views::{self, Abridger, View};
 
 /// Answers the selected objects, or the part of them that the limit allows.
@@ -23,11 +25,15 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
     let renderer = call.renderer(target)?;
     let options = ListOptions::parse(&call.query)?;
     let request = options.list_request(selection(call, target, &options)?, call.now)?;
+    let copies = lease_copies(call, target, &request).await?;
     let mut listing = target.registry.list(&request).await.map_err(|status| match request.from {
         Some(from) if status.reason == "Expired" => ContinueToken::expired(from, call.now),
         _ => status,
     })?;
     listing.objects = target.registry.selected(target.resource, &request.selection, listing.objects).await?;
+    if let Some(Reader(reader)) = &call.account.reader {
+        reader.work(trees(&listing.objects), Urgency::Ordinary).await?;
+    }
     let mut writer = ListWriter::new(&renderer, listing);
     if renderer.output.form == Form::Plain && target.resource.custom.is_none() {
         let content_type = call.headers.get(http::header::CONTENT_TYPE);
@@ -35,14 +41,51 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
             if content_type.is_some_and(|named| named == views::HELD) { &call.body } else { &[] };
         writer.abridger = Abridger::new(request.selection.view.clone(), digests);
     }
-    if renderer.output.format == Format::Yaml {
-        let json: Vec<u8> = std::iter::from_fn(|| writer.next(&renderer)).flatten().collect();
-        let list = serde_json::from_slice(&json).map_err(|error| Status::internal(error.to_string()))?;
-        return Ok(respond::value_as(StatusCode::OK, renderer.output, &list));
+    let bytes = copies + writer.cost(&renderer) + 2 * call.body.len() as u64;
+    call.account.work(bytes, Urgency::Ordinary).await?;
+    Ok(respond(call, target, &renderer, writer, bytes))
+}
+
+/// Leases the memory of a list whose objects are not those of the cache, because they come from an older revision or
+/// through a webhook. Returns the bytes that they take once they are read.
+async fn lease_copies(call: &Call, target: Target<'_>, request: &ListRequest) -> Result<u64, Status> {
+    let cacher = target.registry.cacher();
+    let is_past = matches!(request.consistency, Consistency::Exact(revision)
+        if request.from.is_none() || cacher.changed() > revision);
+    if !is_past && !target.registry.converts() {
+        return Ok(0);
     }
-    let first = writer.next(&renderer).unwrap_or_default();
-    let body = if writer.is_done() { first.into() } else { streamed(call, target, first, writer) };
-    Ok(respond::bytes(StatusCode::OK, renderer.output.content_type(), "").map(|_| body))
+    // The objects of today stand for those of then.
+    let objects =
+        cacher.list(&request.selection, Page { limit: request.limit, from: request.from.as_deref() }).objects;
+    let text: u64 = objects.iter().map(|object| object.size() as u64).sum();
+    let work = if target.registry.converts() { 3 * trees(&objects) } else { 2 * text };
+    call.account.work(work, Urgency::Ordinary).await?;
+    Ok(text)
+}
+
+/// The memory that decoding all of these objects takes.
+fn trees(objects: &[Arc<Object>]) -> u64 {
+    objects.iter().map(|object| cost::read(cost::of_object(object))).sum()
+}
+
+/// The response with a list, which needs `bytes` until it has been sent.
+pub(super) fn respond(
+    call: &Arc<Call>,
+    target: Target<'_>,
+    renderer: &Renderer<'_>,
+    mut writer: ListWriter,
+    bytes: u64,
+) -> Response<Body> {
+    let first = writer.next(renderer).unwrap_or_default();
+    let body = if writer.is_done() {
+        first.into()
+    } else {
+        call.account.retain(bytes);
+        call.state.memory.close_abandoned();
+        streamed(call, target, first, writer)
+    };
+    respond::bytes(StatusCode::OK, renderer.output.content_type(), "").map(|_| body)
 }
 
 /// A body whose chunks after the first are written as the client reads them.

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sampan_api::field::{FieldError, go_quote};
 use sampan_api::scheme;
@@ -17,7 +16,7 @@ use crate::respond;
 use sampan_kinds::validation::pod_log::{self, LogBounds};
 
 /// How much of a node's refusal is passed on.
-const REFUSAL_LIMIT: usize = 10 << 10;
+const REFUSAL_LIMIT: u64 = 10 << 10;
 
 /// Answers a container's log.
 pub(super) async fn get(call: &Call) -> Result<Response<Body>, Status> {
@@ -55,8 +54,8 @@ pub(super) async fn get(call: &Call) -> Result<Response<Body>, Status> {
 /// A node's refusal as ours.
 pub(super) async fn refusal(answer: Response<Body>) -> Status {
     let code = answer.status().as_u16();
-    let text = match Limited::new(answer.into_body(), REFUSAL_LIMIT).collect().await {
-        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim_end().to_owned(),
+    let text = match sampan_util::bounded::collect(answer.into_body(), REFUSAL_LIMIT).await {
+        Ok(body) => String::from_utf8_lossy(&body).trim_end().to_owned(),
         Err(_) => String::new(),
     };
     match code {

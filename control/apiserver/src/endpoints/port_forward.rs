@@ -14,6 +14,7 @@ use futures::stream::FuturesUnordered;
 use http::Response;
 use hyper_util::rt::TokioIo;
 use sampan_api::status::Status;
+use sampan_resources::Lease;
 use sampan_streaming::channels::{self, Framing};
 use sampan_streaming::spdy::{self, Opened};
 use sampan_streaming::upgrade::{self, Agreed, Transport, UpgradeError, Upgraded};
@@ -27,6 +28,7 @@ use crate::backends::PodPorts;
 use crate::body::Body;
 use crate::call::Call;
 use crate::call::authz;
+use crate::memory::cost;
 use crate::request::Query;
 use crate::request::RequestInfo;
 
@@ -51,7 +53,7 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
     let pod = pod_port::find(call, &call.info.namespace, &call.info.name).await?;
     let connection = call.upgrade.clone().ok_or_else(|| refusal(UpgradeError::Missing))?;
     let response = agreed.response();
-    let shutdown = call.state.shutdown.clone();
+    let (shutdown, pod) = (call.state.shutdown.clone(), Destination { pod, call: Arc::clone(call) });
     sampan_util::spawn(async move {
         let forwarding = async {
             let connection = TokioIo::new(connection.await.map_err(io::Error::other)?);
@@ -62,6 +64,21 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
         }
     });
     Ok(response)
+}
+
+/// The pod of a request.
+struct Destination {
+    pod: PodPorts,
+    call: Arc<Call>,
+}
+
+impl Destination {
+    /// Connects to a port; the leases are for the connection's buffers. The error is for the client.
+    async fn connect(&self, port: u16) -> Result<(Upgraded, [Lease; 2]), String> {
+        let leases = self.call.account.stream_leases(&self.call.user.name, cost::FORWARDED);
+        let leases = leases.map_err(|status| status.message)?;
+        Ok((self.pod.connect(port).await?, leases))
+    }
 }
 
 fn refusal(error: UpgradeError) -> Status {
@@ -96,7 +113,7 @@ fn ports(query: &Query) -> Result<Vec<u16>, Status> {
     }
 }
 
-async fn forward(connection: Upgraded, agreed: &Agreed, pod: PodPorts, ports: Vec<u16>) -> io::Result<()> {
+async fn forward(connection: Upgraded, agreed: &Agreed, pod: Destination, ports: Vec<u16>) -> io::Result<()> {
     if is_channels(agreed) {
         return over_channels(connection, Framing::of(agreed.protocol), pod, &ports).await;
     }
@@ -107,7 +124,7 @@ async fn forward(connection: Upgraded, agreed: &Agreed, pod: PodPorts, ports: Ve
 }
 
 /// A data and an error stream for each connection, as long as the client's connection lasts.
-async fn over_spdy<C: AsyncRead + AsyncWrite>(connection: C, pod: PodPorts) -> io::Result<()> {
+async fn over_spdy<C: AsyncRead + AsyncWrite>(connection: C, pod: Destination) -> io::Result<()> {
     let (opened, running) = spdy::serve(connection);
     tokio::select! {
         ended = running => ended,
@@ -115,7 +132,7 @@ async fn over_spdy<C: AsyncRead + AsyncWrite>(connection: C, pod: PodPorts) -> i
     }
 }
 
-async fn serve_pairs(mut opened: mpsc::Receiver<Opened>, pod: &PodPorts) {
+async fn serve_pairs(mut opened: mpsc::Receiver<Opened>, pod: &Destination) {
     let mut pairs = Pairs::default();
     let mut under_way = FuturesUnordered::new();
     loop {
@@ -169,11 +186,11 @@ impl Pairs {
 }
 
 impl Pair {
-    async fn serve(self, pod: &PodPorts) {
+    async fn serve(self, pod: &Destination) {
         let Self { port, mut data, mut errors } = self;
         // Errors in writing mean that the client has closed the stream.
         match pod.connect(port).await {
-            Ok(connection) => carry(data, connection, errors).await,
+            Ok((connection, _leases)) => carry(data, connection, errors).await,
             Err(why) => {
                 drop(errors.write_all(why.as_bytes()).await);
                 drop(errors.shutdown().await);
@@ -212,7 +229,7 @@ async fn carry(data: Substream, pod: Upgraded, mut errors: Substream) {
 async fn over_channels(
     connection: Upgraded,
     framing: Framing,
-    pod: PodPorts,
+    pod: Destination,
     ports: &[u16],
 ) -> io::Result<()> {
     let count = u8::try_from(ports.len() * 2).unwrap_or(u8::MAX);
@@ -235,7 +252,7 @@ async fn over_channels(
 }
 
 /// Serves one port. Each channel begins with its port; none can be ended alone, so that the pod's end is the end.
-async fn serve_channel(pair: Pair, pod: &PodPorts) {
+async fn serve_channel(pair: Pair, pod: &Destination) {
     let Pair { port, mut data, mut errors } = pair;
     for channel in [&mut data, &mut errors] {
         drop(channel.write_all(&port.to_le_bytes()).await);

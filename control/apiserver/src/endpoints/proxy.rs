@@ -66,7 +66,7 @@ pub(super) async fn serve(call: &Arc<Call>) -> Result<Response<Body>, Status> {
         go_on(call, &mut answer);
     } else {
         strip(answer.headers_mut());
-        answer = proxy_links::rewrite(answer, prefix).await?;
+        answer = proxy_links::rewrite(&call.state.memory.budget, answer, prefix).await?;
     }
     Ok(answer)
 }

@@ -3,15 +3,22 @@
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use http::{HeaderValue, Response};
 use sampan_api::status::Status;
+use sampan_resources::{Budget, Consumer};
+use sampan_util::bounded;
 
 use crate::body::Body;
 
-/// The largest page that is rewritten, in bytes. Larger pages and those of unknown length pass unchanged.
-const MAX_PAGE: usize = 4 << 20;
+/// The largest page that is rewritten, in bytes. Larger pages, those of unknown length, and those for which there is
+/// no memory pass unchanged.
+const MAX_PAGE: u64 = 4 << 20;
 const ATTRIBUTES: [&[u8]; 3] = [b"href=", b"src=", b"action="];
 
 /// Puts `prefix` before the target of a redirect, and before the links of an HTML page.
-pub(super) async fn rewrite(response: Response<Body>, prefix: &str) -> Result<Response<Body>, Status> {
+pub(super) async fn rewrite(
+    budget: &Budget,
+    response: Response<Body>,
+    prefix: &str,
+) -> Result<Response<Body>, Status> {
     let (mut parts, mut body) = response.into_parts();
     if let Some(location) = parts.headers.get_mut(LOCATION)
         && needs_prefix(location.as_bytes(), prefix)
@@ -24,9 +31,10 @@ pub(super) async fn rewrite(response: Response<Body>, prefix: &str) -> Result<Re
     };
     if header(CONTENT_TYPE).starts_with("text/html")
         && header(CONTENT_ENCODING).is_empty()
-        && header(CONTENT_LENGTH).parse().is_ok_and(|length: usize| length <= MAX_PAGE)
+        && let Some(length) = header(CONTENT_LENGTH).parse().ok().filter(|length: &u64| *length <= MAX_PAGE)
+        && let Ok(_lease) = budget.try_acquire(Consumer::Api, 4 * length)
     {
-        let page = axum::body::to_bytes(body, MAX_PAGE).await;
+        let page = bounded::collect(body, length).await;
         let page = links(&page.map_err(|error| Status::unavailable(error.to_string()))?, prefix);
         parts.headers.insert(CONTENT_LENGTH, page.len().into());
         body = Body::from(page);

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use jiff::Timestamp;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::quantity::Quantity;
@@ -32,7 +31,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// How many nodes are asked at a time.
 const AT_ONCE: usize = 64;
 /// The longest summary that is read.
-const LONGEST: usize = 64 << 20;
+const LONGEST: u64 = 64 << 20;
 
 /// Answers one object's usage or many.
 pub(super) async fn serve(call: &Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -103,9 +102,8 @@ async fn summaries(call: &Call, nodes: BTreeSet<String>) -> Result<BTreeMap<Stri
             let ask = async {
                 let request = Request::get(SUMMARY).body(Body::empty()).ok()?;
                 let answer = connector.request(&node, request).await.ok()?;
-                let ok = answer.status() == StatusCode::OK;
-                let body = Limited::new(answer.into_body(), LONGEST).collect().await.ok().filter(|_| ok)?;
-                serde_json::from_slice::<Value>(&body.to_bytes()).ok()
+                let answer = Some(answer).filter(|answer| answer.status() == StatusCode::OK)?;
+                crate::memory::read_json(answer.into_body(), LONGEST).await.ok()
             };
             let summary = tokio::time::timeout(LIMIT, ask).await.ok().flatten();
             if summary.is_none() {

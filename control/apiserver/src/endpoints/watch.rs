@@ -212,7 +212,12 @@ impl http_body::Body for Watch {
                 Next::End => self.end().into(),
             };
         }
-        Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk))))
+        let leased = Some(chunk).filter(|chunk| !chunk.is_empty());
+        let leased = leased.and_then(|chunk| self.call.account.lease_events(chunk));
+        if leased.is_none() {
+            (self.done, self.initial) = (true, None);
+        }
+        Poll::Ready(leased.map(|chunk| Ok(Frame::data(chunk))))
     }
 }
 
@@ -257,7 +262,8 @@ impl Watch {
 
     /// An event, and as many more as are waiting and fit into a chunk.
     fn deliver(&mut self, first: &Delivery) -> Bytes {
-        let (second, shares_lines) = (self.subscription.queue.try_recv(), self.shares_lines);
+        let second = (first.object.size() < CHUNK).then(|| self.subscription.queue.try_recv()).flatten();
+        let shares_lines = self.shares_lines;
         self.position = self.position.max(first.revision);
         let mut chunk = || {
             let mut out = Vec::with_capacity(first.object.size());
@@ -290,6 +296,11 @@ impl Watch {
         let mut out = Vec::new();
         let Some(reached) = self.subscription.progress() else { return self.end() };
         self.drain(&mut out, usize::MAX);
+        // A queue that was closed meanwhile may have dropped events.
+        if self.subscription.queue.is_closed() {
+            self.done = true;
+            return out;
+        }
         self.position = self.position.max(reached);
         self.write_bookmark(&mut out, false);
         out

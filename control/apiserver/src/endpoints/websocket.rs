@@ -1,5 +1,7 @@
 //! Watches and logs over WebSocket, for browsers, which open only a few plain connections to one server.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -43,7 +45,14 @@ pub(super) fn if_asked(
         upgrade::agree(&call.headers, &[], served).map_err(|error| Status::bad_request(error.to_string()))?;
     let protocol = agreed.protocol;
     let chunks = response.into_body().into_data_stream().scan((), |(), chunk| std::future::ready(chunk.ok()));
-    let messages = chunks.flat_map(move |chunk| stream::iter(messages(content, protocol, chunk)));
+    let account = Arc::clone(&call.account);
+    let messages = chunks.flat_map(move |chunk| {
+        // The chunk's lease stands for its messages until they have been sent.
+        let unsent = account.unsent(chunk.clone());
+        stream::iter(messages(content, protocol, chunk)).inspect(move |_| {
+            let _owned_by_the_stream = &unsent;
+        })
+    });
     sampan_util::spawn(async move {
         if let Ok(connection) = connection.await {
             websocket::send_all(TokioIo::new(connection), messages).await;

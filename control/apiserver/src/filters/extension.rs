@@ -26,7 +26,7 @@ pub(super) async fn serve(
     body: Body,
 ) -> Result<(Response<Body>, Remarks), Status> {
     let impersonated = super::admit(&mut call).await?;
-    let mut request = Request::new(body);
+    let mut request = Request::new(call.account.observed(body));
     *request.method_mut() = method;
     *request.uri_mut() = uri;
     *request.version_mut() = version;

@@ -1,30 +1,12 @@
-//! Limits: how large a request may be, and how long it may take.
+//! Limits: how long a request may take.
 
 use std::future::Future;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use sampan_api::status::Status;
-
-use crate::body::Body;
-
-/// The largest body.
-const MAX_BODY: usize = 3 << 20;
 
 /// How long a request may take that is not a stream.
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Reads a request's body.
-pub(super) async fn read(body: Body) -> Result<Bytes, Status> {
-    match Limited::new(body, MAX_BODY).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
-            Err(Status::too_large(format!("limit is {MAX_BODY}")))
-        }
-        Err(error) => Err(Status::bad_request(format!("failed to read the request body: {error}"))),
-    }
-}
 
 /// Ends work that takes too long, unless the request has no time limit. `timeout` is the parameter with which
 /// a client shortens the limit.

@@ -1,5 +1,5 @@
 //! The filter chain, which handles every request, from the network and from within the process: panics and metrics
-//! → limits → authentication → audit → impersonation → authorization → flow control → endpoint.
+//! → limits → authentication → audit → impersonation → authorization → flow control → memory → endpoint.
 //!
 //! Each filter has a file of its own; this file sets their order. Admission runs later, in the registry, where the
 //! object is known.
@@ -9,6 +9,7 @@ mod authorization;
 mod extension;
 mod impersonation;
 mod limits;
+mod memory;
 mod websocket_token;
 
 use std::panic::AssertUnwindSafe;
@@ -18,6 +19,7 @@ use std::time::Instant;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response};
+use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use sampan_api::status::Status;
 use serde_json::Value;
@@ -25,6 +27,7 @@ use serde_json::Value;
 use crate::audit::{Level, Remarks};
 use crate::body::Body;
 use crate::call::Call;
+use crate::memory::{Account, Client, Reader};
 use crate::request::{Query, RequestInfo, decode};
 use crate::server::LocalService;
 use crate::state::ServerState;
@@ -40,18 +43,33 @@ const AUDIT_ID: &str = "audit-id";
 pub(crate) fn handle(
     state: Arc<ServerState>,
     caller: Caller,
-    request: Request<Body>,
+    client: Option<Arc<Client>>,
+    mut request: Request<Body>,
 ) -> BoxFuture<'static, Response<Body>> {
-    Box::pin(measured(state, caller, request))
+    let account = Account::open(&state.memory, client.as_deref(), &mut request);
+    Box::pin(async move {
+        match account {
+            Ok(account) => {
+                let response = measured(state, caller, Arc::clone(&account), request).await;
+                account.respond(client.as_deref(), response)
+            }
+            Err(status) => respond::status(&status),
+        }
+    })
 }
 
-async fn measured(state: Arc<ServerState>, caller: Caller, request: Request<Body>) -> Response<Body> {
+async fn measured(
+    state: Arc<ServerState>,
+    caller: Caller,
+    account: Arc<Account>,
+    request: Request<Body>,
+) -> Response<Body> {
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
     let id = request_id(&request);
     let head = request.method() == http::Method::HEAD;
     let mut running = metrics::Running::begin(&state, &info, &query, request.headers());
-    let work = Box::pin(chain(state, caller, request, info, query, id.clone()));
+    let work = Box::pin(chain(state, caller, account, request, info, query, id.clone()));
     let mut response = match running.observe(AssertUnwindSafe(work).catch_unwind()).await {
         Ok(response) => response,
         Err(_) => {
@@ -84,6 +102,7 @@ fn request_id(request: &Request<Body>) -> String {
 async fn chain(
     state: Arc<ServerState>,
     caller: Caller,
+    account: Arc<Account>,
     request: Request<Body>,
     info: RequestInfo,
     query: Query,
@@ -111,7 +130,10 @@ async fn chain(
         }
     };
     if let Some(data) = state.page_data.as_ref().filter(|_| parts.method == Method::GET && !info.is_resource)
-        && let Some(response) = data(&parts.uri, LocalService::new(Arc::clone(&state), user.clone()))
+        && let Some(response) = data(
+            &parts.uri,
+            LocalService::new(Arc::clone(&state), user.clone()).read_by(Reader(Arc::clone(&account))),
+        )
     {
         return response.await;
     }
@@ -121,7 +143,6 @@ async fn chain(
     let entry =
         log.and_then(|log| audit::Entry::new(log, (&id, long_running), received, &user, &info, &parts));
     let level = entry.as_ref().map_or(Level::None, audit::Entry::level);
-    let warnings = Warnings::default();
     let call = Call {
         state: Arc::clone(&state),
         catalog: state.catalog_for(&info).await,
@@ -132,7 +153,8 @@ async fn chain(
         upgrade,
         user,
         body: bytes::Bytes::new(),
-        warnings,
+        account: Arc::clone(&account),
+        warnings: Warnings::default(),
         now: received,
     };
     let answered = match extended {
@@ -149,7 +171,8 @@ async fn chain(
         answered.unwrap_or_else(|status| (respond::status(&status), Remarks::default()));
     if let (Some(log), Some(entry)) = (&state.audit, entry) {
         if level == Level::RequestResponse && !long_running {
-            (response, remarks.answered) = read_answer(response).await;
+            (*response.body_mut(), remarks.answered) =
+                account.peek_json(std::mem::take(response.body_mut())).await;
         }
         entry.finish(log, remarks, response.status());
     }
@@ -170,7 +193,8 @@ async fn serve(mut call: Call, body: Body, level: Level) -> Result<(Response<Bod
         }
         None => None,
     };
-    call.body = limits::read(body).await?;
+    call.body = call.account.read(body).await?;
+    memory::lease(&call).await?;
     let call = Arc::new(call);
     let answered = if let Some(remote) = endpoints::aggregated::remote(&call) {
         endpoints::aggregated::serve(&call, &remote).await
@@ -184,7 +208,8 @@ async fn serve(mut call: Call, body: Body, level: Level) -> Result<(Response<Bod
     let mut response = answered.unwrap_or_else(|status| respond::status(&status));
     if call.query.flag("pretty") && !call.info.is_long_running(&call.query) && call.info.subresource != "log"
     {
-        response = indented(response).await;
+        call.account.retain(response.body().size_hint().lower());
+        response = respond::indented(response);
     }
     if let Some(class) = &class {
         class.name(response.headers_mut());
@@ -194,7 +219,14 @@ async fn serve(mut call: Call, body: Body, level: Level) -> Result<(Response<Bod
             response.headers_mut().append(http::header::WARNING, value);
         }
     }
-    let sent = if level >= Level::Request { sent(&call) } else { None };
+    let sent = if level >= Level::Request
+        && call.info.method != Method::GET
+        && !call.info.is_long_running(&call.query)
+    {
+        sent(&call)
+    } else {
+        None
+    };
     Ok((response, Remarks { impersonated, annotations: call.warnings.take_notes(), sent, answered: None }))
 }
 
@@ -203,24 +235,6 @@ fn sent(call: &Call) -> Option<Value> {
     let patch = serde_json::from_slice(&call.body).ok();
     patch
         .or_else(|| decode::body(call.content_type(), &call.body, ("", "")).ok().map(|decoded| decoded.value))
-}
-
-/// Reads the body of a response. Returns the response, complete again, and the object in it.
-async fn read_answer(response: Response<Body>) -> (Response<Body>, Option<Value>) {
-    let (head, body) = response.into_parts();
-    let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
-    let object = serde_json::from_slice(&bytes).ok();
-    (Response::from_parts(head, Body::from(bytes)), object)
-}
-
-/// The response with its JSON indented; other bodies stay as they are.
-async fn indented(response: Response<Body>) -> Response<Body> {
-    let (mut response, object) = read_answer(response).await;
-    if let Some(object) = object {
-        response.headers_mut().remove(http::header::CONTENT_LENGTH);
-        *response.body_mut() = format!("{object:#}").into();
-    }
-    response
 }
 
 /// Impersonation and authorization. The user that was impersonated, if one was.

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use http::header::{ACCEPT, HOST};
 use http::{Request, Uri};
-use http_body_util::{BodyExt, Limited};
 use sampan_http::connect::{Connector, Origin, Scheme};
 use sampan_http::tls::{self, Authorities};
 use sampan_util::error;
@@ -16,7 +15,7 @@ use crate::http1;
 
 /// The timeout for fetching the issuer's keys, and the maximum size of each response in bytes.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const LONGEST: usize = 1 << 20;
+const LONGEST: u64 = 1 << 20;
 /// The minimum time between two attempts to fetch the keys, so that neither tokens with invented key ids nor an issuer
 /// that is down cause a request for each token.
 const AGAIN: Duration = Duration::from_secs(10);
@@ -123,8 +122,8 @@ impl Keys {
         if !status.is_success() {
             return Err(format!("{url} responded with {status}"));
         }
-        let body = Limited::new(answer.into_body(), LONGEST).collect().await;
-        let body = body.map_err(|error| format!("failed to read the response body: {error}"))?.to_bytes();
+        let body = sampan_util::bounded::collect(answer.into_body(), LONGEST).await;
+        let body = body.map_err(|error| format!("failed to read the response body: {error}"))?;
         serde_json::from_slice(&body)
             .map_err(|error| format!("the response from {url} is not valid JSON: {error}"))
     }

@@ -50,8 +50,10 @@ impl Registry {
         let generated = name.is_empty() && !base.is_empty();
         let mut attempt = 1;
         let mut draw = Allocator::default();
+        // Only a generated name and a Service's addresses are tried again; a copy of a large object takes megabytes.
+        let may_repeat = generated || self.resource.is_core("services");
         let mut object = loop {
-            let mut object = object.clone();
+            let mut object = if may_repeat { object.clone() } else { object.take() };
             if generated {
                 // Before anything is derived from the name.
                 meta::set(&mut object, "name", meta::generate_name(&base));
@@ -72,7 +74,7 @@ impl Registry {
                 Err(status) if generated && attempt < NAME_ATTEMPTS && status.reason == "AlreadyExists" => {}
                 Err(status) => return Err(status),
                 Ok(Inserted::Yes) => break object,
-                Ok(Inserted::Unlucky) if attempt < DRAWS => {}
+                Ok(Inserted::Unlucky) if may_repeat && attempt < DRAWS => {}
                 Ok(Inserted::Unlucky) => return Err(Status::internal(UNLUCKY)),
             }
             attempt += 1;

@@ -1,7 +1,10 @@
 //! Deletion of one object or many.
 
+use std::sync::Arc;
+
 use futures::StreamExt;
 use sampan_api::meta::{self, ObjectMeta};
+use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use serde_json::Value;
 
@@ -11,11 +14,13 @@ use super::update::Modification;
 use super::{ATTEMPTS, Registry, Stored, back_off};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
-use crate::cacher::{Page, Selection};
+use crate::cacher::{Object, Page, Selection};
 use sampan_kinds::strategy::claims::Allocator;
 
 /// How many objects of a collection are deleted at a time.
 const WORKERS: usize = 8;
+/// A collection with an object beyond this size is deleted one at a time, to save memory.
+const LARGE: usize = 32 << 10;
 
 /// How the objects are handled that have the deleted one as their owner. The garbage collector does it;
 /// a deletion only requests it by a finalizer.
@@ -124,29 +129,39 @@ impl Registry {
         }))
     }
 
-    /// Deletes all selected objects; the answer is what they were.
-    pub(crate) async fn delete_collection(
+    /// The objects that the deletion of a collection means.
+    pub(crate) async fn to_delete(
+        &self,
+        requested: &Resource,
+        selection: &Selection,
+    ) -> Result<Vec<Arc<Object>>, Status> {
+        self.caches.wait_current().await?;
+        let objects = self.cacher.list(selection, Page::default()).objects;
+        if selection.converted_fields.is_everything() {
+            return Ok(objects);
+        }
+        self.selected(requested, selection, objects).await
+    }
+
+    /// Deletes objects; returns those that were still there.
+    pub(crate) async fn delete_all(
         &self,
         write: &Write<'_>,
-        selection: &Selection,
+        objects: Vec<Arc<Object>>,
         options: &DeleteOptions,
-    ) -> Result<Vec<Value>, Status> {
-        self.caches.wait_current().await?;
-        let mut objects = self.cacher.list(selection, Page::default()).objects;
-        if !selection.converted_fields.is_everything() {
-            objects = self.selected(&write.cx.requested, selection, objects).await?;
-        }
+    ) -> Result<Vec<Arc<Object>>, Status> {
+        let workers = if objects.iter().any(|object| object.size() > LARGE) { 1 } else { WORKERS };
         let deletions = objects.into_iter().map(|object| async move {
             let one = Write { namespace: object.namespace(), ..write.clone() };
             match self.delete(&one, object.name(), options).await {
-                Ok(deleted) => Ok(Some(deleted.object)),
+                Ok(_) => Ok(Some(Arc::clone(&object))),
                 // Another request deleted it meanwhile.
                 Err(status) if status.code == 404 => Ok(None),
                 Err(status) => Err(status),
             }
         });
-        let done: Vec<Result<Option<Value>, Status>> =
-            futures::stream::iter(deletions).buffered(WORKERS).collect().await;
+        let done: Vec<Result<Option<Arc<Object>>, Status>> =
+            futures::stream::iter(deletions).buffered(workers).collect().await;
         done.into_iter().filter_map(Result::transpose).collect()
     }
 }

@@ -14,6 +14,7 @@ use super::Registry;
 use crate::admission::{Manager, Write};
 use crate::conversion;
 use sampan_kinds::strategy::Part;
+use sampan_kinds::validation::view::text;
 
 /// The versions of a kind, the requested one first of all.
 struct Served<'a>(&'a Resource);
@@ -112,8 +113,11 @@ impl Registry {
         config: &Value,
         owned: Owned,
     ) -> Result<Value, Status> {
-        let mut object = live.cloned().unwrap_or_else(|| Value::Object(Map::new()));
-        conversion::from_stored(&write.cx.requested, &mut object);
+        let requested = &write.cx.requested;
+        let mut object = live.map_or_else(|| Cow::Owned(Value::Object(Map::new())), Cow::Borrowed);
+        if conversion::differs(requested) || text(&object, "apiVersion") != requested.api_version() {
+            conversion::from_stored(requested, object.to_mut());
+        }
         author(write, manager, |request| apply::apply(request, &object, config, owned))
             .map_err(|error| refusal(write, config, error))
     }

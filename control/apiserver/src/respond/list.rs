@@ -1,4 +1,4 @@
-//! Lists as JSON, written a chunk at a time: a list of many objects takes little memory and lets other requests run.
+//! Lists, written a chunk at a time: a list of many objects takes little memory and lets other requests run.
 
 use std::sync::Arc;
 
@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use super::Renderer;
 use crate::cacher::{Listing, Object, TypeMeta};
 use crate::conversion;
+use crate::memory::cost;
 use crate::request::ContinueToken;
-use crate::request::negotiate::{Form, Include};
+use crate::request::negotiate::{Form, Format, Include};
 use crate::views::Abridger;
 
 /// A chunk ends with the object that makes it this large.
@@ -37,26 +38,48 @@ impl ListWriter {
         self.head.is_empty() && self.objects.len() == 0
     }
 
+    /// The most memory that writing and sending takes at a time: two chunks, and an object's tree if it is not sent as
+    /// it is cached.
+    pub(crate) fn cost(&self, renderer: &Renderer<'_>) -> u64 {
+        let objects = self.objects.as_slice();
+        let Some(largest) = objects.iter().max_by_key(|object| object.size()) else { return 0 };
+        let total: usize = objects.iter().map(|object| object.size()).sum();
+        let chunks = 2 * total.min(CHUNK + largest.size()) + size_of_val(objects);
+        let is_copied = renderer.output.format == Format::Json
+            && !matches!(renderer.output.form, Form::Table(_))
+            && !conversion::differs(renderer.requested)
+            && self.abridger.is_none();
+        chunks as u64 + if is_copied { 0 } else { cost::of_object(largest).tree() }
+    }
+
     /// The next chunk; `None` after the last.
     pub(crate) fn next(&mut self, renderer: &Renderer<'_>) -> Option<Vec<u8>> {
         if self.is_done() {
             return None;
         }
         let mut out = std::mem::take(&mut self.head);
+        let is_yaml = renderer.output.format == Format::Yaml;
+        if is_yaml && !out.is_empty() {
+            out = yaml_head(out, self.objects.len());
+        }
         let api_version = renderer.requested.api_version();
         let of = TypeMeta { api_version: &api_version, kind: &renderer.requested.kind };
         while out.len() < CHUNK
             && let Some(object) = self.objects.next()
         {
+            let start = out.len();
             match &self.abridger {
                 Some(abridger) => write(&mut out, &abridger.item(renderer.requested, &object)),
                 None => renderer.write_item(&mut out, &object, of),
             }
-            if !self.is_done() {
+            if is_yaml {
+                let item: Value = serde_json::from_slice(&out.split_off(start)).unwrap_or_default();
+                out.extend_from_slice(yaml(&Value::Array(vec![item])).as_bytes());
+            } else if !self.is_done() {
                 out.push(b',');
             }
         }
-        if self.is_done() {
+        if self.is_done() && !is_yaml {
             out.extend_from_slice(b"]}");
         }
         Some(out)
@@ -100,6 +123,19 @@ impl Renderer<'_> {
             Form::Table(version) => write(out, &self.table(version).row(object.to_value(Some(of), revision))),
         }
     }
+}
+
+/// The head of a list of `count` objects as YAML, with the key of the objects at its end.
+fn yaml_head(mut json: Vec<u8>, count: usize) -> Vec<u8> {
+    json.extend_from_slice(b"]}");
+    let mut head: serde_json::Map<String, Value> = serde_json::from_slice(&json).unwrap_or_default();
+    let key = ["items", "rows"].into_iter().find(|key| head.remove(*key).is_some()).unwrap_or_default();
+    format!("{}{key}:{}\n", yaml(&head.into()), if count == 0 { " []" } else { "" }).into_bytes()
+}
+
+fn yaml(value: &Value) -> String {
+    // Every tree of JSON has a form in YAML.
+    serde_saphyr::to_string(value).unwrap_or_default()
 }
 
 fn write(out: &mut Vec<u8>, value: &Value) {

@@ -1,5 +1,6 @@
 //! Answers: objects in the form that was asked for, and refusals.
 
+mod indent;
 mod list;
 mod table;
 
@@ -17,6 +18,7 @@ use crate::registry::Registry;
 use crate::request::negotiate::{Form, Format, Include, Output};
 use table::TableMaker;
 
+pub(crate) use indent::indented;
 pub(crate) use list::ListWriter;
 pub(crate) use table::partial;
 use table::partial_as;

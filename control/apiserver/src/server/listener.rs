@@ -9,6 +9,7 @@ use rustls::pki_types::CertificateDer;
 use sampan_http::BoxedStream;
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_pki::groups::MACHINES;
+use sampan_resources::Connection;
 use sampan_util::hex;
 use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,6 +24,7 @@ use super::batched::Batched;
 use crate::auth::{self, KEY_EXTRA, UserInfo};
 use crate::body::Body;
 use crate::filters::{self, Caller};
+use crate::memory::{Client, Lobby, Sizes};
 use crate::server::ApiServer;
 use crate::state::ServerState;
 use sampan_pki::{ClientCertificate, Pki, Revocable};
@@ -31,10 +33,8 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const HEADERS: Duration = Duration::from_secs(32);
 const PING_EVERY: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
-/// One connection of a Go client carries all its watches.
-const MAX_STREAMS: u32 = 2000;
-/// The URL and headers of a request by HTTP/2: long selectors and tokens with many groups exceed the default of 16 KiB.
-const MAX_HEADER_BYTES: u32 = 256 << 10;
+/// The unsent bytes that TLS keeps for a connection, and HTTP/2 for a response.
+const SEND_BUFFER: usize = 32 << 10;
 /// How long requests under way may take when the server goes down.
 const DRAIN: Duration = Duration::from_secs(10);
 /// After a failed accept (out of file descriptors), a pause.
@@ -61,16 +61,28 @@ pub(super) async fn serve(
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let connections = TaskTracker::new();
     connections.spawn(renew(Arc::clone(pki), shutdown.clone()));
+    let lobby = Lobby::new(&state.memory);
     loop {
+        let accepting = async {
+            let accepted = listener.accept().await?;
+            std::io::Result::Ok((accepted, lobby.enter().await))
+        };
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = accepting => accepted,
             () = shutdown.cancelled() => break,
         };
         match accepted {
-            Ok((stream, peer)) => {
+            Ok(((stream, peer), place)) => {
                 let (server, acceptor, shutdown) = (server.clone(), acceptor.clone(), shutdown.clone());
                 connections.spawn(async move {
-                    if let Err(error) = connection(server, acceptor, (stream, peer), shutdown).await {
+                    let Some(client) = admit(&server.state, &stream, place, &shutdown).await else { return };
+                    // Boxed, so that a socket that is not admitted takes little memory.
+                    let served = Box::pin(connection(server, acceptor, (stream, peer), &client, shutdown));
+                    let served = tokio::select! {
+                        served = served => served,
+                        () = client.evicted() => Err("it was idle or stalled, and others needed its place".into()),
+                    };
+                    if let Err(error) = served {
                         tracing::debug!(%peer, error = &*error as &dyn std::error::Error, "API connection failed");
                     }
                 });
@@ -105,14 +117,34 @@ async fn renew(pki: Arc<Pki>, shutdown: CancellationToken) {
     }
 }
 
+/// Waits until the peer has sent something, and then for the memory of a connection.
+async fn admit(
+    state: &ServerState,
+    stream: &TcpStream,
+    place: Connection,
+    shutdown: &CancellationToken,
+) -> Option<Arc<Client>> {
+    let admitting = async {
+        stream.readable().await.ok()?;
+        let _waiting = place.begin();
+        Some(state.memory.admit().await)
+    };
+    tokio::select! {
+        admitted = timeout(HEADERS, admitting) => admitted.ok().flatten(),
+        () = place.evicted() => None,
+        () = shutdown.cancelled() => None,
+    }
+}
+
 async fn connection(
     server: ApiServer,
     acceptor: TlsAcceptor,
     (stream, remote): (TcpStream, SocketAddr),
+    client: &Arc<Client>,
     shutdown: CancellationToken,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     stream.set_nodelay(true)?;
-    let stream = timeout(HANDSHAKE, acceptor.accept(stream)).await??;
+    let mut stream = timeout(HANDSHAKE, client.while_busy(acceptor.accept(stream))).await??;
     if let Some(handover) =
         server.handover.filter(|h| stream.get_ref().1.alpn_protocol() == Some(h.protocol()))
     {
@@ -122,10 +154,16 @@ async fn connection(
         return Ok(());
     }
     let state = server.state;
-    let pki = server.pki;
+    let (pki, sizes) = (server.pki, state.memory.sizes);
+    let (socket, session) = stream.get_mut();
+    if let Some(bytes) = sizes.socket_buffer() {
+        session.set_buffer_limit(Some(SEND_BUFFER));
+        let socket = socket2::SockRef::from(&*socket);
+        socket.set_send_buffer_size(bytes).and_then(|()| socket.set_recv_buffer_size(bytes))?;
+    }
     let (caller, of_user, http2) = peer(&stream, &pki);
     let certificate = crate::metrics::ClientCertificate::of(stream.get_ref().1.peer_certificates());
-    let stream = Batched::new(stream, http2);
+    let stream = Batched::new(client.attach(stream), http2);
     let stream: BoxedStream = match (&caller, of_user) {
         (Caller::Network(Some(_)), Some(of_user)) => {
             Box::new(Revocable::new(stream, || pki.ledger().revoked(of_user.clone())))
@@ -133,18 +171,20 @@ async fn connection(
         _ => Box::new(stream),
     };
     let revoked = revoked(Arc::clone(&state), caller.clone());
+    let client = Arc::clone(client);
     let service: Service = Box::new(move |request| {
         certificate.count_request();
         let mut request = request.map(Body::new);
         if request.uri().path().starts_with(auth::EXTENSION_ROOT) {
             request.extensions_mut().insert(remote);
         }
-        let responding = filters::handle(Arc::clone(&state), caller.clone(), request);
+        let responding =
+            filters::handle(Arc::clone(&state), caller.clone(), Some(Arc::clone(&client)), request);
         Box::pin(responding.map(|response| response.map(sampan_http::body)))
     });
     let drained = shutdown.cancelled().then(|()| tokio::time::sleep(DRAIN));
     tokio::select! {
-        ended = settings(http2).serve(stream, service, Box::pin(shutdown.cancelled())) => return Ok(ended?),
+        ended = settings(http2, sizes).serve(stream, service, Box::pin(shutdown.cancelled())) => return Ok(ended?),
         // Whatever is under way, watches too, ends with the connection.
         why = revoked => tracing::info!(%remote, why, "closing the connection of a machine whose certificate is no longer accepted"),
         () = drained => tracing::debug!(%remote, "timed out draining an API connection"),
@@ -165,12 +205,18 @@ async fn revoked(state: Arc<ServerState>, caller: Caller) -> String {
 }
 
 /// How a connection speaks HTTP: which of the two was agreed on already.
-fn settings(http2: bool) -> Server {
+fn settings(http2: bool, sizes: Sizes) -> Server {
     let mut server = Server::new(if http2 { Protocol::Http2 } else { Protocol::Http1 }, HEADERS);
+    server.http1.max_buf_size(sizes.window.min(400 << 10) as usize);
+    // The connection's window has room for all streams: a request that waits for memory must not block the body of one
+    // that has it.
     server
         .http2
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(MAX_HEADER_BYTES)
+        .max_concurrent_streams(sizes.streams)
+        .max_header_list_size(sizes.headers)
+        .initial_stream_window_size(sizes.window)
+        .initial_connection_window_size(sizes.window.saturating_mul(sizes.streams).min(1 << 30))
+        .max_send_buf_size(sizes.socket_buffer().map_or(400 << 10, |_| SEND_BUFFER))
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT);
     server

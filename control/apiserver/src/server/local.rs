@@ -15,6 +15,7 @@ use crate::auth::UserInfo;
 use crate::body::Body;
 use crate::filters::{self, Caller};
 use crate::http1;
+use crate::memory::Reader;
 use crate::respond;
 use crate::state::ServerState;
 
@@ -24,11 +25,17 @@ use crate::state::ServerState;
 pub struct LocalService {
     state: Arc<ServerState>,
     user: Arc<UserInfo>,
+    reader: Option<Reader>,
 }
 
 impl LocalService {
     pub(crate) fn new(state: Arc<ServerState>, user: UserInfo) -> Self {
-        Self { state, user: Arc::new(user) }
+        Self { state, user: Arc::new(user), reader: None }
+    }
+
+    /// The service for a remote request's handler, which decodes the responses within that request's account.
+    pub(crate) fn read_by(self, reader: Reader) -> Self {
+        Self { reader: Some(reader), ..self }
     }
 }
 
@@ -48,7 +55,10 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let state = Arc::clone(&self.state);
         let caller = Caller::Local(Arc::clone(&self.user));
-        let request = request.map(Body::new);
+        let mut request = request.map(Body::new);
+        if let Some(reader) = &self.reader {
+            request.extensions_mut().insert(reader.clone());
+        }
         if upgrade::wanted(request.headers()).is_some() && request.extensions().get::<OnUpgrade>().is_none() {
             // It comes back here, over a connection.
             let own = self.clone();
@@ -57,6 +67,6 @@ where
                 Ok(served.unwrap_or_else(|error| respond::status(&Status::internal(error.to_string()))))
             });
         }
-        Box::pin(async move { Ok(filters::handle(state, caller, request).await) })
+        Box::pin(async move { Ok(filters::handle(state, caller, None, request).await) })
     }
 }

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use ipnet::IpNet;
 use parking_lot::RwLock;
 use sampan_api::status::Status;
+use sampan_resources::Budget;
 use sampan_store::{Storage, StorageError};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -30,6 +31,7 @@ use crate::catalog::Catalog;
 use crate::definitions;
 use crate::encryption::{self, EncryptionError, EncryptionSettings};
 use crate::flow::Flows;
+use crate::memory::Memory;
 use crate::metrics;
 use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
@@ -146,6 +148,8 @@ pub struct Config {
     /// Of several servers over one store, whether this one does what only one needs to do; without it,
     /// it does.
     pub leading: Option<watch::Receiver<bool>>,
+    /// The memory for connections and requests.
+    pub budget: Budget,
 }
 
 impl Config {
@@ -173,6 +177,7 @@ impl Config {
             service_ranges: Settings::default().service_ranges.all(),
             mode: Mode::Primary,
             leading: None,
+            budget: Budget::default(),
         }
     }
 }
@@ -244,7 +249,8 @@ impl ApiServer {
                 oidc,
                 audit,
                 nodes,
-                documents: Documents::default(),
+                documents: Documents::new(config.budget.capacity() / 6),
+                memory: Arc::new(Memory::new(config.budget)),
                 requests: metrics::RequestMetrics::default(),
                 figures: config.figures,
                 revocations,

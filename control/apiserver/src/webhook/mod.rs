@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE, HOST};
 use http::{Request, Response, Uri};
-use http_body_util::{BodyExt, Limited};
 use rand::seq::IndexedRandom;
 use sampan_http::connect::{Origin, Scheme};
-use sampan_util::error;
+use sampan_util::{bounded, error};
 use serde_json::Value;
 use tokio::net::TcpStream;
 
@@ -29,7 +28,7 @@ use sampan_kinds::validation::view::{int, map, member, opt_text, part, text};
 pub(crate) use trust::Proof;
 
 /// How long an answer may be, in bytes.
-const LONGEST: usize = 8 << 20;
+const LONGEST: u64 = 8 << 20;
 
 /// The default port of a webhook.
 const HTTPS: u16 = 443;
@@ -132,13 +131,12 @@ impl WebhookClient {
             .map_err(|error| error.to_string())?;
         let answer = self.send(client, &Proof::default(), request).await?;
         let status = answer.status();
-        let body = Limited::new(answer.into_body(), LONGEST).collect().await;
-        let body = body.map_err(|error| format!("failed to read the response body: {error}"))?.to_bytes();
         if !status.is_success() {
+            let body = bounded::collect(answer.into_body(), 64 << 10).await.unwrap_or_default();
             let said: String = String::from_utf8_lossy(&body).trim().chars().take(200).collect();
             return Err(format!("the webhook responded with {status}: {said}"));
         }
-        serde_json::from_slice(&body).map_err(|error| format!("the response is not valid JSON: {error}"))
+        crate::memory::read_json(answer.into_body(), LONGEST).await
     }
 
     async fn connect(&self, place: &Place) -> Result<sampan_http::BoxedStream, String> {

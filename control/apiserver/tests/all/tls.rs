@@ -20,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::{Cluster, TEST_TIMEOUT, brief, cluster, cluster_with, take};
 
+mod memory;
+
 struct Served {
     cluster: Cluster,
     address: SocketAddr,

@@ -13,13 +13,12 @@ use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, LOCATION, ORIGIN, REFERER};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use sampan_apiserver::{Body, take_websocket_token};
 use sampan_http::server::{Protocol, Server, Service};
-use sampan_util::hex;
+use sampan_util::{bounded, hex};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -38,7 +37,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The largest request body: a little more than the API's own limit, so that the API itself reports bodies that are
 /// too large.
-const LARGEST: usize = 4 << 20;
+const LARGEST: u64 = 4 << 20;
 
 pub(super) fn run(args: DashboardArgs) -> Result<ExitCode, CommandError> {
     DASHBOARD.require("sampan dashboard")?;
@@ -170,10 +169,10 @@ impl Dashboard {
             request.headers_mut().remove(header);
         }
         let (head, body) = request.into_parts();
-        let Ok(body) = Limited::new(body, LARGEST).collect().await else {
+        let Ok(body) = bounded::collect(body, LARGEST).await else {
             return Ok(status(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or too large"));
         };
-        let request = Request::from_parts(head, kube::client::Body::from(body.to_bytes().to_vec()));
+        let request = Request::from_parts(head, kube::client::Body::from(Vec::from(body)));
         let response = self.client.send(request).await?;
         let (mut head, body) = response.into_parts();
         if head.status == StatusCode::SWITCHING_PROTOCOLS

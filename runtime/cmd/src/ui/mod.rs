@@ -3,7 +3,7 @@
 
 pub(crate) mod verdicts;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, LOCATION};
 use http::{HeaderValue, Response, StatusCode};
@@ -16,6 +16,10 @@ const INDEX: &str = include_str!("../../../../ui/dist/index.html");
 // Compressed by `build.rs`.
 const STYLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.css.zst"));
 const SCRIPT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/app.js.zst"));
+
+// The files, while responses with them are under way: anybody may request them, any number of times.
+static UNPACKED_STYLE: Mutex<Weak<Vec<u8>>> = Mutex::new(Weak::new());
+static UNPACKED_SCRIPT: Mutex<Weak<Vec<u8>>> = Mutex::new(Weak::new());
 
 /// The URL path of the dashboard.
 pub(crate) const PATH: &str = "/ui/";
@@ -46,10 +50,25 @@ pub(crate) fn page(path: &str) -> Option<Response<Body>> {
             response
         }
         "/" | "/index.html" => index(),
-        "/app.css" => file(zstd::decode_all(STYLE).ok()?.into(), "text/css; charset=utf-8"),
-        "/app.js" => file(zstd::decode_all(SCRIPT).ok()?.into(), "text/javascript; charset=utf-8"),
+        "/app.css" => file(unpacked(STYLE, &UNPACKED_STYLE)?, "text/css; charset=utf-8"),
+        "/app.js" => file(unpacked(SCRIPT, &UNPACKED_SCRIPT)?, "text/javascript; charset=utf-8"),
         _ => return None,
     })
+}
+
+/// The content of a compressed file, which concurrent responses share.
+#[allow(clippy::disallowed_methods, reason = "the input is built into the binary")]
+fn unpacked(packed: &[u8], shared: &Mutex<Weak<Vec<u8>>>) -> Option<Body> {
+    struct Content(Arc<Vec<u8>>);
+    impl AsRef<[u8]> for Content {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let content = shared.upgrade().or_else(|| zstd::decode_all(packed).ok().map(Arc::new))?;
+    *shared = Arc::downgrade(&content);
+    Some(bytes::Bytes::from_owner(Content(content)).into())
 }
 
 /// The HTML page. Its content security policy allows only files from this server, and style sheets with a nonce that

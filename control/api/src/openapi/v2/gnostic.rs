@@ -1,22 +1,28 @@
 //! The protobuf form of an OpenAPI v2 document, as gnostic's `OpenAPIv2.proto` lays it out: the messages
 //! and fields that a Kubernetes document uses.
+//!
+//! A reader of protobuf merges messages that follow each other, so a document is its [`head`] and then one small
+//! document for each path and definition.
 
 use prost::{Message, Oneof};
 use serde_json::{Map, Value};
 
-/// Writes a document in its protobuf form.
-pub fn to_protobuf(document: &Value) -> Vec<u8> {
-    let info =
-        document.get("info").map(|info| Info { title: text(info, "title"), version: text(info, "version") });
-    let paths = members(document, "paths")
-        .map(|(name, item)| NamedPathItem { name: name.clone(), value: Some(path_item(item)) });
-    Document {
-        swagger: text(document, "swagger"),
-        info,
-        paths: Some(Paths { path: paths.collect() }),
-        definitions: Some(named_schemas(document, "definitions")),
-    }
-    .encode_to_vec()
+/// The beginning of a document.
+pub(crate) fn head(info: &Value) -> Vec<u8> {
+    let info = Some(Info { title: text(info, "title"), version: text(info, "version") });
+    Document { swagger: "2.0".to_owned(), info, ..Document::default() }.encode_to_vec()
+}
+
+/// One path of a document.
+pub(crate) fn path(name: String, item: &Value) -> Vec<u8> {
+    let path = vec![NamedPathItem { name, value: Some(path_item(item)) }];
+    Document { paths: Some(Paths { path }), ..Document::default() }.encode_to_vec()
+}
+
+/// One definition of a document.
+pub(crate) fn definition(name: String, value: Value) -> Vec<u8> {
+    let entries = vec![NamedSchema { name, value: Some(schema(value)) }];
+    Document { definitions: Some(NamedSchemas { entries }), ..Document::default() }.encode_to_vec()
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -284,7 +290,7 @@ fn path_item(item: &Value) -> PathItem {
 
 fn operation(operation: &Value) -> Operation {
     let responses = members(operation, "responses").map(|(code, response)| {
-        let schema = response.get("schema").map(|inner| SchemaItem { schema: Some(schema(inner)) });
+        let schema = response.get("schema").map(|inner| SchemaItem { schema: Some(schema(inner.clone())) });
         let response = Response { description: text(response, "description"), schema };
         NamedResponse { name: code.clone(), value: Some(ResponseValue { response: Some(response) }) }
     });
@@ -306,7 +312,7 @@ fn parameter(parameter: &Value) -> ParametersItem {
     let (required, unique_items) = (flag(parameter, "required"), flag(parameter, "uniqueItems"));
     let kind = match place.as_str() {
         "body" => {
-            let schema = parameter.get("schema").map(|inner| Box::new(schema(inner)));
+            let schema = parameter.get("schema").map(|inner| Box::new(schema(inner.clone())));
             ParameterKind::Body(BodyParameter { name, r#in: place, required, schema })
         }
         "path" => {
@@ -322,26 +328,28 @@ fn parameter(parameter: &Value) -> ParametersItem {
     ParametersItem { parameter: Some(Parameter { kind: Some(kind) }) }
 }
 
-fn named_schemas(value: &Value, field: &str) -> NamedSchemas {
-    let entries = members(value, field)
-        .map(|(name, inner)| NamedSchema { name: name.clone(), value: Some(schema(inner)) });
-    NamedSchemas { entries: entries.collect() }
-}
-
-fn schema(value: &Value) -> Schema {
-    let additional = value
-        .get("additionalProperties")
+/// Consumes the tree, so that a large schema does not exist twice.
+fn schema(mut value: Value) -> Schema {
+    let mut take = |field: &str| value.get_mut(field).map(Value::take);
+    let additional = take("additionalProperties")
         .map(|inner| Box::new(AdditionalProperties { schema: Some(Box::new(schema(inner))) }));
+    let items = take("items").map(|inner| Items { schema: vec![schema(inner)] });
+    let properties = take("properties").map(|properties| {
+        let properties = if let Value::Object(properties) = properties { properties } else { Map::new() };
+        let entries =
+            properties.into_iter().map(|(name, inner)| NamedSchema { name, value: Some(schema(inner)) });
+        NamedSchemas { entries: entries.collect() }
+    });
     Schema {
-        reference: text(value, "$ref"),
-        format: text(value, "format"),
-        description: text(value, "description"),
-        required: texts(value, "required"),
+        reference: text(&value, "$ref"),
+        format: text(&value, "format"),
+        description: text(&value, "description"),
+        required: texts(&value, "required"),
         additional_properties: additional,
         r#type: value.get("type").and_then(Value::as_str).map(|one| Texts { value: vec![one.to_owned()] }),
-        items: value.get("items").map(|inner| Items { schema: vec![schema(inner)] }),
-        properties: value.get("properties").map(|_| named_schemas(value, "properties")),
-        vendor_extension: extensions(value),
+        items,
+        properties,
+        vendor_extension: extensions(&value),
     }
 }
 

@@ -1,60 +1,20 @@
 //! OpenAPI v2, for clients that know nothing newer: kubectl up to 1.28 for `apply` and `explain`, later
 //! ones to check lists, and Kubernetes' dashboards.
 //!
-//! One document for all groups, translated from those of v3 ([`super::v3_document`]). kubectl takes it
-//! only in the protobuf form of gnostic ([`to_protobuf`]).
+//! Paths and schemas are translated from those of v3. kubectl takes them only in the protobuf form of [`gnostic`].
 
-mod gnostic;
+pub(super) mod gnostic;
 
 use serde_json::{Map, Value, json};
-
-pub use gnostic::to_protobuf;
 
 const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
 const KINDS: &str = "x-kubernetes-group-version-kind";
 const V3_SCHEMAS: &str = "#/components/schemas/";
 const V2_SCHEMAS: &str = "#/definitions/";
 
-/// The v2 document with all that `documents` (of v3) contain.
-pub fn v2_document(documents: impl IntoIterator<Item = Value>, git_version: &str) -> Value {
-    let (mut paths, mut definitions) = (Map::new(), Map::new());
-    for mut document in documents {
-        for (path, item) in take(&mut document, "paths") {
-            paths.insert(path, path_item(item));
-        }
-        for (name, schema) in take_at(&mut document, "/components", "schemas") {
-            add_definition(&mut definitions, name, definition(schema));
-        }
-    }
-    json!({
-        "swagger": "2.0",
-        "info": {"title": "Kubernetes", "version": git_version},
-        "paths": paths,
-        "definitions": definitions,
-        "securityDefinitions": {"BearerToken": {
-            "description": "Bearer Token authentication",
-            "in": "header",
-            "name": "authorization",
-            "type": "apiKey",
-        }},
-        "security": [{"BearerToken": []}],
-    })
-}
-
-/// Adds a definition; one that several groups share stands for the kinds that each of them names.
-fn add_definition(definitions: &mut Map<String, Value>, name: String, mut schema: Value) {
-    if let Some(Value::Array(known)) = definitions.get_mut(&name).and_then(|old| old.get_mut(KINDS)) {
-        if let Some(Value::Array(more)) = schema.get_mut(KINDS).map(Value::take) {
-            known.extend(more.into_iter().filter(|kind| !known.contains(kind)).collect::<Vec<_>>());
-        }
-        return;
-    }
-    definitions.insert(name, schema);
-}
-
 /// The definition of a type. For custom kinds with unknown fields, the properties are left out: clients would reject
 /// all fields that are not among them.
-fn definition(schema: Value) -> Value {
+pub(super) fn definition(schema: Value) -> Value {
     match schema.get(KINDS) {
         Some(kinds) if is(&schema, OPEN) => json!({"type": "object", KINDS: kinds}),
         _ => translate_schema(schema),
@@ -72,12 +32,8 @@ fn take(object: &mut Value, field: &str) -> Map<String, Value> {
     }
 }
 
-fn take_at(document: &mut Value, pointer: &str, field: &str) -> Map<String, Value> {
-    document.pointer_mut(pointer).map(|at| take(at, field)).unwrap_or_default()
-}
-
 /// A path with its operations and the parameters that they share.
-fn path_item(item: Value) -> Value {
+pub(super) fn path_item(item: Value) -> Value {
     let Value::Object(item) = item else { return item };
     let translated = item.into_iter().map(|(name, value)| {
         let value = if name == "parameters" { parameters(value).into() } else { operation(value) };
@@ -207,7 +163,6 @@ mod tests {
             "components": {"schemas": {
                 "Patch": {"type": "object"},
                 "Port": {"format": "int-or-string", "oneOf": [{"type": "integer"}, {"type": "string"}]},
-                "Shared": {"x-kubernetes-group-version-kind": [{"group": "", "version": "v1", "kind": "Shared"}]},
                 "Open": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"a": {}},
                     "x-kubernetes-group-version-kind": [{"group": "a.b", "version": "v1", "kind": "Open"}]},
                 "Thing": {"type": "object", "required": ["port"], "properties": {
@@ -217,10 +172,13 @@ mod tests {
                 }},
             }},
         });
-        let other = json!({"components": {"schemas": {
-            "Shared": {"x-kubernetes-group-version-kind": [{"group": "apps", "version": "v1", "kind": "Shared"}]},
-        }}});
-        v2_document([one, other], "v1")
+        let translated = |section: &Value, translate: fn(Value) -> Value| -> Map<String, Value> {
+            section.as_object().unwrap().clone().into_iter().map(|(name, v3)| (name, translate(v3))).collect()
+        };
+        json!({
+            "paths": translated(&one["paths"], path_item),
+            "definitions": translated(&one["components"]["schemas"], definition),
+        })
     }
 
     #[test]
@@ -234,7 +192,6 @@ mod tests {
         );
         let kinds = json!([{"group": "a.b", "version": "v1", "kind": "Open"}]);
         assert_eq!(definitions["Open"], json!({"type": "object", KINDS: kinds}));
-        assert_eq!(definitions["Shared"]["x-kubernetes-group-version-kind"].as_array().unwrap().len(), 2);
         let patch = &document["paths"]["/api/v1/namespaces/{namespace}/things/{name}"]["patch"];
         assert_eq!(
             patch["parameters"][0],
@@ -249,7 +206,12 @@ mod tests {
 
     #[test]
     fn the_protobuf_form_says_the_same() {
-        let bytes = to_protobuf(&document());
+        let (mut document, mut bytes) = (document(), gnostic::head(&json!({})));
+        bytes.extend(
+            take(&mut document, "paths").into_iter().flat_map(|(name, item)| gnostic::path(name, &item)),
+        );
+        let schemas = take(&mut document, "definitions").into_iter();
+        bytes.extend(schemas.flat_map(|(name, schema)| gnostic::definition(name, schema)));
         let read = gnostic::Document::decode(bytes.as_slice()).unwrap();
         assert_eq!(read.swagger, "2.0");
         let definitions = read.definitions.unwrap().entries;
