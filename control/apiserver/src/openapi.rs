@@ -21,6 +21,8 @@ const FEATURES: Features = Features { server_side_apply: true };
 /// Of Zstandard.
 const LEVEL: i32 = 1;
 const BLOCK: usize = 64 << 10;
+/// The memory for sending a document: two blocks, and the decompressor.
+const SENDING: u64 = 3 * BLOCK as u64;
 
 /// Names a document: its form, and for v3 its group and version.
 pub(crate) type Key = (Form, Option<GroupVersion>);
@@ -60,7 +62,8 @@ impl Documents {
             Some(document) => document,
             None => self.make(account, scheme, key, hash).await?,
         };
-        account.retain(3 * BLOCK as u64);
+        account.work(SENDING, Urgency::Ordinary).await?;
+        account.retain(SENDING);
         let mut blocks = 0..;
         let unpack = move || Some(zstd::bulk::decompress(document.blocks.get(blocks.next()?)?, BLOCK));
         Ok(Body::from_stream(futures::stream::iter(std::iter::from_fn(unpack))))

@@ -87,6 +87,11 @@ impl<T> Sender<T> {
         })
     }
 
+    /// The sum over the items that wait.
+    pub(crate) fn weight(&self, weight: impl Fn(&T) -> usize) -> usize {
+        self.0.0.lock().items.iter().map(weight).sum()
+    }
+
     /// Called when memory is short. Drops the items and closes the queue if the receiver has stalled, or if they weigh
     /// more than `most`. Returns whether it is still open.
     pub(crate) fn shed(&self, now: Instant, most: usize, weight: impl Fn(&T) -> usize) -> bool {

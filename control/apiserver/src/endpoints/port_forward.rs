@@ -258,7 +258,7 @@ async fn serve_channel(pair: Pair, pod: &Destination) {
         drop(channel.write_all(&port.to_le_bytes()).await);
     }
     match pod.connect(port).await {
-        Ok(connection) => {
+        Ok((connection, _leases)) => {
             let (mut from_client, mut to_client) = tokio::io::split(&mut data);
             let (mut from_pod, mut to_pod) = tokio::io::split(connection);
             let up = async {

@@ -111,8 +111,13 @@ async fn convert(
     subscription.initial = converted(&call, &resource, &selection, initial).await?;
     let (converted_ones, queue) = queue::new();
     let mut given = std::mem::replace(&mut subscription.queue, queue);
+    let most = usize::try_from(call.state.memory.budget.capacity() / 8).unwrap_or(usize::MAX);
     sampan_util::spawn(async move {
         while let Some(delivery) = given.recv().await {
+            // These objects are copies that this watch alone holds.
+            if converted_ones.weight(|waiting: &Arc<Delivery>| waiting.object.size()) > most {
+                return;
+            }
             let Ok(deliveries) =
                 converted(&call, &resource, &selection, vec![Arc::unwrap_or_clone(delivery)]).await
             else {
