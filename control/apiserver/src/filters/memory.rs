@@ -14,7 +14,7 @@ pub(super) async fn lease(call: &Call) -> Result<(), Status> {
     let info = &call.info;
     if info.is_long_running(&call.query) {
         let bytes = cost::stream(&info.subresource) + call.body.len() as u64;
-        return call.account.become_stream(&call.user.name, bytes);
+        return call.account.become_stream(&call.user.name, bytes).await;
     }
     let current = current(call).unwrap_or_default();
     let body = cost::of_body(&decode::media_type(call.content_type()), &call.body, current);

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::client::Shared;
-use super::{Client, Memory, PATIENCE, refused};
+use super::{Client, Memory, PATIENCE, STEP, refused};
 use crate::body::Body;
 
 /// What every request takes: its task, and the trees of a small object.
@@ -21,8 +21,8 @@ const REQUEST: u64 = 64 << 10;
 const ASSURED_WORK: u64 = 256 << 10;
 /// The cluster's own components lease only for work beyond this size: they have few requests at a time.
 const LOCAL_WORK: u64 = 1 << 20;
-/// How long an essential request waits for a lease before it goes on without one.
-const ESSENTIAL_PATIENCE: Duration = Duration::from_secs(2);
+/// How long an essential request waits for a lease before it goes on without one, and a stream before it is refused.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What happens to work that gets no lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Account {
     }
 
     async fn essential(&self, bytes: u64) -> (Lease, Option<OwnedSemaphorePermit>) {
-        match self.memory.acquire(bytes, ESSENTIAL_PATIENCE).await {
+        match self.memory.acquire(bytes, BRIEF_PATIENCE).await {
             Ok(lease) => (lease, None),
             Err(_) => {
                 let turn = Arc::clone(&self.memory.overdraft).acquire_owned().await.ok();
@@ -158,7 +158,7 @@ impl Account {
     }
 
     /// Leases `bytes` for as long as this long-running request lasts, within its user's share.
-    pub(crate) fn become_stream(&self, user: &str, bytes: u64) -> Result<(), Status> {
+    pub(crate) async fn become_stream(&self, user: &str, bytes: u64) -> Result<(), Status> {
         let Some(connection) = &self.connection else { return Ok(()) };
         let pin = {
             let mut pin = connection.pin.lock();
@@ -167,7 +167,16 @@ impl Account {
             *pin = Arc::downgrade(&lease);
             lease
         };
-        let leases = self.stream_leases(user, bytes + self.head)?;
+        let deadline = Instant::now() + BRIEF_PATIENCE;
+        let leases = loop {
+            match self.stream_leases(user, bytes + self.head) {
+                // The refusal has closed idle connections, or will once they have been idle long enough.
+                Err(_) if self.memory.surplus_connections() > 0 && Instant::now() < deadline => {
+                    tokio::time::sleep(STEP).await;
+                }
+                result => break result?,
+            }
+        };
         *self.held.lock() = Held { stream: Some((leases, pin)), ..Held::default() };
         Ok(())
     }

@@ -7,13 +7,14 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use sampan_resources::{Connection, Connections, Consumer, Lease, Pool};
+use sampan_resources::{Connection, Connections, Consumer, InFlight, Lease, Pool};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
+use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::sizes::CONNECTION;
-use super::{Account, Memory};
+use super::{Account, Memory, STALLED};
 
 /// The small requests that each connection may have in progress whatever the budget says.
 const ASSURED_REQUESTS: usize = 2;
@@ -121,7 +122,7 @@ impl Client {
     /// Ties the client to its stream, which outlives HTTP after an upgrade.
     pub(crate) fn attach<S>(self: &Arc<Self>, stream: S) -> Attached<S> {
         let closed = || Box::pin(self.shared.closed.clone().cancelled_owned());
-        Attached { stream, reading: closed(), writing: closed(), _client: Arc::clone(self) }
+        Attached { stream, reading: closed(), writing: closed(), client: Arc::clone(self), blocked: None }
     }
 }
 
@@ -131,7 +132,24 @@ pub(crate) struct Attached<S> {
     /// One for each direction, because different tasks may wait for them.
     reading: Pin<Box<WaitForCancellationFutureOwned>>,
     writing: Pin<Box<WaitForCancellationFutureOwned>>,
-    _client: Arc<Client>,
+    client: Arc<Client>,
+    /// While a write waits: the end of a response is still in buffers, so the connection is not idle until it has stalled.
+    blocked: Option<(Option<InFlight>, Pin<Box<Sleep>>)>,
+}
+
+impl<S> Attached<S> {
+    fn after_writing<T>(&mut self, polled: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            self.blocked = None;
+            return polled;
+        }
+        let begin = || (Some(self.client.connection.begin()), Box::pin(tokio::time::sleep(STALLED)));
+        let (busy, stalled) = self.blocked.get_or_insert_with(begin);
+        if stalled.as_mut().poll(cx).is_ready() {
+            *busy = None;
+        }
+        unless_closed(polled, &mut self.writing, cx)
+    }
 }
 
 fn unless_closed<T>(
@@ -157,14 +175,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for Attached<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Attached<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        unless_closed(Pin::new(&mut self.stream).poll_write(cx, bytes), &mut self.writing, cx)
+        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.after_writing(polled, cx)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        unless_closed(Pin::new(&mut self.stream).poll_flush(cx), &mut self.writing, cx)
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.after_writing(polled, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        unless_closed(Pin::new(&mut self.stream).poll_shutdown(cx), &mut self.writing, cx)
+        let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.after_writing(polled, cx)
     }
 }

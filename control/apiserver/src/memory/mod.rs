@@ -96,12 +96,15 @@ impl Memory {
     /// Closes the connections of stalled clients, and idle ones if there are many.
     fn make_room(&self) {
         self.close_where(|account| account.has_waited(STALLED));
-        let surplus = self.connections.share().held().saturating_sub(self.sizes.connections / 4);
-        for _ in 0..surplus {
+        for _ in 0..self.surplus_connections() {
             if self.connections.replace_idle(std::time::Instant::now()).is_none() {
                 break;
             }
         }
+    }
+
+    fn surplus_connections(&self) -> u64 {
+        self.connections.share().held().saturating_sub(self.sizes.connections / 4)
     }
 
     /// Closes the connections of lists that nobody has read for a minute: they keep old objects in memory.

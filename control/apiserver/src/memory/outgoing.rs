@@ -49,8 +49,10 @@ impl Account {
         let mut held = self.held.lock();
         (held.overdraft, held.upload) = (None, None);
         let needed = held.retained + response.body().size_hint().exact().unwrap_or_default();
+        let is_small = needed <= SMALL_RESPONSE;
+        let needed = needed + u64::from(self.memory.sizes.http1_buffer);
         match &mut held.work {
-            work if needed <= SMALL_RESPONSE => *work = None,
+            work if is_small => *work = None,
             Some(lease) => lease.set(needed),
             None if self.is_remote() => {
                 let lease = self.memory.budget.try_acquire(Consumer::Api, needed);

@@ -20,6 +20,8 @@ pub(crate) struct Sizes {
     pub(crate) window: u32,
     /// The bytes of a request's URL and headers: long selectors and tokens with many groups need more than the usual 16 KiB.
     pub(crate) headers: u32,
+    /// The bytes that HTTP/1.1 buffers in each direction, which is also its limit for URL and headers.
+    pub(crate) http1_buffer: u32,
     pub(super) upload_kib: usize,
     pub(super) waiters: usize,
 }
@@ -36,6 +38,7 @@ impl Sizes {
             streams: part(32 << 10, 100, 2000),
             window,
             headers: window.min(256 << 10),
+            http1_buffer: part(2048, if budget < 32 << 20 { 32 << 10 } else { 72 << 10 }, 400 << 10),
             upload_kib: part(2 << 10, (MAX_BODY >> 10) as u32, 1 << 20) as usize,
             waiters: part(256 << 10, 16, 4096) as usize,
         }

@@ -34,7 +34,7 @@ const HEADERS: Duration = Duration::from_secs(32);
 const PING_EVERY: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// The unsent bytes that TLS keeps for a connection, and HTTP/2 for a response.
-const SEND_BUFFER: usize = 32 << 10;
+const SEND_BUFFER: usize = 16 << 10;
 /// How long requests under way may take when the server goes down.
 const DRAIN: Duration = Duration::from_secs(10);
 /// After a failed accept (out of file descriptors), a pause.
@@ -207,7 +207,7 @@ async fn revoked(state: Arc<ServerState>, caller: Caller) -> String {
 /// How a connection speaks HTTP: which of the two was agreed on already.
 fn settings(http2: bool, sizes: Sizes) -> Server {
     let mut server = Server::new(if http2 { Protocol::Http2 } else { Protocol::Http1 }, HEADERS);
-    server.http1.max_buf_size(sizes.window.min(400 << 10) as usize);
+    server.http1.max_buf_size(sizes.http1_buffer as usize);
     // The connection's window has room for all streams: a request that waits for memory must not block the body of one
     // that has it.
     server

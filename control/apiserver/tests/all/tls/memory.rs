@@ -126,7 +126,7 @@ async fn stalled_uploads_and_readers_lose_their_connections_to_a_client_that_nee
 }
 
 #[tokio::test]
-async fn leaked_connections_and_watches_of_one_user_leave_room_for_others() {
+async fn leaked_connections_make_way_for_a_watch() {
     let (served, _) = small().await;
     let mut leaked = Vec::new();
     for _ in 0..140 {
@@ -134,7 +134,13 @@ async fn leaked_connections_and_watches_of_one_user_leave_room_for_others() {
     }
     let is_closed = |leak: &Connection| matches!(leak, Connection::One(sender) if sender.is_closed());
     until(|| leaked.iter().filter(|leak| is_closed(leak)).count() >= 12).await;
+    let watch = served.admin("h2").await.send(Method::GET, &format!("{MAPS}?watch=1"), &[]).await;
+    assert_eq!(watch.status(), 200);
+}
 
+#[tokio::test]
+async fn the_watches_of_one_user_leave_room_for_requests_and_other_users() {
+    let (served, _) = small().await;
     let (mut admin, mut watches, path) = (served.admin("h2").await, Vec::new(), format!("{MAPS}?watch=1"));
     let refused = loop {
         let response = admin.send(Method::GET, &path, &[]).await;
