@@ -147,6 +147,8 @@ impl Registry {
             write.warnings.add(warning);
         }
         if unchanged(&object, &current.value) && !self.is_stale(write.namespace, name).await? {
+            // First, so that a large object does not exist once more.
+            drop(object);
             return Ok(Some(current.value.clone()));
         }
         if write.dry_run {
