@@ -95,7 +95,8 @@ impl Documents {
         let groups = groups(scheme, key.1.as_ref());
         let customs = groups.iter().flat_map(|group| &group.resources).filter_map(|row| row.custom.as_ref());
         let packed = customs.map(|custom| custom.footprint.text / 2).sum::<u64>() + (512 << 10);
-        account.work(openapi::working_memory(&groups) + packed, Urgency::Ordinary).await?;
+        // Helm and kubectl do nothing without the document, and it takes less than the definitions took when they came.
+        account.work(openapi::working_memory(&groups) + packed, Urgency::Essential).await?;
         let mut document = Document::default();
         openapi::write(&mut document, key.0, &groups, GIT_VERSION, FEATURES)
             .and_then(|()| document.flush())

@@ -59,11 +59,11 @@ enum Section {
     Schemas,
 }
 
-/// About the most memory that [`write`] needs at a time: for the descriptions, and for the largest custom schema, of
-/// which text, tree and translation exist together in part.
+/// About the most memory that [`write`] needs at a time: for the descriptions, and for the text and
+/// the tree of the largest custom schema.
 pub fn working_memory(groups: &[Group<'_>]) -> u64 {
     let customs = groups.iter().flat_map(|group| &group.resources).filter_map(|row| row.custom.as_ref());
-    let largest = customs.map(|custom| custom.footprint.tree() * 3 / 2 + custom.footprint.text).max();
+    let largest = customs.map(|custom| custom.footprint.tree() + custom.footprint.text).max();
     (3 << 19) + largest.unwrap_or_default()
 }
 
