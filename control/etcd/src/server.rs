@@ -10,6 +10,8 @@ use futures::{Stream, StreamExt as _, stream};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use sampan_http::BoxedStream;
+use sampan_http::buffers::{Allowance, Pools, Sizes, socket};
+use sampan_resources::Consumer;
 use sampan_store::Storage;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -18,6 +20,8 @@ use tonic::transport::Server;
 
 use crate::context::{Context, Options};
 use crate::lease::Lessor;
+use crate::leased::Leased;
+use crate::metered;
 use crate::opening::Opening;
 use crate::routes::routes;
 use crate::view::ClusterView;
@@ -26,6 +30,8 @@ use crate::view::ClusterView;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How many handshakes may be in progress. Each holds one of the descriptors that the node keeps for itself.
 const MAX_HANDSHAKES: usize = 64;
+/// The window of a connection on a large machine, in bytes.
+const LARGEST_WINDOW: u32 = 1 << 20;
 /// How often an idle connection gets a ping, and how long the client may take to respond.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -92,6 +98,7 @@ impl Listener {
         }
         let failed = |source| ServeError::Listen { address, source };
         let tcp = TcpListener::bind(address).await.map_err(failed)?;
+        socket::limit_clients(&tcp);
         let address = tcp.local_addr().map_err(failed)?;
         Ok(Self { tcp, address, security })
     }
@@ -134,10 +141,16 @@ impl EtcdServer {
                 shutdown.cancelled().await;
                 stop.cancel();
             };
+            let (sizes, clients) = (Sizes::of_this_machine(), Pools::of(Consumer::Api).allowance());
+            let (routes, allowance) = (routes(&self.context), clients.clone());
+            let service =
+                tower::service_fn(move |request| metered::call(routes.clone(), allowance.clone(), request));
             let served = Server::builder()
+                .initial_stream_window_size(sizes.windows(1, LARGEST_WINDOW))
+                .initial_connection_window_size(sizes.windows(2, LARGEST_WINDOW))
                 .http2_keepalive_interval(Some(KEEPALIVE))
                 .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-                .serve_with_incoming_shutdown(routes(&self.context), incoming(listener), stopping);
+                .serve_with_incoming_shutdown(service, incoming(listener, clients), stopping);
             if let Err(error) = served.await {
                 tracing::error!(%error, "failed to serve the etcd API");
             }
@@ -146,10 +159,10 @@ impl EtcdServer {
 }
 
 /// The connections whose handshake succeeds.
-fn incoming(listener: Listener) -> impl Stream<Item = io::Result<Opening<BoxedStream>>> {
+fn incoming(listener: Listener, clients: Allowance) -> impl Stream<Item = io::Result<Opening<BoxedStream>>> {
     let Listener { tcp, security, .. } = listener;
     stream::unfold(tcp, async |tcp| Some((accept(&tcp).await, tcp)))
-        .map(move |(tcp, peer)| handshake(tcp, peer, security.clone()))
+        .map(move |(tcp, peer)| handshake(tcp, peer, security.clone(), clients.clone()))
         .buffer_unordered(MAX_HANDSHAKES)
         .filter_map(async |stream| stream.map(Opening::new).map(Ok))
 }
@@ -167,10 +180,19 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-async fn handshake(tcp: TcpStream, peer: SocketAddr, security: Security) -> Option<BoxedStream> {
+async fn handshake(
+    tcp: TcpStream,
+    peer: SocketAddr,
+    security: Security,
+    clients: Allowance,
+) -> Option<BoxedStream> {
+    let Some(memory) = clients.connections().take(clients.sizes().stalled_body()) else {
+        tracing::info!(%peer, "a client of the etcd API was refused: the memory budget has no room for it");
+        return None;
+    };
     let _ = tcp.set_nodelay(true);
     match tokio::time::timeout(HANDSHAKE, secure(tcp, security)).await {
-        Ok(Ok(stream)) => return Some(stream),
+        Ok(Ok(stream)) => return Some(Box::new(Leased { stream, _memory: memory })),
         Ok(Err(why)) => tracing::info!(%peer, %why, "a client of the etcd API was refused"),
         Err(_) => tracing::info!(%peer, "the TLS handshake with a client of the etcd API timed out"),
     }

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
 
+use crate::buffers::Sizes;
 use crate::{Body, BoxedStream};
 
 /// Reads and writes a connection until it ends: requests advance only while this is polled.
@@ -21,7 +22,9 @@ pub type Http2 = http2::SendRequest<Body>;
 /// Begins HTTP/1.1 on a stream. Responses may switch to another protocol.
 pub fn http1(stream: BoxedStream) -> BoxFuture<'static, hyper::Result<(Http1, Driver)>> {
     Box::pin(async move {
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let buffer = Sizes::of_this_machine().buffer();
+        let handshake = http1::Builder::new().max_buf_size(buffer).handshake(TokioIo::new(stream));
+        let (sender, connection) = handshake.await?;
         Ok((sender, connection.with_upgrades().boxed()))
     })
 }
@@ -34,7 +37,7 @@ pub type Spawn = Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>;
 pub struct Http2Options {
     /// Starts its tasks; by default, tokio does.
     pub spawn: Option<Spawn>,
-    /// How many bytes of one response may arrive before they are read.
+    /// How many bytes of one response may arrive before they are read; by default, as many as fit the machine.
     pub stream_window: Option<u32>,
     /// The same for all responses together.
     pub connection_window: Option<u32>,
@@ -63,9 +66,11 @@ pub fn http2_with(
     options: Http2Options,
 ) -> BoxFuture<'static, hyper::Result<(Http2, Driver)>> {
     Box::pin(async move {
+        let sizes = Sizes::of_this_machine();
         let handshake = http2::Builder::new(Tasks(options.spawn))
             .timer(TokioTimer::new())
-            .initial_stream_window_size(options.stream_window)
+            .max_send_buf_size(sizes.buffer())
+            .initial_stream_window_size(options.stream_window.unwrap_or(sizes.windows(1, u32::MAX)))
             .initial_connection_window_size(options.connection_window)
             .handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await?;

@@ -4,8 +4,10 @@
 //! three are boxed, so that it is compiled once, and for speed.
 //!
 //! Clients of servers outside the cluster share the checks of certificates ([`tls`]) and the use of proxies ([`proxy`]).
+//! The buffers of all connections fit the machine, and are leased from its budget ([`buffers`]).
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
+pub mod buffers;
 pub mod client;
 pub mod connect;
 pub mod fallback;

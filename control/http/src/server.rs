@@ -13,8 +13,12 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 
+use crate::buffers::Sizes;
 use crate::preface::Begun;
 use crate::{Body, BoxedStream, Executor};
+
+/// hyper's default for the window of an HTTP/2 connection, in bytes.
+const LARGEST_WINDOW: u32 = 1 << 20;
 
 /// Responds to the requests of one connection.
 pub type Service = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send>;
@@ -53,11 +57,17 @@ pub struct Server {
 
 impl Server {
     /// A client has `head_timeout` to show its protocol, and as long for the headers of each HTTP/1.1 request.
+    /// Buffers and windows fit the machine.
     #[must_use]
     pub fn new(protocol: Protocol, head_timeout: Duration) -> Self {
         let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(Executor));
-        http1.timer(TokioTimer::new()).header_read_timeout(head_timeout);
-        http2.timer(TokioTimer::new());
+        let sizes = Sizes::of_this_machine();
+        http1.timer(TokioTimer::new()).header_read_timeout(head_timeout).max_buf_size(sizes.buffer());
+        http2
+            .timer(TokioTimer::new())
+            .max_send_buf_size(sizes.buffer())
+            .initial_stream_window_size(sizes.windows(1, LARGEST_WINDOW))
+            .initial_connection_window_size(sizes.windows(4, LARGEST_WINDOW));
         Self { http1, http2, protocol, head_timeout }
     }
 

@@ -18,7 +18,7 @@ mod substream;
 pub mod upgrade;
 pub mod websocket;
 
-pub use substream::Substream;
+pub use substream::{Substream, queued_bytes};
 
 /// How long a client may take to close its connection after this side has sent everything. A connection that is closed
 /// while something is unread loses what is on its way to the client, which may read slowly.

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::try_join;
+use sampan_http::buffers::Sizes;
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink, split,
 };
@@ -15,8 +16,6 @@ use tokio::time::timeout;
 
 use crate::LINGER;
 
-/// The size of the buffer in each direction, in bytes.
-const BUFFER: usize = 64 << 10;
 /// How long the node may take to read the input of a client that has left.
 const DRAIN: Duration = Duration::from_secs(300);
 
@@ -24,8 +23,9 @@ const DRAIN: Duration = Duration::from_secs(300);
 /// node reads all that the client has sent, and then an orderly end.
 pub async fn run(client: impl AsyncRead + AsyncWrite, node: impl AsyncRead + AsyncWrite) {
     let ((from_client, mut to_client), (from_node, mut to_node)) = (split(client), split(node));
-    let mut from_client = BufReader::with_capacity(BUFFER, from_client);
-    let mut from_node = BufReader::with_capacity(BUFFER, from_node);
+    let buffer = Sizes::of_this_machine().copy();
+    let mut from_client = BufReader::with_capacity(buffer, from_client);
+    let mut from_node = BufReader::with_capacity(buffer, from_node);
     let mut input = pin!(futures::future::maybe_done(async {
         // This reads only after it has written all that it read before.
         drop(copy_buf(&mut from_client, &mut to_node).await);

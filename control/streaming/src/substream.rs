@@ -7,16 +7,29 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
+use sampan_http::buffers::Sizes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_util::sync::PollSender;
 
 /// The largest piece that is sent at once, so that streams take turns.
 pub(crate) const PIECE: usize = 32 << 10;
-/// So many pieces may wait for a stream's reader before all streams wait for it.
-const UNREAD: usize = 64;
-/// So many may wait to be written, of all streams together.
-const UNSENT: usize = 8;
+
+/// How many pieces may wait for a stream's reader before all streams wait for it: 4 to 64, by the machine's memory.
+fn unread() -> usize {
+    2 * Sizes::of_this_machine().window() / PIECE
+}
+
+/// How many may wait to be written, of all streams together.
+fn unsent() -> usize {
+    (unread() / 2).min(8)
+}
+
+/// What the queues of a connection hold when one stream is stuck in each direction, in bytes.
+#[must_use]
+pub fn queued_bytes() -> usize {
+    (unread() + unsent()) * PIECE
+}
 
 /// What a stream receives.
 #[derive(Debug, PartialEq, Eq)]
@@ -68,7 +81,7 @@ pub(crate) struct Inlet {
 }
 
 pub(crate) fn outlet() -> (Outlet, Inlet) {
-    let (said, saying) = mpsc::channel(UNSENT);
+    let (said, saying) = mpsc::channel(unsent());
     let (dropped, dropping) = mpsc::unbounded_channel();
     (Outlet { said: PollSender::new(said), dropped }, Inlet { said: saying, dropped: dropping })
 }
@@ -95,7 +108,7 @@ impl std::fmt::Debug for Substream {
 impl Substream {
     /// A stream, and the sender of what it is to receive.
     pub(crate) fn new(id: u32, outlet: Outlet) -> (Self, Feed) {
-        let (pieces, heard) = mpsc::channel(UNREAD);
+        let (pieces, heard) = mpsc::channel(unread());
         let has_data = Arc::new(AtomicBool::new(false));
         let feed = Feed { pieces, has_data: Arc::clone(&has_data) };
         (Self { id, heard, has_data, rest: Bytes::new(), heard_all: false, outlet, said_all: false }, feed)

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::{Sink, SinkExt, Stream, StreamExt};
+use sampan_http::buffers::Sizes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -14,7 +15,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
-/// Longest message. Clients send what they read at once, a megabyte at most.
+/// Longest message on a large machine. Clients send what they read at once, a megabyte at most.
 const LONGEST: usize = 4 << 20;
 
 /// The server's side of a connection that was upgraded to WebSocket.
@@ -22,7 +23,13 @@ pub async fn accept<C>(connection: C) -> WebSocketStream<C>
 where
     C: AsyncRead + AsyncWrite + Unpin,
 {
-    let config = WebSocketConfig::default().max_message_size(Some(LONGEST)).max_frame_size(Some(LONGEST));
+    let sizes = Sizes::of_this_machine();
+    let longest = Some((sizes.budget() / 4).clamp(LONGEST / 4, LONGEST));
+    let config = WebSocketConfig::default()
+        .read_buffer_size(sizes.copy())
+        .write_buffer_size(sizes.copy())
+        .max_message_size(longest)
+        .max_frame_size(longest);
     WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::{TokioRuntime, TransportConfig};
 use rustls::pki_types::CertificateDer;
+use sampan_http::buffers::Sizes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -27,8 +28,6 @@ use crate::nat::{Intervals, Transport};
 use crate::quic;
 use crate::traffic::{Accounts, Traffic};
 
-/// The most handshakes at once; further connections are refused.
-const HANDSHAKES: usize = 512;
 /// Connections that wait to be accepted.
 const ARRIVALS: usize = 64;
 /// How long closing connections may take when this side stops.
@@ -201,12 +200,13 @@ impl Endpoint {
             quinn::Endpoint::new(settings, Some(server), socket, Arc::new(TokioRuntime)).map_err(bad)?;
         let (arrivals, arrived) = mpsc::channel(ARRIVALS);
         let cancel = CancellationToken::new();
+        let handshakes = crate::windows::handshakes(Sizes::of_this_machine());
         let core = Arc::new(Core {
             config,
             transport,
             arrivals,
-            handshakes: Arc::new(Semaphore::new(HANDSHAKES)),
-            many_handshakes: HANDSHAKES / 2,
+            handshakes: Arc::new(Semaphore::new(handshakes)),
+            many_handshakes: handshakes / 2,
             cancel: cancel.clone(),
             tasks: TaskTracker::new(),
             tcp: Mutex::default(),

@@ -104,8 +104,7 @@ where
     }
     let length = checked_length(header, limit)?;
     // The claimed length is not allocated for: memory follows what arrives.
-    let mut body = Vec::with_capacity(length.min(READ));
-    stream.take(u64::try_from(length).unwrap_or(u64::MAX)).read_to_end(&mut body).await?;
+    let body = sampan_util::bounded::read_to_end_async(stream.take(length as u64), length as u64).await?;
     if body.len() < length {
         return Err(FrameError::Truncated);
     }

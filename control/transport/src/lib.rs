@@ -30,6 +30,7 @@ mod system;
 mod tls;
 mod traffic;
 mod verify;
+mod windows;
 
 pub use certificate::CertificateFault;
 pub use clock::{

@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use sampan_http::buffers::Sizes;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -33,7 +34,7 @@ pub(crate) use streams::{MuxRead, MuxWrite};
 
 /// Streams that one side may have open at once, at most.
 const MAX_STREAMS: u32 = 64;
-/// The same on a connection for pods.
+/// The same on a connection for pods, on the largest machines.
 const POD_STREAMS: usize = crate::quic::POD_STREAMS as usize;
 /// What the multiplexer lets every stream hold.
 const WINDOW: usize = yamux::DEFAULT_CREDIT as usize;
@@ -245,7 +246,8 @@ async fn run_records(
 impl Handle {
     /// See [`crate::Connection::carry_many`].
     pub(crate) fn widen_for_pods(&self) {
-        let more = POD_STREAMS - self.0.state.streams.swap(POD_STREAMS, Ordering::Relaxed);
+        let streams = crate::windows::pod_streams_over_tcp(Sizes::of_this_machine());
+        let more = streams.saturating_sub(self.0.state.streams.fetch_max(streams, Ordering::Relaxed));
         self.0.may_open.add_permits(more);
         self.0.may_accept.add_permits(more);
     }

@@ -11,6 +11,7 @@ use quinn_proto::crypto::{CryptoError, HmacKey};
 use rustix::net::sockopt;
 use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
+use sampan_http::buffers::Sizes;
 use sha2::Sha256;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -23,25 +24,16 @@ use crate::mux::Side;
 use crate::tls;
 use crate::traffic::Traffic;
 use crate::verify::{Expected, Verdict};
+use crate::windows::{self, Windows};
 
 /// How a connection ended, as QUIC's application codes: the text says the rest.
 pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
 
-/// How much of one stream may be on its way unread: 20 MB/s at 50 ms.
-const STREAM_WINDOW: u32 = 1 << 20;
-/// The same for all streams of a connection together; what a hostile node can make us hold.
-const NODE_WINDOW: u32 = 4 << 20;
-/// Between servers, where snapshots travel beside everything else.
-const SERVER_WINDOW: u32 = 16 << 20;
 /// Streams that a server may have open to another: forwarded requests are many.
 const SERVER_STREAMS: u32 = 1024;
-/// On a connection of pods: as many streams as clients have connections open at once,
+/// On a connection of pods: as many streams as clients have connections open at once.
 pub(crate) const POD_STREAMS: u32 = 4096;
-/// and so many that are not read (one [`STREAM_WINDOW`] each) before they hold up the others.
-const POD_WINDOW: u32 = 256 << 20;
-/// The buffer for received datagrams that were not read yet, in bytes; when it is full, the oldest are dropped.
-const DATAGRAMS: usize = 4 << 20;
 /// A restarted server informs each old peer that it does not know it; not more often than this.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// Handshakes that wait to be looked at.
@@ -118,6 +110,8 @@ pub(crate) fn transport_config(
             "the keep-alive interval must be above zero and shorter than the idle timeout".to_owned(),
         ));
     }
+    let sizes = Sizes::of_this_machine();
+    let (windows, datagrams) = (Windows::of_node(sizes), windows::datagrams(sizes));
     let mut transport = TransportConfig::default();
     transport
         .initial_rtt(config.initial_rtt)
@@ -126,11 +120,11 @@ pub(crate) fn transport_config(
         .max_idle_timeout(Some(idle))
         .max_concurrent_bidi_streams(config.max_streams.into())
         .max_concurrent_uni_streams(1_u32.into())
-        .stream_receive_window(STREAM_WINDOW.into())
-        .receive_window(NODE_WINDOW.into())
-        .send_window(NODE_WINDOW.into())
-        .datagram_receive_buffer_size(Some(DATAGRAMS))
-        .datagram_send_buffer_size(DATAGRAMS);
+        .stream_receive_window(windows::stream(sizes).into())
+        .receive_window(windows.receive.into())
+        .send_window(windows.send.into())
+        .datagram_receive_buffer_size(Some(datagrams))
+        .datagram_send_buffer_size(datagrams);
     Ok(Arc::new(transport))
 }
 
@@ -142,6 +136,7 @@ pub(crate) fn server_config(
         .map_err(|e| TransportError::Settings(e.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     server.transport_config(Arc::clone(transport)).migration(true).max_incoming(MAX_INCOMING);
+    server.incoming_buffer_size_total(windows::datagrams(Sizes::of_this_machine()) as u64);
     Ok(server)
 }
 
@@ -160,8 +155,9 @@ pub(crate) fn client_config(
 
 /// Enlarges the socket's buffers: with the kernel's default of about 200 KiB, bursts of pods' packets are lost.
 pub(crate) fn widen_socket(socket: &std::net::UdpSocket) {
-    let widened = crate::system::set_receive_buffer(socket, DATAGRAMS)
-        .and_then(|()| sockopt::set_socket_send_buffer_size(socket, DATAGRAMS));
+    let size = windows::datagrams(Sizes::of_this_machine());
+    let widened = crate::system::set_receive_buffer(socket, size)
+        .and_then(|()| sockopt::set_socket_send_buffer_size(socket, size));
     if let Err(error) = widened {
         tracing::debug!(%error, "failed to enlarge the UDP socket's buffers");
     }
@@ -169,16 +165,19 @@ pub(crate) fn widen_socket(socket: &std::net::UdpSocket) {
 
 /// Two servers allow each other more: snapshots, and streams of forwarded requests.
 pub(crate) fn widen_between_servers(connection: &quinn::Connection) {
-    connection.set_receive_window(SERVER_WINDOW.into());
-    connection.set_send_window(SERVER_WINDOW.into());
+    set_windows(connection, Windows::between_servers(Sizes::of_this_machine()));
     connection.set_max_concurrent_bi_streams(SERVER_STREAMS.into());
 }
 
 /// See [`crate::Connection::carry_many`].
 pub(crate) fn widen_for_pods(connection: &quinn::Connection) {
-    connection.set_receive_window(POD_WINDOW.into());
-    connection.set_send_window(POD_WINDOW.into());
+    set_windows(connection, Windows::for_pods(Sizes::of_this_machine()));
     connection.set_max_concurrent_bi_streams(POD_STREAMS.into());
+}
+
+fn set_windows(connection: &quinn::Connection, windows: Windows) {
+    connection.set_receive_window(windows.receive.into());
+    connection.set_send_window(windows.send.into());
 }
 
 /// The bytes of a connection's packets, with the headers of IP and UDP.

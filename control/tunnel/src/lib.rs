@@ -20,7 +20,7 @@ pub mod streams;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -30,6 +30,8 @@ use parking_lot::Mutex;
 use sampan_apiserver::{
     ApiServer, Body, LocalService, NodeConnector, NodeError, Revocations, UserInfo, http1,
 };
+use sampan_http::buffers::{Allowance, Pools};
+use sampan_resources::Consumer;
 use sampan_streaming::upgrade;
 use sampan_transport::{Connection, KeyId, PeerIdentity, Purpose, Role, Stream};
 
@@ -43,6 +45,11 @@ pub use servers::{ServerInfo, Servers, ServersView};
 /// A connection that a newer one of the same node has replaced is closed after this time, so that
 /// requests in flight on it can complete.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// What a node's connection holds, in bytes: the state of QUIC and HTTP/2, and the histories of compression.
+const NODE_MEMORY: usize = 128 << 10;
+
+/// The memory of the nodes' connections.
+static NODES: LazyLock<Allowance> = LazyLock::new(|| Pools::of(Consumer::Links).allowance());
 /// A metered node whose keep-alive is later than this is looked for on other servers.
 const UNRESPONSIVE: Duration = Duration::from_secs(15);
 
@@ -213,6 +220,11 @@ impl TunnelServer {
             tracing::warn!(node = peer.name, why, "a node's connection is refused");
             return connection.close(&why);
         }
+        let Some(_memory) = NODES.connections().take(NODE_MEMORY) else {
+            let why = "the server has no memory for another node's connection";
+            tracing::warn!(node = peer.name, why, "a node's connection is refused");
+            return connection.close(why);
+        };
         let service = api.service(UserInfo::node(&peer.name));
         let id = self.register(&connection);
         let serving = async {

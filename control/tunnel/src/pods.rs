@@ -6,12 +6,14 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use sampan_apiserver::NodeError;
+use sampan_http::ByteStream;
+use sampan_http::buffers::socket;
 use sampan_transport::{Connection, Purpose, Role, Stream};
 use tokio::net::TcpStream;
 
 use super::{Shared, TunnelServer};
 use crate::ServerInfo;
-use crate::streams::{self, Kind, PodRoute, StreamError, StreamRequest};
+use crate::streams::{self, Kind, PodRoute, StreamError, StreamMemory, StreamRequest};
 
 impl TunnelServer {
     /// The route from this process's own node to other nodes' pods.
@@ -45,15 +47,7 @@ impl TunnelServer {
             StreamRequest::Kubelet { .. } if from.peer().role != Role::Server => {
                 Err(StreamError::new(Kind::Forbidden, "only servers may send requests to kubelets"))
             }
-            StreamRequest::Server => match self.dial_api().await {
-                Ok(api) => {
-                    if streams::confirm(&mut stream).await {
-                        drop(streams::carry(stream, api).await);
-                    }
-                    return;
-                }
-                Err(fault) => Err(fault),
-            },
+            StreamRequest::Server => return relay(stream, &ask, self.dial_api()).await,
             ask if !ask.may_come_from(from.peer()) => Err(StreamError::new(
                 Kind::Forbidden,
                 format!("{} may not send requests for another node", from.peer()),
@@ -66,16 +60,7 @@ impl TunnelServer {
                 if let Some(own) = self.shared.local.get().filter(|own| own.name() == node) {
                     return own.serve(stream, &ask).await;
                 }
-                match self.onward(&ask, node, from.peer().role).await {
-                    Ok(onward) => {
-                        if streams::confirm(&mut stream).await {
-                            // If either end breaks, the other one is closed too.
-                            drop(streams::carry(stream, onward).await);
-                        }
-                        return;
-                    }
-                    Err(fault) => Err(fault),
-                }
+                return relay(stream, &ask, self.onward(&ask, node, from.peer().role)).await;
             }
         };
         streams::finish(stream, outcome).await;
@@ -85,7 +70,7 @@ impl TunnelServer {
         let address = self.shared.api_address.get();
         let address =
             address.ok_or_else(|| StreamError::new(Kind::Unreachable, "the server is still starting"))?;
-        let api = TcpStream::connect(address).await?;
+        let api = socket::connect(*address).await?;
         api.set_nodelay(true)?;
         Ok(api)
     }
@@ -175,6 +160,24 @@ impl TunnelServer {
         if nodes.lines.get(node).is_some_and(|line| line.close_reason().is_some()) {
             nodes.lines.remove(node);
         }
+    }
+}
+
+/// Joins a stream to the one that `opening` opens, or responds why not.
+async fn relay(
+    mut stream: Stream,
+    ask: &StreamRequest,
+    opening: impl Future<Output = Result<impl ByteStream, StreamError>>,
+) {
+    let opened = async { Ok((StreamMemory::lease(ask)?, opening.await?)) };
+    match opened.await {
+        Ok((memory, mut onward)) => {
+            if streams::confirm(&mut stream).await {
+                // If either end breaks, the other one is closed too.
+                drop(memory.carry(&mut stream, &mut onward).await);
+            }
+        }
+        Err(fault) => streams::finish(stream, Err(fault)).await,
     }
 }
 

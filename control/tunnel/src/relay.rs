@@ -17,6 +17,7 @@ use sampan_transport::{KeyId, Purpose, Stream, frame};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+use crate::streams::{StreamMemory, StreamRequest};
 use crate::{LocalNode, NodeRoute, ServerInfo, Servers};
 
 /// Maximum size of a message, in bytes; a node's name is short.
@@ -119,6 +120,10 @@ pub(super) async fn serve(mut stream: Stream, route: impl FnOnce(&str) -> Option
     else {
         return;
     };
+    let memory = match StreamMemory::lease(&StreamRequest::Kubelet { node: node.clone() }) {
+        Ok(memory) => memory,
+        Err(error) => return tracing::debug!(%error, node, "a request to a kubelet is not relayed"),
+    };
     // A connection may turn out to be closed when it is used.
     let onward = match route(&node) {
         None => None,
@@ -140,7 +145,7 @@ pub(super) async fn serve(mut stream: Stream, route: impl FnOnce(&str) -> Option
         }
         Some(Onward::Node(mut node)) => {
             // If either end breaks, the other one is closed too.
-            drop(tokio::io::copy_bidirectional(&mut stream, &mut node).await);
+            drop(memory.carry(&mut stream, &mut node).await);
         }
     }
 }

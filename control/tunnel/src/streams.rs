@@ -7,22 +7,24 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use sampan_http::ByteStream;
+use sampan_http::buffers::copy::{IDLE_CONNECTION, both_ways};
+use sampan_http::buffers::{Allowance, Allowances, Pools, Reservation};
+use sampan_resources::Consumer;
 use sampan_transport::frame::{self, FrameError};
 use sampan_transport::{Connection, PeerIdentity, Purpose, Role, Stream};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 /// Maximum size of a message, in bytes; a node's name and an address are short.
 const LIMIT: usize = 4 << 10;
 /// The time limit for a response, which includes the time in which the pod's node connects to the pod.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The size of a connection's buffer in each direction, in bytes.
-const BUFFER: usize = 32 << 10;
 
 /// The request with which a stream begins. Variants and fields are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,13 +256,34 @@ pub async fn finish(mut stream: Stream, outcome: Result<(), StreamError>) {
     }
 }
 
-/// Copies bytes in both directions until both have ended, or one end breaks.
-pub async fn carry<A, B>(mut near: A, mut far: B) -> io::Result<()>
-where
-    A: AsyncRead + AsyncWrite + Unpin,
-    B: AsyncRead + AsyncWrite + Unpin,
-{
-    tokio::io::copy_bidirectional_with_sizes(&mut near, &mut far, BUFFER, BUFFER).await.map(drop)
+/// The memory of a stream that this machine relays or delivers.
+#[derive(Debug)]
+pub struct StreamMemory {
+    allowance: Allowance,
+    _idle: Reservation,
+}
+
+impl StreamMemory {
+    /// Leases it. The streams to each port of a pod have a share of their own, and so have the others.
+    pub fn lease(request: &StreamRequest) -> Result<Self, StreamError> {
+        static DESTINATIONS: LazyLock<Allowances<Option<SocketAddr>>> =
+            LazyLock::new(|| Allowances::new(Pools::of(Consumer::Links)));
+        let allowance = DESTINATIONS.get(&match request {
+            StreamRequest::Tcp { to, .. }
+            | StreamRequest::TcpFrom { to, .. }
+            | StreamRequest::Udp { to, .. } => Some(*to),
+            _ => None,
+        });
+        let idle = allowance.connections().take(IDLE_CONNECTION).ok_or_else(|| {
+            StreamError::new(Kind::Other, "a machine on the route has no memory for another connection")
+        })?;
+        Ok(Self { allowance, _idle: idle })
+    }
+
+    /// Copies bytes in both directions until both have ended, one end breaks, or a receiver stalls beyond the budget.
+    pub async fn carry(self, near: &mut dyn ByteStream, far: &mut dyn ByteStream) -> io::Result<()> {
+        both_ways(near, far, &self.allowance).await
+    }
 }
 
 #[cfg(test)]

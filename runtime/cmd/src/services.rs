@@ -327,6 +327,7 @@ pub(crate) fn start(
     let (announcer, announced) = Announcer::new(around.node, around.client.clone(), informers);
     let config = ProxyConfig {
         descriptors: sampan_resources::limits::descriptors(),
+        memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
         announced,
         mode: around.settings.proxy_mode,
         node: around.node.to_owned(),

@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::memory::{Meter, NoMemory};
 use super::pool::Lease;
 use sampan_network::LocalBody;
 
@@ -24,6 +25,9 @@ pub(super) enum BodyError {
     /// The body is larger than the ingress allows.
     #[error("the body is too large")]
     TooLarge,
+    /// There is no lease for the buffers on its way.
+    #[error(transparent)]
+    NoMemory(#[from] NoMemory),
 }
 
 /// When the last chunk of a client's body was forwarded, and whether that was its end.
@@ -52,17 +56,45 @@ impl Progress {
     }
 }
 
+/// What polling a body yields.
+type Next<E> = Option<Result<Frame<Bytes>, E>>;
+
+/// Reads a body as far as its meter allows.
+fn poll_metered<B: Body<Data = Bytes> + Unpin>(
+    body: &mut B,
+    meter: Option<&mut Meter>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Next<B::Error>, NoMemory>> {
+    let Some(meter) = meter.filter(|_| !body.is_end_stream()) else {
+        return Pin::new(body).poll_frame(cx).map(Ok);
+    };
+    std::task::ready!(meter.poll_lease(cx))?;
+    let polled = Pin::new(body).poll_frame(cx);
+    meter.record(match &polled {
+        Poll::Ready(Some(Ok(frame))) => Poll::Ready(frame.data_ref().map_or(0, Bytes::len)),
+        Poll::Ready(_) => Poll::Ready(0),
+        Poll::Pending => Poll::Pending,
+    });
+    polled.map(Ok)
+}
+
 /// A request's body.
 pub(super) struct Upload {
     body: Incoming,
     progress: Progress,
     /// How many more bytes are allowed.
     left: Option<u64>,
+    meter: Option<Meter>,
 }
 
 impl Upload {
-    pub(super) fn new(body: Incoming, largest: Option<u64>, progress: Progress) -> Self {
-        Self { body, progress, left: largest }
+    pub(super) fn new(
+        body: Incoming,
+        largest: Option<u64>,
+        progress: Progress,
+        meter: Option<Meter>,
+    ) -> Self {
+        Self { body, progress, left: largest, meter }
     }
 
     /// Whether it may yet turn out to be too large.
@@ -79,7 +111,8 @@ impl Body for Upload {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let Self { body, meter, .. } = &mut *self;
+        let frame = std::task::ready!(poll_metered(body, meter.as_mut(), cx))?;
         self.progress.made(frame.is_none() || self.body.is_end_stream());
         if let (Some(left), Some(Ok(frame))) = (self.left, &frame)
             && let Some(data) = frame.data_ref()
@@ -109,6 +142,8 @@ pub(super) enum Download {
     Backend(Incoming, Option<Lease>),
     /// The response of a handler in this process.
     Local(LocalBody),
+    /// One of those that may be large.
+    Metered(Box<(Download, Meter)>),
 }
 
 impl Body for Download {
@@ -129,6 +164,11 @@ impl Body for Download {
                 Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
             }
             Self::Local(body) => Pin::new(body).poll_frame(cx),
+            Self::Metered(metered) => {
+                let (body, meter) = &mut **metered;
+                poll_metered(body, Some(meter), cx)
+                    .map(|next| next.unwrap_or_else(|error| Some(Err(io::Error::other(error)))))
+            }
         }
     }
 
@@ -137,6 +177,7 @@ impl Body for Download {
             Self::Text(text) => text.is_none(),
             Self::Backend(body, _) => body.is_end_stream(),
             Self::Local(body) => body.is_end_stream(),
+            Self::Metered(metered) => metered.0.is_end_stream(),
         }
     }
 
@@ -145,6 +186,7 @@ impl Body for Download {
             Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
             Self::Backend(body, _) => body.size_hint(),
             Self::Local(body) => body.size_hint(),
+            Self::Metered(metered) => metered.0.size_hint(),
         }
     }
 }

@@ -10,8 +10,10 @@ use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use rustls::pki_types::ServerName;
+use sampan_http::buffers::Sizes;
 use sampan_http::{Body, client};
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::body::{BodyError, Download, Upload};
 use super::pool::{Pool, Shared, Single, Target};
@@ -38,6 +40,9 @@ pub(super) enum Failure {
     /// The client's body is larger than allowed.
     #[error("the request's body is too large")]
     TooLarge,
+    /// The service has no memory for the request or for a body.
+    #[error("the service has used up its share of memory")]
+    NoMemory,
     /// The endpoint closed the connection early.
     #[error("the endpoint closed the connection early")]
     Broken(#[source] sampan_http::BodyError),
@@ -56,7 +61,7 @@ impl Failure {
     /// The status for the client.
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Self::NoEndpoint | Self::Denied => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoEndpoint | Self::Denied | Self::NoMemory => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unreachable(_) | Self::Broken(_) => StatusCode::BAD_GATEWAY,
             Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -68,10 +73,11 @@ impl From<hyper::Error> for Failure {
     fn from(error: hyper::Error) -> Self {
         let mut source = std::error::Error::source(&error);
         while let Some(cause) = source {
-            if matches!(cause.downcast_ref(), Some(BodyError::TooLarge)) {
-                return Self::TooLarge;
+            match cause.downcast_ref() {
+                Some(BodyError::TooLarge) => return Self::TooLarge,
+                Some(BodyError::NoMemory(_)) => return Self::NoMemory,
+                _ => source = cause.source(),
             }
-            source = cause.source();
         }
         Self::Broken(error.into())
     }
@@ -99,7 +105,7 @@ impl Dialler {
         let tls = sampan_http::tls::unverified_config()
             .inspect_err(|error| tracing::error!(%error, "failed to set up TLS for ingress backends"));
         Self {
-            pool: Pool::new(proxy.new_share()),
+            pool: Pool::new(proxy.new_share(), proxy.new_allowance()),
             proxy,
             tls: tls.ok().map(|config| TlsConnector::from(Arc::new(config))),
         }
@@ -204,8 +210,11 @@ impl Dialler {
             }
             BackendProtocol::Http | BackendProtocol::Https => {
                 let (sender, driver) = client::http1(stream).await.map_err(io::Error::other)?;
-                sampan_util::spawn(driver.map(log_end));
-                Ok(Connection::Single(sender, (!params.is_upgrade).then_some(target)))
+                let driver = sampan_util::spawn(driver.map(log_end));
+                // After an upgrade the driver hands over the stream, which outlives the request.
+                let single =
+                    Single { sender, _driver: (!params.is_upgrade).then(|| AbortOnDropHandle::new(driver)) };
+                Ok(Connection::Single(single, (!params.is_upgrade).then_some(target)))
             }
         }
     }
@@ -224,7 +233,8 @@ impl Dialler {
             ),
         };
         let protocol: &[u8] = if params.speaks == BackendProtocol::Http2Tls { b"h2" } else { b"http/1.1" };
-        let stream = tls.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?;
+        let mut stream = tls.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?;
+        stream.get_mut().1.set_buffer_limit(Some(Sizes::of_this_machine().copy()));
         Ok(Box::new(stream))
     }
 }
@@ -262,7 +272,7 @@ impl Connection {
     ) -> Result<Response<Download>, (Option<Request<Body>>, Failure)> {
         let (answer, lease) = match self {
             Self::Single(mut connection, target) => {
-                let answer = connection.try_send_request(request).await;
+                let answer = connection.sender.try_send_request(request).await;
                 let lease = target.map(|target| by.pool.lease(target, connection));
                 (answer, lease)
             }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, UPGRADE};
 use http::uri::{PathAndQuery, Scheme, Uri};
 use http::{HeaderMap, Version, request};
-use sampan_resources::Connection;
+
+use super::memory::Admitted;
 
 /// Headers that are valid for one connection only.
 const HOP_BY_HOP: [&str; 6] =
@@ -31,11 +32,11 @@ pub(super) struct Client {
     /// The port of the proxy that it connected to.
     port: String,
     pub(super) tls: bool,
-    pub(super) connection: Arc<Connection>,
+    pub(super) connection: Arc<Admitted>,
 }
 
 impl Client {
-    pub(super) fn new(address: IpAddr, port: u16, tls: bool, connection: Arc<Connection>) -> Self {
+    pub(super) fn new(address: IpAddr, port: u16, tls: bool, connection: Arc<Admitted>) -> Self {
         Self {
             address,
             address_text: address.to_canonical().to_string(),
@@ -49,11 +50,13 @@ impl Client {
     #[cfg(test)]
     pub(super) fn example() -> Self {
         let connections = sampan_resources::Connections::new(sampan_resources::Pool::new(1, 1).share());
+        let allowance = sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic).allowance();
+        let clients = super::memory::Clients::new(connections, allowance);
         Self::new(
             [192, 0, 2, 7].into(),
             443,
             true,
-            Arc::new(connections.admit(std::time::Instant::now()).unwrap()),
+            Arc::new(clients.admit(super::serve::Kind::Tls, std::time::Instant::now()).unwrap()),
         )
     }
 

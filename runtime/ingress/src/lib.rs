@@ -22,6 +22,7 @@ mod headers;
 mod host;
 mod limits;
 mod listen;
+mod memory;
 mod path;
 mod pool;
 mod proxy_protocol;
@@ -67,6 +68,7 @@ use certificates::Certificates;
 use dial::Dialler;
 use limits::Limiter;
 use listen::Listeners;
+use memory::Clients;
 use sampan_network::Proxy;
 use sampan_network::dns::Resolver;
 use secrets::Secrets;
@@ -123,7 +125,7 @@ struct Inner {
     /// The tasks of clients' connections.
     connections: TaskTracker,
     /// The connections of clients; during a request they count against its service.
-    clients: Connections,
+    clients: Clients,
 }
 
 impl Inner {
@@ -170,7 +172,7 @@ impl IngressProxy {
             proxy_protocol: config.proxy_protocol,
             certificates: Arc::clone(&certificates),
             tls: TlsAcceptor::from(Arc::new(tls)),
-            clients: Connections::new(config.proxy.new_share()),
+            clients: Clients::new(Connections::new(config.proxy.new_share()), config.proxy.new_allowance()),
             dialler: Dialler::new(config.proxy),
             names: config.names,
             counts: config.counts,

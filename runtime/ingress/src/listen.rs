@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use sampan_resources::Connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Inner;
+use super::memory::Admitted;
 use super::serve::Kind;
 use sampan_network::proxy::{UNPRIVILEGED, listen};
 
@@ -112,9 +112,9 @@ fn open(by: &Arc<Inner>, (place, kind): (SocketAddr, Kind), told: bool) -> State
 
 /// Waits until a client can be admitted; further clients wait in the kernel's backlog. This takes at most until some
 /// connection has been idle briefly, because those with a request in progress count against their service instead.
-async fn admit(by: &Inner) -> Connection {
+pub(super) async fn admit(by: &Inner, kind: Kind) -> Admitted {
     loop {
-        if let Some(admitted) = by.clients.admit(Instant::now()) {
+        if let Some(admitted) = by.clients.admit(kind, Instant::now()) {
             return admitted;
         }
         tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -124,7 +124,7 @@ async fn admit(by: &Inner) -> Connection {
 async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
     loop {
         let accepted = match listener.accept().await {
-            Ok(accepted) => Ok((accepted, admit(by).await)),
+            Ok(accepted) => Ok((accepted, admit(by, kind).await)),
             Err(error) => Err(error),
         };
         let accepted = accepted.and_then(|((connection, client), admitted)| {

@@ -7,9 +7,12 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use sampan_http::buffers::{Allowance, Reservation};
 use sampan_http::client;
 use sampan_resources::Share;
+use tokio_util::task::AbortOnDropHandle;
 
+use super::memory::CONNECTION;
 use super::settings::BackendProtocol;
 use sampan_network::service::Place;
 
@@ -43,14 +46,20 @@ impl Target {
 }
 
 /// An HTTP/1.1 connection: one request at a time.
-pub(super) type Single = client::Http1;
+pub(super) struct Single {
+    pub(super) sender: client::Http1,
+    /// Closes the connection when it is dropped. hyper would first wait for a stuck backend to read the rest of a request.
+    pub(super) _driver: Option<AbortOnDropHandle<()>>,
+}
+
 /// An HTTP/2 connection: many requests at a time.
 pub(super) type Shared = client::Http2;
 
-/// Since when a connection is idle, and its descriptor in the pool's share.
+/// Since when a connection is idle, and its descriptor and memory in the pool's shares.
 struct Idle {
     since: Instant,
     _descriptor: sampan_resources::Lease,
+    _memory: Reservation,
 }
 
 #[derive(Default)]
@@ -69,7 +78,7 @@ impl PoolState {
 
 /// The pool of idle connections to backends. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Pool(Arc<Mutex<PoolState>>, Share);
+pub(super) struct Pool(Arc<Mutex<PoolState>>, Share, Allowance);
 
 /// A connection in use; when dropped, it returns to the pool.
 pub(super) struct Lease {
@@ -92,7 +101,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some((target, connection)) = self.connection.take()
-            && !connection.is_closed()
+            && !connection.sender.is_closed()
         {
             self.pool.give(target, connection);
         }
@@ -100,13 +109,15 @@ impl Drop for Lease {
 }
 
 impl Pool {
-    /// An empty pool that keeps no more connections than `share` allows.
-    pub(super) fn new(share: Share) -> Self {
-        Self(Arc::default(), share)
+    /// An empty pool that keeps no more connections than `share` and `allowance` allow.
+    pub(super) fn new(share: Share, allowance: Allowance) -> Self {
+        Self(Arc::default(), share, allowance)
     }
 
     fn idle(&self) -> Option<Idle> {
-        Some(Idle { since: Instant::now(), _descriptor: self.1.take(1)? })
+        // A large response leaves the connection with a full-sized buffer.
+        let memory = self.2.connections().take_share(CONNECTION + self.2.sizes().buffer())?;
+        Some(Idle { since: Instant::now(), _descriptor: self.1.take(1)?, _memory: memory })
     }
 
     /// Takes an idle connection.
@@ -114,7 +125,7 @@ impl Pool {
         let mut held = self.0.lock();
         let waiting = held.singles.get_mut(target)?;
         // The other side is least likely to be closing the connection that was used last.
-        let at = waiting.iter().rposition(|(connection, _)| connection.is_ready())?;
+        let at = waiting.iter().rposition(|(connection, _)| connection.sender.is_ready())?;
         Some(waiting.swap_remove(at).0)
     }
 
@@ -141,7 +152,7 @@ impl Pool {
         let mut held = self.0.lock();
         let waiting = held.singles.entry(target).or_default();
         if waiting.len() == MAX_IDLE {
-            waiting.retain(|(connection, _)| !connection.is_closed());
+            waiting.retain(|(connection, _)| !connection.sender.is_closed());
         }
         if waiting.len() < MAX_IDLE {
             waiting.extend(self.idle().map(|idle| (connection, idle)));
@@ -162,8 +173,9 @@ impl Pool {
                 let Some(pool) = pool.upgrade() else { return };
                 let mut held = pool.lock();
                 held.singles.retain(|_, waiting| {
-                    waiting
-                        .retain(|(connection, idle)| !connection.is_closed() && idle.since.elapsed() < IDLE);
+                    waiting.retain(|(connection, idle)| {
+                        !connection.sender.is_closed() && idle.since.elapsed() < IDLE
+                    });
                     !waiting.is_empty()
                 });
                 held.shared.retain(|_, (connection, used)| !connection.is_closed() && used.elapsed() < IDLE);

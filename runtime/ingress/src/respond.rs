@@ -5,12 +5,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
 use sampan_client::ObjectKey;
+use sampan_http::buffers::Allowance;
+use sampan_http::buffers::copy::both_ways;
 use sampan_resources::InFlight;
 use sampan_util::error::chain;
 
@@ -21,14 +23,16 @@ use super::dial::{ConnectParams, Failure};
 use super::gateway::CompiledRule;
 use super::headers::{self, Client};
 use super::limits::Permit;
+use super::memory::{Meter, NoMemory, RequestMemory};
 use super::path::Normalized;
 use super::routes::{Backend, Route, Selected};
 use super::settings::{BackendProtocol, Settings};
-use sampan_network::proxy::both_ways;
-use sampan_network::service::{ServicePort, Via};
+use sampan_network::service::{PortName, ServicePort, Via};
 
 /// Counts a request against the limits of its service and its client, until its response has ended.
-pub(super) type InProgress = Arc<(InFlight, Permit)>;
+pub(super) type InProgress = Arc<Leases>;
+
+type Leases = (InFlight, Permit, RequestMemory);
 
 impl Inner {
     /// Handles one request.
@@ -116,18 +120,19 @@ impl Inner {
             return status(StatusCode::SERVICE_UNAVAILABLE);
         };
         let Some(port) = self.backend(route).await else { return status(StatusCode::SERVICE_UNAVAILABLE) };
-        let Some(descriptors) = self.dialler.proxy.take_connection(&port.name) else {
-            // Closing the connection makes room for the clients of other services.
-            let mut response = status(StatusCode::SERVICE_UNAVAILABLE);
-            if parts.version < http::Version::HTTP_2 {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            return response;
-        };
-        let in_flight = Arc::new((client.connection.begin_charged_to(descriptors), permit));
+        let version = parts.version;
+        let Some(descriptors) = self.dialler.proxy.take_connection(&port.name) else { return busy(version) };
+        let in_flight = client.connection.connection.begin_charged_to(descriptors);
         if settings.largest_body.is_some_and(|most| body.size_hint().lower() > most) {
             return status(StatusCode::PAYLOAD_TOO_LARGE);
         }
+        let allowance = self.dialler.proxy.allowance(&port.name);
+        let Some(memory) = RequestMemory::lease(&client.connection, &allowance).await else {
+            return self.no_memory(&port.name, version);
+        };
+        let Ok(meter) = Meter::new(&allowance, body.size_hint()).await else {
+            return self.no_memory(&port.name, version);
+        };
         let is_upgrade = headers::wants_upgrade(&parts);
         let params = ConnectParams {
             port: &port,
@@ -136,50 +141,38 @@ impl Inner {
             speaks: speaks(settings, &port, &parts),
             is_upgrade,
         };
-        let path = route.rewritten(parts.uri.path());
-        // A group may join the target to a dot segment: `/files..` with `/static/$1`.
-        if path.as_deref().is_some_and(|path| Normalized::of(path).is_none_or(|path| path.had_dot_segments)) {
+        if rewrite(&mut parts, &body, (route, rule), (written, client), &params).is_none() {
             return status(StatusCode::BAD_REQUEST);
-        }
-        let host = settings.host.as_deref().unwrap_or(written);
-        let is_http2 = matches!(params.speaks, BackendProtocol::Http2 | BackendProtocol::Http2Tls);
-        if headers::forward(&mut parts, client, host, path.as_deref(), is_http2).is_none() {
-            return status(StatusCode::BAD_REQUEST);
-        }
-        // Last, so that neither the client's `Connection` header nor the proxy's own headers undo it.
-        if let Some(rule) = rule {
-            rule.change_request(&mut parts.headers);
-        }
-        let has_length = parts.headers.contains_key(CONTENT_LENGTH);
-        if !(is_http2 || is_upgrade || has_length || body.is_end_stream()) {
-            // Without this header hyper would leave out the bodies of some methods.
-            parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         let upgraded = is_upgrade.then(|| parts.extensions.remove::<hyper::upgrade::OnUpgrade>()).flatten();
         let progress = Progress::new(body.is_end_stream());
-        let request = Request::from_parts(parts, Upload::new(body, settings.largest_body, progress.clone()));
+        let request =
+            Request::from_parts(parts, Upload::new(body, settings.largest_body, progress.clone(), meter));
         let answered = tokio::select! {
             biased;
             answered = self.dialler.send(&params, request) => answered,
             () = progress.stalled(settings.send.unwrap_or(settings.read), settings.read) => Err(Failure::TimedOut),
         };
+        let leases = (in_flight, permit, memory);
         match answered {
             Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-                upgrade(response, upgraded, in_flight)
+                upgrade(response, upgraded, leases, allowance)
             }
-            Ok(mut response) => {
-                // A backend that speaks HTTP/1.0 must not end the client's connection.
-                *response.version_mut() = http::Version::default();
-                headers::clean(response.headers_mut());
-                response.extensions_mut().insert(in_flight);
-                response
-            }
+            Ok(response) => download(response, leases, &allowance)
+                .await
+                .unwrap_or_else(|NoMemory| self.no_memory(&port.name, version)),
+            Err(Failure::NoMemory) => self.no_memory(&port.name, version),
             Err(failure) => {
                 let (ingress, service) = (&route.ingress, &port.name);
                 tracing::debug!(%ingress, %service, error = %chain(&failure), "an ingress request failed");
                 status(failure.status())
             }
         }
+    }
+
+    fn no_memory(&self, service: &PortName, version: http::Version) -> Response<Download> {
+        self.dialler.proxy.report_no_memory(service);
+        busy(version)
     }
 
     /// The service's port for a rule.
@@ -206,23 +199,71 @@ fn speaks(settings: &Settings, port: &ServicePort, parts: &request::Parts) -> Ba
     }
 }
 
+/// Turns a client's request into the backend's; `None` if it is invalid.
+fn rewrite(
+    parts: &mut request::Parts,
+    body: &Incoming,
+    (route, rule): (&Route, Option<&CompiledRule>),
+    (written, client): (&str, &Client),
+    params: &ConnectParams<'_>,
+) -> Option<()> {
+    let path = route.rewritten(parts.uri.path());
+    // A group may join the target to a dot segment: `/files..` with `/static/$1`.
+    if path.as_deref().is_some_and(|path| Normalized::of(path).is_none_or(|path| path.had_dot_segments)) {
+        return None;
+    }
+    let host = params.settings.host.as_deref().unwrap_or(written);
+    let is_http2 = matches!(params.speaks, BackendProtocol::Http2 | BackendProtocol::Http2Tls);
+    headers::forward(parts, client, host, path.as_deref(), is_http2)?;
+    // Last, so that neither the client's `Connection` header nor the proxy's own headers undo it.
+    if let Some(rule) = rule {
+        rule.change_request(&mut parts.headers);
+    }
+    let has_length = parts.headers.contains_key(CONTENT_LENGTH);
+    if !(is_http2 || params.is_upgrade || has_length || body.is_end_stream()) {
+        // Without this header hyper would leave out the bodies of some methods.
+        parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    Some(())
+}
+
+/// A backend's response as its client gets it.
+async fn download(
+    response: Response<Download>,
+    leases: Leases,
+    allowance: &Allowance,
+) -> Result<Response<Download>, NoMemory> {
+    let (mut parts, mut body) = response.into_parts();
+    if let Some(meter) = Meter::new(allowance, body.size_hint()).await? {
+        body = Download::Metered(Box::new((body, meter)));
+    }
+    // A backend that speaks HTTP/1.0 must not end the client's connection.
+    parts.version = http::Version::default();
+    headers::clean(&mut parts.headers);
+    parts.extensions.insert(InProgress::new(leases));
+    Ok(Response::from_parts(parts, body))
+}
+
 /// Copies bytes between the client and the backend after the protocol has changed.
 fn upgrade(
     mut response: Response<Download>,
     client: Option<hyper::upgrade::OnUpgrade>,
-    in_flight: InProgress,
+    mut leases: Leases,
+    allowance: Allowance,
 ) -> Response<Download> {
     let Some(client) = client else { return status(StatusCode::BAD_GATEWAY) };
     let backend = hyper::upgrade::on(&mut response);
     sampan_util::spawn(async move {
-        let _in_flight = in_flight;
         let (client, backend) = match tokio::try_join!(client, backend) {
             Ok(both) => both,
             Err(error) => return tracing::debug!(%error, "failed to upgrade a connection"),
         };
-        if let Err(error) = both_ways(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await {
+        leases.2.upgraded(&allowance);
+        if let Err(error) = both_ways(&mut TokioIo::new(client), &mut TokioIo::new(backend), &allowance).await
+        {
             tracing::debug!(%error, "an upgraded connection ended early");
         }
+        drop(leases);
     });
     let (mut parts, _) = response.into_parts();
     let protocol = parts.headers.get(UPGRADE).cloned();
@@ -239,6 +280,17 @@ fn status(code: StatusCode) -> Response<Download> {
     let mut response = Response::new(Download::Text(Some(Bytes::from(text))));
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
+/// The response while a service has used up one of its shares.
+fn busy(version: http::Version) -> Response<Download> {
+    let mut response = status(StatusCode::SERVICE_UNAVAILABLE);
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    // Closing the connection makes room for the clients of other services.
+    if version < http::Version::HTTP_2 {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     response
 }
 

@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures::future::select;
 use http_body_util::BodyExt as _;
 use sampan_http::BoxedStream;
+use sampan_http::buffers::Sizes;
 use sampan_http::server::{Protocol, Server, Service};
-use sampan_resources::Connection;
 use tokio::net::TcpStream;
 
 use super::headers::Client;
+use super::memory::Admitted;
 use super::respond::InProgress;
 use super::{Inner, proxy_protocol};
 
@@ -32,6 +33,11 @@ pub(super) enum Kind {
     Tls,
 }
 
+/// Limits what TLS holds for a client that does not read.
+fn limit_buffer(session: &mut rustls::ServerConnection) {
+    session.set_buffer_limit(Some(Sizes::of_this_machine().copy()));
+}
+
 impl Inner {
     /// Serves a connection to its end, or until the ingress stops: then requests in progress are completed.
     /// An idle connection also ends when it is evicted to admit a new client.
@@ -40,11 +46,13 @@ impl Inner {
         connection: TcpStream,
         client: SocketAddr,
         kind: Kind,
-        admitted: Connection,
+        admitted: Admitted,
     ) {
         let admitted = Arc::new(admitted);
-        let (serving, evicted) =
-            (pin!(self.handshake(connection, client, kind, admitted.clone())), pin!(admitted.evicted()));
+        let (serving, evicted) = (
+            pin!(self.handshake(connection, client, kind, admitted.clone())),
+            pin!(admitted.connection.evicted()),
+        );
         select(serving, evicted).await;
     }
 
@@ -53,7 +61,7 @@ impl Inner {
         mut connection: TcpStream,
         client: SocketAddr,
         kind: Kind,
-        admitted: Arc<Connection>,
+        admitted: Arc<Admitted>,
     ) {
         let port = if kind == Kind::Tls { self.ports.https } else { self.ports.http };
         let mut address = client.ip();
@@ -69,15 +77,17 @@ impl Inner {
         let client = Client::new(address, port, kind == Kind::Tls, admitted);
         match kind {
             Kind::Plain => self.serve_http(Box::new(connection), client).await,
-            Kind::Tls => match tokio::time::timeout(HANDSHAKE, self.tls.accept(connection)).await {
-                Ok(Ok(connection)) => self.serve_http(Box::new(connection), client).await,
-                Ok(Err(error)) => {
-                    tracing::debug!(client = %client.address, %error, "a TLS handshake with a client failed")
+            Kind::Tls => {
+                match tokio::time::timeout(HANDSHAKE, self.tls.accept_with(connection, limit_buffer)).await {
+                    Ok(Ok(connection)) => self.serve_http(Box::new(connection), client).await,
+                    Ok(Err(error)) => {
+                        tracing::debug!(client = %client.address, %error, "a TLS handshake with a client failed")
+                    }
+                    Err(_) => {
+                        tracing::debug!(client = %client.address, "a client's TLS handshake timed out")
+                    }
                 }
-                Err(_) => {
-                    tracing::debug!(client = %client.address, "a client's TLS handshake timed out")
-                }
-            },
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use sampan_api::gateway::{Backend, Rule, Table, TlsBackend, Validation};
+use sampan_resources::Consumer;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -190,6 +191,31 @@ async fn a_response_that_takes_too_long_is_given_up() {
     let client = client(&by, "GET / HTTP/1.1\r\nhost: a.b\r\nconnection: close\r\n\r\n").await;
     assert_eq!(rest(accept(&pod).await).await, "");
     assert!(rest(client).await.ends_with("\r\n\r\n504 Gateway Timeout\n"));
+}
+
+#[tokio::test]
+async fn an_upload_to_a_stuck_backend_frees_its_memory_when_it_times_out() {
+    let (by, pod) = ingress(json!({"nginx.ingress.kubernetes.io/proxy-send-timeout": "1"})).await;
+    let mut client = client(&by, "PUT / HTTP/1.1\r\nhost: a.b\r\ncontent-length: 9000000000\r\n\r\n").await;
+    let _stuck = accept(&pod).await;
+    assert!(by.budget.leased(Consumer::Traffic) > 200 << 10);
+    while client.write_all(&[0; 8192]).await.is_ok() {}
+    while by.budget.leased(Consumer::Traffic) > 0 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn requests_beyond_the_memory_of_their_service_are_asked_to_retry() {
+    let (by, _stuck) = ingress(json!({})).await;
+    let mut responses = tokio::task::JoinSet::new();
+    for _ in 0..120 {
+        let mut client = client(&by, GET).await;
+        responses.spawn(async move { head(&mut client).await });
+    }
+    let first = responses.join_next().await.unwrap().unwrap();
+    assert!(first.starts_with("HTTP/1.1 503 ") && first.contains("retry-after: 1"), "{first}");
+    assert!(by.budget.leased(Consumer::Traffic) < by.budget.capacity());
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use sampan_client::Change;
+use sampan_http::buffers::Pools;
+use sampan_resources::{Budget, Consumer, Memory};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -159,14 +161,18 @@ pub(super) struct Harness {
     pub(super) http: SocketAddr,
     pub(super) https: SocketAddr,
     proxy: Proxy,
+    /// That of a machine with 64 MiB and nothing to lend.
+    pub(super) budget: Budget,
     pub(super) inner: Arc<Inner>,
 }
 
 /// An ingress that serves these, with a service `web` at these endpoints.
 pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap()]);
+    let budget = Budget::new(8 << 20, Memory::default);
     let config = ProxyConfig {
         descriptors: sampan_resources::limits::descriptors(),
+        memory: Pools::new(budget.clone(), Consumer::Traffic),
         node: "here".into(),
         mode: sampan_network::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
@@ -203,7 +209,7 @@ pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harn
         ports: Ports { http: http.1.port(), https: https.1.port() },
         certificates,
         tls: TlsAcceptor::from(Arc::new(tls)),
-        clients: Connections::new(proxy.new_share()),
+        clients: Clients::new(Connections::new(proxy.new_share()), proxy.new_allowance()),
         dialler: Dialler::new(proxy.clone()),
         names: resolver("127.43.9.9 outside.example\n 127.0.0.1 near.example"),
         counts: Counts::default(),
@@ -218,12 +224,12 @@ pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harn
         let inner = Arc::clone(&inner);
         tokio::spawn(async move {
             while let Ok((stream, client)) = listener.accept().await {
-                let admitted = inner.clients.admit(std::time::Instant::now()).unwrap();
+                let admitted = listen::admit(&inner, kind).await;
                 tokio::spawn(Arc::clone(&inner).serve(stream, client, kind, admitted));
             }
         });
     }
-    Harness { http: http.1, https: https.1, proxy, inner }
+    Harness { http: http.1, https: https.1, proxy, budget, inner }
 }
 
 pub(super) async fn listener() -> (TcpListener, SocketAddr) {
@@ -431,7 +437,7 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
         ports: Ports { http: taken.1.port(), https: 0 },
         certificates: Arc::clone(&by.inner.certificates),
         tls: by.inner.tls.clone(),
-        clients: Connections::new(by.proxy.new_share()),
+        clients: Clients::new(Connections::new(by.proxy.new_share()), by.proxy.new_allowance()),
         dialler: Dialler::new(by.proxy.clone()),
         names: resolver(""),
         counts: Counts::default(),

@@ -6,7 +6,6 @@ use std::io;
 use bytes::BytesMut;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{Method, Request, StatusCode, Uri};
-use http_body_util::BodyExt as _;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use sampan_cri::{Input, Output, RuntimeError, Streams, TerminalSizes};
@@ -23,7 +22,9 @@ const PROTOCOL: &str = "v4.channel.k8s.io";
 /// How many bytes of input are sent at a time.
 const PIECE: usize = 32 << 10;
 /// How many frames may wait to be written.
-const WAITING: usize = 16;
+const WAITING: usize = 4;
+/// The most bytes of the text with which the runtime refuses a connection.
+const LONGEST_ERROR: u64 = 64 << 10;
 
 // A client's streams have odd numbers, in the order in which it opens them.
 const ERROR: u32 = 1;
@@ -70,7 +71,7 @@ async fn connect(url: &str) -> io::Result<Upgraded> {
     let response = sender.send_request(request).await.map_err(io::Error::other)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status();
-        let body = response.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
+        let body = sampan_util::bounded::collect(response.into_body(), LONGEST_ERROR).await?;
         return Err(io::Error::other(format!("{status}: {}", String::from_utf8_lossy(&body).trim())));
     }
     hyper::upgrade::on(response).await.map_err(io::Error::other)

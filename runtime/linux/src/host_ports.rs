@@ -13,10 +13,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, RuntimeError, SandboxConfig};
+use sampan_http::buffers::copy::{IDLE_CONNECTION, both_ways, with_buffer};
+use sampan_http::buffers::{Allowance, Pools, Reservation, socket};
 use sampan_resources::ports::Transport;
+use sampan_resources::{Consumer, Lease};
 use sampan_util::backoff::Backoff;
 use serde::{Deserialize, Serialize};
-use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
@@ -155,16 +157,20 @@ async fn bound<S, F: Future<Output = std::io::Result<S>>>(
 
 async fn serve(listener: TcpListener, pod: SocketAddr, policy: Policy) {
     let (mut connections, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
+    let allowance = Pools::of(Consumer::Traffic).allowance();
+    socket::limit_clients(&listener);
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((client, from)) if !policy.allows(from.ip(), pod, Transport::Tcp).await => {
                     drop(client.set_zero_linger());
                 }
-                Ok((client, from)) => match share.take(2) {
-                    Some(sockets) => drop(connections.spawn(carry(client, from.ip(), pod, policy.clone(), sockets))),
+                Ok((client, from)) => match share.take(2).zip(allowance.connections().take(IDLE_CONNECTION)) {
+                    Some(leases) => {
+                        connections.spawn(carry(client, from.ip(), pod, policy.clone(), allowance.clone(), leases));
+                    }
                     None if share.is_report_due() => {
-                        tracing::warn!(%pod, "a host port refuses clients: it has used up its share of open files");
+                        tracing::warn!(%pod, "a host port refuses clients: it has used up its share of open files or memory");
                     }
                     None => {}
                 },
@@ -183,18 +189,21 @@ async fn carry(
     from: IpAddr,
     pod: SocketAddr,
     policy: Policy,
-    _sockets: sampan_resources::Lease,
+    allowance: Allowance,
+    _leases: (Lease, Reservation),
 ) {
     let carried = async {
-        let mut to = TcpStream::connect(pod).await?;
+        let mut to = socket::connect(pod).await?;
         client.set_nodelay(true)?;
         to.set_nodelay(true)?;
-        copy_bidirectional(&mut client, &mut to).await
+        both_ways(&mut client, &mut to, &allowance).await
     };
     tokio::select! {
         () = policy.until_forbidden(from, pod, Transport::Tcp) => {}
         carried = carried => if let Err(error) = carried {
             tracing::debug!(%pod, %error, "a connection to a host port ended early");
+            // Otherwise the kernel would keep the unsent data.
+            drop(client.set_zero_linger());
         },
     }
 }
@@ -203,7 +212,7 @@ async fn carry(
 async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr, policy: Policy) {
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
     let (mut answers, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
-    let mut buffer = vec![0; LONGEST];
+    let (mut buffer, allowance) = (vec![0; LONGEST], Pools::of(Consumer::Traffic).allowance());
     loop {
         tokio::select! {
             received = socket.recv_from(&mut buffer) => {
@@ -219,7 +228,8 @@ async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr, policy: Policy) {
                 let to = match known {
                     Some(known) => known,
                     None => {
-                        let Some(descriptor) = share.take(1) else { continue };
+                        let memory = allowance.connections().take(IDLE_CONNECTION / 2);
+                        let Some(leases) = share.take(1).zip(memory) else { continue };
                         let Ok(new) = towards(pod).await else { continue };
                         let new = Arc::new(new);
                         clients.insert(client, new.clone());
@@ -230,7 +240,7 @@ async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr, policy: Policy) {
                                 () = answering => {}
                                 () = policy.until_forbidden(client.ip(), pod, Transport::Udp) => {}
                             }
-                            (client, descriptor)
+                            (client, leases)
                         });
                         new
                     }
@@ -252,9 +262,19 @@ async fn towards(pod: SocketAddr) -> std::io::Result<UdpSocket> {
 
 /// Forwards the pod's responses to a client, until there were none for a while.
 async fn answer(to: Arc<UdpSocket>, from: Arc<UdpSocket>, client: SocketAddr) {
-    let mut buffer = vec![0; LONGEST];
-    while let Ok(Ok(length)) = tokio::time::timeout(SILENCE, from.recv(&mut buffer)).await {
-        drop(to.send_to(buffer.get(..length).unwrap_or_default(), client).await);
+    // An idle client holds no buffer.
+    let receive = || {
+        with_buffer(|buffer| {
+            let length = from.try_recv(buffer)?;
+            Ok::<_, std::io::Error>(buffer.get(..length).unwrap_or_default().to_vec())
+        })
+    };
+    while let Ok(Ok(())) = tokio::time::timeout(SILENCE, from.readable()).await {
+        match receive() {
+            Ok(datagram) => drop(to.send_to(&datagram, client).await),
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+            Err(_) => return,
+        }
     }
 }
 

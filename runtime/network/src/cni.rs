@@ -9,7 +9,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -66,12 +66,10 @@ fn serve(program: &OsStr) -> Result<Value, String> {
     if command == "VERSION" {
         return Ok(json!({ "cniVersion": "1.0.0", "supportedVersions": ["0.3.1", "0.4.0", "1.0.0"] }));
     }
-    let mut text = String::new();
-    io::stdin()
-        .read_to_string(&mut text)
+    let text = sampan_util::bounded::read_to_end(io::stdin(), sampan_util::bounded::SMALL_FILE)
         .map_err(|error| format!("failed to read the CNI configuration: {error}"))?;
     let request = Request {
-        config: serde_json::from_str(&text)
+        config: serde_json::from_slice(&text)
             .map_err(|error| format!("the CNI configuration is not valid JSON: {error}"))?,
         container: variable("CNI_CONTAINERID"),
         namespace: variable("CNI_NETNS").into(),

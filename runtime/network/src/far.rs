@@ -14,10 +14,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use sampan_http::buffers::copy::{IDLE_CONNECTION, both_ways};
+use sampan_http::buffers::{Allowance, Pools};
+use sampan_resources::Consumer;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::proxy::{both_ways, listen, reset_on_close};
+use crate::proxy::{listen, reset_on_close};
 use crate::remote::RemotePods;
 use crate::stand_in::StandIn;
 use crate::{Cidrs, Overlay};
@@ -118,12 +121,20 @@ impl FarPods {
                 return;
             }
         };
+        let allowance = Pools::of(Consumer::Traffic).allowance();
         loop {
             match timeout(KEPT, listener.accept()).await {
                 Ok(Ok((connection, client))) => {
-                    let (remote, node) = (Arc::clone(&self.0.remote), node.clone());
+                    let Some(memory) = allowance.connections().take(IDLE_CONNECTION) else {
+                        tracing::debug!(%client, %to, "the memory budget has no room for a connection to another node");
+                        reset_on_close(connection.as_fd());
+                        continue;
+                    };
+                    let (remote, node, allowance) =
+                        (Arc::clone(&self.0.remote), node.clone(), allowance.clone());
                     sampan_util::spawn(async move {
-                        if let Err(error) = carry(connection, client, &*remote, &node, to).await {
+                        let _memory = memory;
+                        if let Err(error) = carry(connection, client, &*remote, &node, to, &allowance).await {
                             tracing::debug!(%client, %to, node, %error, "a connection to another node ended early");
                         }
                     });
@@ -162,10 +173,11 @@ async fn carry(
     remote: &dyn RemotePods,
     node: &str,
     to: SocketAddr,
+    allowance: &Allowance,
 ) -> io::Result<()> {
     let dialled = timeout(DIAL, remote.connect_from(node, to, client.ip())).await;
     let ended = match dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(mut pod) => both_ways(&mut connection, &mut pod).await,
+        Ok(mut pod) => both_ways(&mut connection, &mut pod, allowance).await,
         Err(error) => Err(error),
     };
     if ended.is_err() {

@@ -13,7 +13,9 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use sampan_http::Body;
+use sampan_http::buffers::{Pools, Sizes, socket};
 use sampan_http::server::{Protocol, Server, Service};
+use sampan_resources::Consumer;
 use sampan_util::error::chain;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -40,8 +42,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// How long after a write garbage is collected.
 const COLLECT_DELAY: Duration = Duration::from_mins(10);
+
 /// The size of the pieces in which bodies are read and sent.
-const BUFFER: usize = 128 << 10;
+fn buffer() -> usize {
+    Sizes::of_this_machine().buffer().min(128 << 10)
+}
 
 /// A registry that listens on 127.0.0.1.
 pub struct Registry {
@@ -63,6 +68,7 @@ impl Registry {
     /// If the port is not available.
     pub async fn bind(port: u16, directory: PathBuf, limits: Limits) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        socket::limit_clients(&listener);
         let port = listener.local_addr()?.port();
         let clock = || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
         let store = Store::new(directory, limits, Box::new(clock));
@@ -83,6 +89,7 @@ impl Registry {
 
     async fn accept(&self, shutdown: &CancellationToken) {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let clients = Pools::of(Consumer::Files).allowance();
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -92,19 +99,26 @@ impl Registry {
                     continue;
                 }
             };
+            // Further clients wait in the kernel's backlog meanwhile.
+            let memory = loop {
+                match clients.connections().wait_for(6 * buffer(), 0, HEAD_TIMEOUT).await {
+                    Some(memory) => break memory,
+                    None => tracing::debug!("a client of the registry waits for memory"),
+                }
+            };
             // Without it, responses are only slower.
             drop(stream.set_nodelay(true));
             let (shared, shutdown) = (Arc::clone(&self.shared), shutdown.clone());
             let service: Service = Box::new(move |request| handle(Arc::clone(&shared), request).boxed());
             // Clients try TLS first. They recognise plain HTTP by the 400 with which hyper responds to that.
             let mut server = Server::new(Protocol::Http1, HEAD_TIMEOUT);
-            server.http1.max_buf_size(BUFFER);
+            server.http1.max_buf_size(buffer());
             let connection = server.serve(Box::new(stream), service, std::future::pending().boxed());
             sampan_util::spawn(async move {
                 if let Some(Err(error)) = shutdown.run_until_cancelled(connection).await {
                     tracing::debug!(%error, "a connection to the registry ended with an error");
                 }
-                drop(permit);
+                drop((permit, memory));
             });
         }
     }
@@ -148,7 +162,7 @@ async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> Response<Bod
     response.map(|payload| match payload {
         Payload::Bytes(bytes) => sampan_http::body(Full::new(Bytes::from(bytes))),
         Payload::File(file, length) => {
-            let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file).take(length), BUFFER);
+            let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file).take(length), buffer());
             sampan_http::body(StreamBody::new(pieces.map_ok(Frame::data)))
         }
     })

@@ -11,7 +11,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use sampan_cri::{ContainerConfig, ContainerPort};
-use tokio::io::copy_bidirectional;
+use sampan_http::buffers::copy::{IDLE_CONNECTION, both_ways};
+use sampan_http::buffers::{Allowance, Pools, socket};
+use sampan_resources::Consumer;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -137,19 +139,22 @@ async fn accept(
     stop: &CancellationToken,
     tasks: &TaskTracker,
 ) {
+    let allowance = Pools::of(Consumer::Traffic).allowance();
+    socket::limit_clients(&listener);
     loop {
         match listener.accept().await {
             Ok((stream, client)) if !container.net.admits(client, port) => drop(stream.set_zero_linger()),
             Ok((stream, client)) => {
                 // At the container's cap, the connection is closed.
                 let Ok(sockets) = container.account.take_descriptors(2) else { continue };
-                let (stop, net) = (stop.clone(), container.net.clone());
+                let Some(memory) = allowance.connections().take(IDLE_CONNECTION) else { continue };
+                let (stop, net, allowance) = (stop.clone(), container.net.clone(), allowance.clone());
                 tasks.spawn(async move {
-                    let _sockets = sockets;
+                    let _leases = (sockets, memory);
                     tokio::select! {
                         () = stop.cancelled() => {}
                         () = net.until_client_forbidden(client, port) => {}
-                        carried = carry(stream, target) => if let Err(error) = carried {
+                        carried = carry(stream, target, &allowance) => if let Err(error) = carried {
                             tracing::debug!(%target, %error, "a forwarded connection ended early");
                         },
                     }
@@ -163,11 +168,12 @@ async fn accept(
     }
 }
 
-async fn carry(mut stream: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let mut pod = sampan_resources::ports::connect(target).await?;
+async fn carry(mut stream: TcpStream, target: SocketAddr, allowance: &Allowance) -> io::Result<()> {
+    let mut pod = socket::connect(target).await?;
     stream.set_nodelay(true)?;
     pod.set_nodelay(true)?;
-    copy_bidirectional(&mut stream, &mut pod).await.map(drop)
+    // Without a reset the kernel would keep the unsent data.
+    both_ways(&mut stream, &mut pod, allowance).await.inspect_err(|_| drop(stream.set_zero_linger()))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, Uri};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -34,7 +34,7 @@ use crate::JoinError;
 const CONNECT: Duration = Duration::from_secs(10);
 const ANSWER: Duration = Duration::from_secs(60);
 /// The largest answer that is read whole.
-const MAX_ANSWER: usize = 16 << 20;
+const MAX_ANSWER: u64 = 16 << 20;
 const PORT: u16 = 6443;
 
 /// How a server proves that it is one.
@@ -218,10 +218,12 @@ impl Https {
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<Bytes, JoinError> {
-        let body = timeout(ANSWER, Limited::new(response.into_body(), MAX_ANSWER).collect()).await;
+        let body = timeout(ANSWER, sampan_util::bounded::collect(response.into_body(), MAX_ANSWER)).await;
         match body {
-            Ok(Ok(body)) => Ok(body.to_bytes()),
-            Ok(Err(source)) => Err(JoinError::Unreachable { server: self.url.clone(), source }),
+            Ok(Ok(body)) => Ok(body),
+            Ok(Err(source)) => {
+                Err(JoinError::Unreachable { server: self.url.clone(), source: source.into() })
+            }
             Err(_) => Err(self.unreachable("timed out reading the response".to_owned())),
         }
     }

@@ -20,7 +20,7 @@ use super::{Inner, approvals, authorities, enrollment, members, records, snapsho
 use crate::wire::{Decision, NewRestrictedToken, Time, TokenOptions};
 
 /// The largest request.
-const MAX_BODY: usize = 256 << 10;
+const MAX_BODY: u64 = 256 << 10;
 /// How long a request's body may take to come.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -176,7 +176,7 @@ async fn take_snapshot(State(inner): Shared) -> Response<Body> {
 
 /// A request's body, which is JSON.
 pub(super) async fn read<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> {
-    let body = axum::body::to_bytes(request.into_body(), MAX_BODY);
+    let body = sampan_util::bounded::collect(request.into_body(), MAX_BODY);
     let body = tokio::time::timeout(BODY_TIMEOUT, body)
         .await
         .map_err(|_| Status::timeout("Timeout: the request body was not received in time"))?

@@ -10,6 +10,7 @@ use std::time::Duration;
 use http::header::UPGRADE;
 use http::{Request, Response};
 use sampan_apiserver::{Body, LocalService};
+use sampan_http::buffers::Sizes;
 use sampan_http::client::{Http2, Http2Options, http2_with};
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_http::{BodyError, BoxedStream};
@@ -24,7 +25,7 @@ pub const MAX_WATCHES: usize = 1000;
 const MAX_REQUESTS: u16 = 1200;
 /// How long bytes wait for further ones on a metered link: a packet and its acknowledgement cost more than most messages.
 const METERED_LINGER: Duration = Duration::from_millis(30);
-/// How many bytes of one response may be unread, and of all responses together.
+/// How many bytes of one response may be unread, and of all responses together, on a large machine.
 const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 
@@ -79,9 +80,10 @@ impl Client {
     /// # Errors
     /// When the stream has ended already.
     pub async fn new(stream: Stream) -> Result<Self, hyper::Error> {
+        let sizes = Sizes::of_this_machine();
         let options = Http2Options {
-            stream_window: Some(STREAM_WINDOW),
-            connection_window: Some(CONNECTION_WINDOW),
+            stream_window: Some(sizes.windows(1, STREAM_WINDOW)),
+            connection_window: Some(sizes.windows(32, CONNECTION_WINDOW)),
             ..Http2Options::default()
         };
         let (sender, driver) = http2_with(plain(stream), options).await?;

@@ -475,9 +475,15 @@ fn fill(store: &CopyStore, held: &Contents) {
     store.reset(whole.map(|(key, row)| (key.clone(), row.value.text(), row.revision)));
 }
 
+/// The most bytes of the mirror's file, and of a response that fills it: a quarter of the machine's memory. Decoding
+/// more would take all of it. The node's own loops take no lease, so that clients cannot starve them.
+pub(crate) fn size_limit() -> u64 {
+    2 * sampan_resources::Budget::default().capacity()
+}
+
 /// Reads the file; if it cannot be used, logs a warning and returns nothing.
 fn read(path: &std::path::Path, seal: &Seal) -> Contents {
-    let why = match std::fs::read(path) {
+    let why = match sampan_util::bounded::read_file(path, size_limit()) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Contents::default(),
         Err(error) => error.to_string(),
         Ok(sealed) => match seal.open(&sealed) {

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, request};
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use sampan_api::status::Status;
 use sampan_apiserver::{Body, LocalService};
 use sampan_client::ApiLink;
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 
 use crate::api::ApiOverStreams;
 use crate::link::{Link, LinkState};
-use crate::mirror::Mirror;
+use crate::mirror::{Mirror, size_limit};
 use crate::quorum_check;
 use answer::{Absence, Answer};
 use ask::Ask;
@@ -300,7 +300,7 @@ where
         let own = self.clone();
         Box::pin(async move {
             let (parts, body) = request.into_parts();
-            let body = body.collect().await.map_err(Into::into)?.to_bytes();
+            let body = sampan_util::bounded::collect(body, size_limit()).await?;
             own.route(parts, body).await
         })
     }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use http::{Response, StatusCode};
-use http_body_util::BodyExt;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::scheme::Resource;
 use sampan_apiserver::Body;
+use sampan_util::bounded;
 use serde_json::Value;
 
 use super::ask::{Ask, Verb, Wanted};
 use super::token;
-use crate::mirror::Mirror;
+use crate::mirror::{Mirror, size_limit};
 
 /// The longest line of a watch; a longer one cannot be an event of one object.
 const LINE: usize = 8 << 20;
@@ -62,7 +62,7 @@ pub(super) async fn pass(
         return Ok(if answer.status() == StatusCode::OK { watch(mirror, ask, answer) } else { answer });
     }
     let (parts, body) = answer.into_parts();
-    let text = body.collect().await?.to_bytes();
+    let text = bounded::collect(body, size_limit()).await.map_err(axum::Error::new)?;
     note(mirror, ask, request, parts.status, &text);
     Ok(Response::from_parts(parts, Body::from(text)))
 }

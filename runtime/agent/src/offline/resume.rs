@@ -4,14 +4,15 @@
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use sampan_apiserver::views::{self, Compared};
 use sampan_apiserver::{Body, stored};
+use sampan_util::bounded;
 use serde_json::Value;
 
 use super::BoxError;
 use super::ask::{Ask, Verb, Wanted};
-use crate::mirror::{Mirror, Snapshot};
+use crate::mirror::{Mirror, Snapshot, size_limit};
 
 /// The objects of which a list request tells the server.
 pub(super) struct Held {
@@ -53,7 +54,7 @@ impl Held {
             return Ok(response);
         }
         let (mut parts, body) = response.into_parts();
-        let mut list: Value = serde_json::from_slice(&body.collect().await?.to_bytes())?;
+        let mut list: Value = serde_json::from_slice(&bounded::collect(body, size_limit()).await?)?;
         for item in list.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(position) = item.as_u64() {
                 let held = self.objects.get(usize::try_from(position)?);

@@ -27,6 +27,11 @@ use way::Way;
 /// The largest number of messages that wait for the task of their node.
 const WAITING: usize = 512;
 
+/// The length of a queue of packets: `most`, or as many as fill about a sixteenth of a small machine's budget.
+fn queue_length(most: usize) -> usize {
+    most.min(sampan_http::buffers::Sizes::of_this_machine().budget() / 16 / 1500)
+}
+
 /// See the module's description. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Packets(Arc<Inner>);
@@ -72,7 +77,7 @@ impl Packets {
                 Err(mpsc::error::TrySendError::Closed(message)) => message,
             },
         };
-        let (task, inbox) = mpsc::channel(WAITING);
+        let (task, inbox) = mpsc::channel(queue_length(WAITING));
         drop(task.try_send(message));
         peers.insert(node.to_owned(), task);
         sampan_util::spawn(Peer::new(self.clone(), node).run(inbox));

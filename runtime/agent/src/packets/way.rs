@@ -73,7 +73,7 @@ impl Way {
         let datagrams = stream.connection().filter(|connection| connection.peer().name == node).cloned();
         let news = News { since: Instant::now(), heard: AtomicU64::new(0), packet: AtomicU64::new(0) };
         let (news, ended) = (Arc::new(news), CancellationToken::new());
-        let (send, waiting) = mpsc::channel(WAITING);
+        let (send, waiting) = mpsc::channel(super::queue_length(WAITING));
         let (read, write) = stream.split();
         let hears = Ear { node: node.to_owned(), overlay: overlay.clone(), news: Arc::clone(&news) };
         let (answers, by_datagram) = (send.clone(), datagrams.clone());

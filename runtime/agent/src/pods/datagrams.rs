@@ -5,6 +5,7 @@ use std::io;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use sampan_http::buffers::copy::with_buffer;
 use sampan_network::remote::Datagrams;
 use sampan_transport::{ReadHalf, Stream, WriteHalf, frame};
 use tokio::net::UdpSocket;
@@ -14,8 +15,8 @@ use tokio::sync::{Mutex, mpsc};
 const MAX_DATAGRAM: usize = 65_507;
 /// The same with the message's length prefix.
 const LIMIT: usize = MAX_DATAGRAM + 8;
-/// How many datagrams may wait to be written.
-const WAITING: usize = 64;
+/// How many datagrams may wait to be written. Further ones wait in their sender's queue, where they have a lease.
+const WAITING: usize = 1;
 
 /// The client's end.
 pub(crate) struct OverStream {
@@ -81,10 +82,13 @@ pub(crate) async fn serve(stream: Stream, pod: UdpSocket) {
         }
     };
     let from_pod = async {
-        let mut buffer = vec![0; MAX_DATAGRAM];
-        loop {
-            let Ok(length) = pod.recv(&mut buffer).await else { continue };
-            let datagram = Bytes::copy_from_slice(buffer.get(..length).unwrap_or_default());
+        // An idle flow holds no buffer.
+        while pod.readable().await.is_ok() {
+            let received = with_buffer(|buffer| {
+                let length = pod.try_recv(buffer).ok()?;
+                buffer.get(..length).map(Bytes::copy_from_slice)
+            });
+            let Some(datagram) = received else { continue };
             if frame::write(&mut write, &datagram, LIMIT).await.is_err() {
                 return;
             }

@@ -4,12 +4,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use sampan_http::buffers::socket;
 use sampan_transport::{Connection, PeerIdentity, Purpose, Role, Stream};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::lines::Lines;
-use super::{Kind, StreamError, StreamRequest, datagrams};
+use super::{Kind, StreamError, StreamMemory, StreamRequest, datagrams};
 use crate::router::NodeRouter;
 use sampan_apiserver::http1;
 
@@ -32,6 +33,10 @@ pub(crate) async fn serve(mut stream: Stream, ask: &StreamRequest, node: &NodeRo
         )
         .await;
     }
+    let memory = match StreamMemory::lease(ask) {
+        Ok(memory) => memory,
+        Err(fault) => return super::finish(stream, Err(fault)).await,
+    };
     match ask {
         StreamRequest::Packets { node: name, from } => match node.packets().filter(|_| name == node.node()) {
             Some(packets) => {
@@ -50,7 +55,7 @@ pub(crate) async fn serve(mut stream: Stream, ask: &StreamRequest, node: &NodeRo
         StreamRequest::Tcp { .. } | StreamRequest::TcpFrom { .. } => match tcp(node, ask).await {
             Ok(pod) => {
                 if super::confirm(&mut stream).await {
-                    carry(stream, pod).await;
+                    carry(stream, pod, memory).await;
                 }
             }
             Err(fault) => super::finish(stream, Err(fault)).await,
@@ -81,8 +86,8 @@ pub(crate) async fn serve(mut stream: Stream, ask: &StreamRequest, node: &NodeRo
 
 /// Copies between a stream and a pod. If the stream breaks, the pod's connection is reset, so that the pod does not
 /// see an orderly end.
-async fn carry(stream: Stream, mut pod: TcpStream) {
-    if let Err(error) = super::carry(stream, &mut pod).await {
+async fn carry(mut stream: Stream, mut pod: TcpStream, memory: StreamMemory) {
+    if let Err(error) = memory.carry(&mut stream, &mut pod).await {
         tracing::debug!(%error, "a connection to a pod broke");
         drop(pod.set_zero_linger());
     }
@@ -118,12 +123,13 @@ async fn dial(
     to: SocketAddr,
     client: Option<(&String, IpAddr)>,
 ) -> Result<TcpStream, StreamError> {
-    let Some((from, client)) = client else { return Ok(sampan_resources::ports::connect(to).await?) };
+    let Some((from, client)) = client else { return Ok(socket::connect(to).await?) };
     let source = node.packets().and_then(|packets| packets.overlay().stand_in(from, client));
     let source = source.ok_or_else(|| {
         StreamError::new(Kind::Forbidden, format!("{client} is not a pod address of node {from:?}"))
     })?;
     let socket = TcpSocket::new_v4()?;
+    socket::limit_backend(&socket);
     socket.bind(SocketAddr::new(source.into(), 0))?;
     Ok(socket.connect(to).await?)
 }

@@ -12,5 +12,5 @@ pub(crate) mod direct;
 pub(crate) mod lines;
 
 pub(crate) use sampan_tunnel::streams::{
-    Kind, PodRoute, StreamError, StreamRequest, ask, carry, confirm, finish, read_request,
+    Kind, PodRoute, StreamError, StreamMemory, StreamRequest, ask, confirm, finish, read_request,
 };

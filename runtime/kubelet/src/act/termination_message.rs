@@ -115,9 +115,7 @@ fn tail(file: &Path, inside: Option<&Path>, since: Option<SystemTime>) -> io::Re
         return Ok(Vec::new());
     }
     file.seek(SeekFrom::Start(metadata.len().saturating_sub(MESSAGE_BYTES)))?;
-    let mut text = Vec::new();
-    file.take(MESSAGE_BYTES).read_to_end(&mut text)?;
-    Ok(text)
+    sampan_util::bounded::read_to_end(file.take(MESSAGE_BYTES), MESSAGE_BYTES)
 }
 
 #[cfg(test)]

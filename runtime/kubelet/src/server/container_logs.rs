@@ -7,11 +7,13 @@ use axum::body::Body;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures::StreamExt as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus};
 
 use super::follow::{self, Subject};
 use super::log_options::LogOptions;
+use super::memory::{self, LOGS, NoMemory};
 use crate::manager::{Manager, Slot};
 use crate::pod::container_status::container_id;
 use crate::pod::{ephemeral, spec};
@@ -27,7 +29,12 @@ pub(super) async fn get(
     let query = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned().collect();
     match open(&manager, &namespace, &pod, &container, &query) {
         Ok((subject, options)) => {
-            let body = Body::from_stream(follow::stream(subject, options));
+            let Ok(memory) = memory::lease(&LOGS, follow::MEMORY).await else {
+                return NoMemory.into_response();
+            };
+            let body = Body::from_stream(follow::stream(subject, options).inspect(move |_| {
+                let _held = &memory;
+            }));
             ([(header::CONTENT_TYPE, "text/plain")], body).into_response()
         }
         Err((code, message)) => (code, message).into_response(),

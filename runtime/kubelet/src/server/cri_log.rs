@@ -62,10 +62,10 @@ pub fn last_lines(path: &Path, lines: usize, bytes: usize) -> String {
     // Each line carries a prefix of some fifty bytes.
     let window = u64::try_from(bytes + lines * 64).unwrap_or(u64::MAX);
     let from = length.saturating_sub(window);
-    let mut tail = Vec::new();
-    if file.seek(SeekFrom::Start(from)).is_err() || file.read_to_end(&mut tail).is_err() {
-        return String::new();
-    }
+    let tail = file
+        .seek(SeekFrom::Start(from))
+        .and_then(|_| sampan_util::bounded::read_to_end(file.take(window), window));
+    let Ok(tail) = tail else { return String::new() };
     let mut pieces = tail.split_inclusive(|byte| *byte == b'\n');
     if from > 0 {
         pieces.next();

@@ -23,7 +23,9 @@ const POLL: Duration = Duration::from_millis(100);
 /// The size of a chunk at most, in bytes.
 const CHUNK: usize = 32 << 10;
 /// How many chunks may wait for a slow client.
-const MAX_PENDING_CHUNKS: usize = 4;
+const MAX_PENDING_CHUNKS: usize = 1;
+/// What a stream holds for a slow client, in bytes: those chunks, the next one, and the reader's buffer.
+pub(super) const MEMORY: usize = (MAX_PENDING_CHUNKS + 3) * CHUNK;
 
 /// The container whose log is read.
 #[derive(Clone)]

@@ -23,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt as _;
 
 use super::access::Access;
+use super::memory::SCRAPERS;
 use crate::config::Config;
 
 /// Maximum number of connections to one address; further ones are closed at once.
@@ -33,6 +34,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a request's headers, in bytes.
 const MAX_HEAD: usize = 32 << 10;
+/// What a connection holds, in bytes: TLS, the headers, and the metrics of a few dozen pods.
+const CONNECTION_MEMORY: usize = 192 << 10;
 /// The pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -88,6 +91,7 @@ impl Listener {
         };
         self.port = socket.local_addr()?.port();
         socket.set_nonblocking(true)?;
+        sampan_http::buffers::socket::limit_clients(&socket);
         let task = sampan_util::spawn(accept(TcpListener::from_std(socket)?, self.shared.clone()));
         self.sockets.insert(address, AbortOnDropHandle::new(task));
         Ok(())
@@ -129,6 +133,7 @@ async fn accept(socket: TcpListener, shared: Arc<Shared>) {
 }
 
 async fn serve(stream: TcpStream, shared: Arc<Shared>) -> Result<(), BodyError> {
+    let _memory = SCRAPERS.connections().take(CONNECTION_MEMORY).ok_or("the memory budget has no room")?;
     stream.set_nodelay(true)?;
     let stream = timeout(HEAD_TIMEOUT, shared.tls.accept(stream)).await??;
     let service: Service = Box::new(move |request| {

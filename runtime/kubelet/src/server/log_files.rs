@@ -159,14 +159,13 @@ impl Tail {
     /// The position at which the lines begin, if it is among a file's first `end` bytes.
     fn search(&mut self, mut file: &File, end: u64) -> io::Result<Option<u64>> {
         let (mut position, mut record_end) = (end, end);
-        let mut buffer = Vec::new();
         while position > 0 {
             let size = position.min(BLOCK as u64);
             position -= size;
             file.seek(SeekFrom::Start(position))?;
-            buffer.clear();
             // The head of the block's last record may be in the next block.
-            file.take((size + HEAD as u64).min(end - position)).read_to_end(&mut buffer)?;
+            let length = (size + HEAD as u64).min(end - position);
+            let buffer = sampan_util::bounded::read_to_end(file.take(length), length)?;
             let block = buffer.iter().take(usize::try_from(size).unwrap_or(BLOCK)).enumerate().rev();
             let starts = block.filter(|(_, byte)| **byte == b'\n').map(|(index, _)| index + 1);
             for start in starts.chain((position == 0).then_some(0)) {

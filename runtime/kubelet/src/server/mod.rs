@@ -14,6 +14,7 @@ pub(crate) mod listener;
 mod log_files;
 pub mod log_options;
 pub mod log_reader;
+mod memory;
 mod metrics;
 mod port_forward;
 pub mod rates;

@@ -10,9 +10,12 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
 use sampan_cri::{ContainerRuntime, SandboxId};
+use sampan_http::buffers::copy::{IDLE_CONNECTION, both_ways};
+use sampan_http::buffers::{Reservation, socket};
 use sampan_streaming::upgrade;
 use tokio::net::TcpStream;
 
+use super::memory::{self, NoMemory, PORTS};
 use crate::manager::{Manager, Slot};
 use crate::pod::spec;
 
@@ -31,6 +34,7 @@ pub(super) async fn get(
     if upgrade::wanted(request.headers()) != Some(BYTES) {
         return (StatusCode::BAD_REQUEST, "Upgrade request required").into_response();
     }
+    let Ok(memory) = memory::lease(&PORTS, IDLE_CONNECTION).await else { return NoMemory.into_response() };
     let query = query.unwrap_or_default();
     let uid = query.split('&').find_map(|pair| pair.strip_prefix("uid="));
     let pod = match find(&manager, &namespace, &name, uid) {
@@ -39,7 +43,7 @@ pub(super) async fn get(
     };
     match pod {
         Ok(pod) => {
-            sampan_util::spawn(carry(hyper::upgrade::on(&mut request), pod));
+            sampan_util::spawn(carry(hyper::upgrade::on(&mut request), pod, memory));
             upgrade::switching::<Body>(HeaderValue::from_static(BYTES))
         }
         Err(refusal) => refusal.into_response(),
@@ -85,7 +89,7 @@ async fn connect(
     let mut why = String::new();
     for address in &found.addresses {
         let to = SocketAddr::new(*address, port);
-        match sampan_resources::ports::connect(to).await {
+        match socket::connect(to).await {
             Ok(pod) => {
                 // Without TCP_NODELAY the connection works too, only slower.
                 drop(pod.set_nodelay(true));
@@ -104,9 +108,9 @@ async fn connect(
 }
 
 /// Copies bytes until both sides have ended. If the connection breaks, the pod gets a reset instead of an end.
-async fn carry(upgrade: hyper::upgrade::OnUpgrade, mut pod: TcpStream) {
+async fn carry(upgrade: hyper::upgrade::OnUpgrade, mut pod: TcpStream, _memory: Reservation) {
     let carried = match upgrade.await {
-        Ok(connection) => tokio::io::copy_bidirectional(&mut TokioIo::new(connection), &mut pod).await,
+        Ok(connection) => both_ways(&mut TokioIo::new(connection), &mut pod, &PORTS).await,
         Err(error) => Err(std::io::Error::other(error)),
     };
     if let Err(error) = carried {

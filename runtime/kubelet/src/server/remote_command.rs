@@ -11,9 +11,11 @@ use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
 use sampan_api::status::{Status, StatusCause, StatusDetails};
 use sampan_cri::{ContainerId, ContainerRuntime, Input, Output, RuntimeError, Streams};
+use sampan_http::buffers::Reservation;
 use sampan_streaming::remote_command::{self, SPDY, Session, WEBSOCKET, Wanted};
 use sampan_streaming::upgrade::{self, Agreed, UpgradeError};
 
+use super::memory::{self, COMMANDS, NoMemory};
 use crate::act::start::explain;
 use crate::manager::Manager;
 use crate::pod::spec;
@@ -37,7 +39,8 @@ pub(super) async fn exec(
 ) -> Response {
     let query = Query::parse(query.as_deref().unwrap_or_default());
     let program = Program::Command(query.command.clone());
-    connect(&manager, &path, query, program, request).unwrap_or_else(IntoResponse::into_response)
+    let Ok(memory) = query.lease().await else { return NoMemory.into_response() };
+    connect(&manager, &path, query, program, request, memory).unwrap_or_else(IntoResponse::into_response)
 }
 
 pub(super) async fn attach(
@@ -47,7 +50,8 @@ pub(super) async fn attach(
     request: Request,
 ) -> Response {
     let query = Query::parse(query.as_deref().unwrap_or_default());
-    connect(&manager, &path, query, Program::Own, request).unwrap_or_else(IntoResponse::into_response)
+    let Ok(memory) = query.lease().await else { return NoMemory.into_response() };
+    connect(&manager, &path, query, Program::Own, request, memory).unwrap_or_else(IntoResponse::into_response)
 }
 
 /// The query of the request.
@@ -59,6 +63,12 @@ struct Query {
 }
 
 impl Query {
+    /// Leases the session's buffers. Most of them are for input that the program does not read.
+    async fn lease(&self) -> Result<Reservation, NoMemory> {
+        let input = if self.wanted.stdin { sampan_streaming::queued_bytes() } else { 0 };
+        memory::lease(&COMMANDS, input + COMMANDS.sizes().stalled_body()).await
+    }
+
     fn parse(text: &str) -> Self {
         let mut query = Self::default();
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
@@ -83,6 +93,7 @@ fn connect(
     query: Query,
     program: Program,
     mut request: Request,
+    memory: Reservation,
 ) -> Result<Response, Refusal> {
     let agreed = upgrade::agree(request.headers(), &SPDY, &WEBSOCKET).map_err(|error| match error {
         UpgradeError::NoneServed { .. } => (StatusCode::FORBIDDEN, error.to_string()),
@@ -92,6 +103,7 @@ fn connect(
     let (runtime, response) = (manager.context().config.runtime.clone(), agreed.response::<Body>());
     let connection = hyper::upgrade::on(&mut request);
     sampan_util::spawn(async move {
+        let _memory = memory;
         let served = async {
             let connection = TokioIo::new(connection.await.map_err(io::Error::other)?);
             let run = |session| async {

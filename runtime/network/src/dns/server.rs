@@ -4,15 +4,16 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::DNSClass;
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
+use sampan_http::buffers::{Pools, socket};
 use sampan_resources::ports::{self, Owner, Transport};
+use sampan_resources::{Connection, Connections, Consumer, Pool};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::resolver::{Own, Reply, Resolver};
@@ -22,8 +23,12 @@ use super::upstream::PAYLOAD;
 const PLAIN: u16 = 512;
 /// A connection without queries is closed after this time.
 const IDLE: Duration = Duration::from_secs(10);
-/// How many connections are served at the same time.
-const CONNECTIONS: usize = 64;
+/// How many connections are served at the same time; a further one replaces an idle one, or waits.
+const CONNECTIONS: u64 = 64;
+/// The longest query over TCP, in bytes. A name has at most 255.
+const LONGEST_QUERY: u16 = 4096;
+/// What a connection holds, in bytes: a socket, a query and its response.
+const CONNECTION_MEMORY: usize = 32 << 10;
 /// The pause after a failed call, because the next one may fail as well.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -43,6 +48,7 @@ impl Sockets {
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let owner = Owner::default();
         let tcp = TcpListener::bind(ports::bind_address(Transport::Tcp, address, &owner)?).await?;
+        socket::limit_clients(&tcp);
         let address = ports::record(Transport::Tcp, address, tcp.local_addr()?, Some(&owner));
         let udp = UdpSocket::bind(ports::bind_address(Transport::Udp, address, &owner)?).await?;
         Ok(Self { udp, tcp, _owner: owner })
@@ -102,16 +108,25 @@ async fn send(socket: &UdpSocket, client: SocketAddr, bytes: &[u8]) {
 }
 
 async fn connections(resolver: &Arc<Resolver>, listener: &TcpListener) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+    let open = Connections::new(Pool::new(CONNECTIONS, CONNECTIONS).share());
+    let allowance = Pools::of(Consumer::Traffic).allowance();
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
+                let (connection, memory) = loop {
+                    match allowance.connections().admit(&open, CONNECTION_MEMORY, Instant::now()) {
+                        Some(admitted) => break admitted,
+                        None => tokio::time::sleep(PAUSE).await,
+                    }
+                };
                 let resolver = resolver.clone();
                 sampan_util::spawn(async move {
                     // On an error the connection is closed; there is no way to send the client the reason.
-                    drop(converse(&resolver, stream).await);
-                    drop(place);
+                    tokio::select! {
+                        _ = converse(&resolver, stream, &connection) => {}
+                        () = connection.evicted() => {}
+                    }
+                    drop(memory);
                 });
             }
             Err(error) => {
@@ -122,15 +137,19 @@ async fn connections(resolver: &Arc<Resolver>, listener: &TcpListener) {
     }
 }
 
-async fn converse(resolver: &Resolver, mut stream: TcpStream) -> io::Result<()> {
+async fn converse(resolver: &Resolver, mut stream: TcpStream, connection: &Connection) -> io::Result<()> {
     loop {
         let question = async {
             let length = stream.read_u16().await?;
+            if length > LONGEST_QUERY {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
             let mut bytes = vec![0; usize::from(length)];
             stream.read_exact(&mut bytes).await?;
             io::Result::Ok(bytes)
         };
         let bytes = tokio::time::timeout(IDLE, question).await??;
+        let _in_flight = connection.begin();
         let answer = match begin(resolver, &bytes) {
             Begun::Nothing => return Ok(()),
             Begun::Done(answer) => answer,

@@ -179,6 +179,7 @@ fn node(number: u8) -> Proxy {
         announced: watch::channel(BTreeSet::new()).1,
         policies,
         descriptors: sampan_resources::limits::descriptors(),
+        memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
         local_pods: Arc::new(NoPods),
         remote: None,
         routed: watch::channel(Routed::default()).1,

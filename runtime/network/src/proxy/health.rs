@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::shares::ClientLeases;
 use crate::service::ServicePort;
 
 /// The time limit for a request and its response.
@@ -15,9 +16,10 @@ const TIME: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// Answers one request.
-pub(super) fn answer(connection: std::net::TcpStream, port: &ServicePort) {
+pub(super) fn answer(connection: std::net::TcpStream, port: &ServicePort, leases: ClientLeases) {
     let text = text(&port.name.namespace, &port.name.service, port.ready_here);
     sampan_util::spawn(async move {
+        let _leases = leases;
         if let Ok(Err(error)) = tokio::time::timeout(TIME, exchange(connection, &text)).await {
             tracing::debug!(%error, "a health check ended early");
         }

@@ -12,7 +12,6 @@ mod access;
 #[cfg(test)]
 mod access_tests;
 mod conntrack;
-mod copy;
 mod demand;
 mod dnat;
 mod fronts;
@@ -40,6 +39,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
+use sampan_http::buffers::{Allowances, Pools};
 use sampan_resources::ports::Owner;
 use sampan_resources::{Pool, Shares};
 use tokio::runtime::Handle;
@@ -58,7 +58,6 @@ use crate::service::{
 use crate::threads::Threads;
 use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
 use access::NewSockets;
-pub use copy::both_ways;
 use demand::Demand;
 use fronts::Fronts;
 pub use fronts::UNPRIVILEGED;
@@ -69,6 +68,8 @@ use silent::SilentNodes;
 use sockets::Sockets;
 pub use sockets::listen;
 pub(crate) use sockets::reset_on_close;
+#[cfg(target_os = "linux")]
+pub(crate) use splice::PIPE;
 use tcp::Dialled;
 use udp::Flows;
 use waiting::Asked;
@@ -105,6 +106,8 @@ pub struct ProxyConfig {
     pub policies: Policies,
     /// The descriptors that services share with the pods of this process.
     pub descriptors: Pool,
+    /// The memory that services share.
+    pub memory: Pools,
     /// The containers of this process.
     pub local_pods: Arc<dyn LocalPods>,
     /// Connects to pods of other nodes; without it they are dialled directly.
@@ -136,6 +139,7 @@ struct Inner {
     relays: Relays,
     silent: SilentNodes,
     shares: Shares<PortName>,
+    allowances: Allowances<PortName>,
     flows: Flows,
     /// Wakes the task that retries ports when some could not be opened.
     troubled: watch::Sender<bool>,
@@ -192,6 +196,7 @@ impl Proxy {
             relays: Relays::default(),
             silent: SilentNodes::default(),
             shares: Shares::new(config.descriptors.clone()),
+            allowances: Allowances::new(config.memory.clone()),
             flows: Flows::default(),
             troubled: watch::Sender::new(false),
             changes: watch::Sender::new(()),

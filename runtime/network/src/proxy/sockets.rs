@@ -85,6 +85,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
     system::set_user_timeout(&socket, UNREAD)?;
     socket.set_tcp_nodelay(true)?;
+    sampan_http::buffers::socket::limit_clients(&socket);
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())

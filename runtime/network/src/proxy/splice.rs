@@ -3,22 +3,39 @@
 
 use std::io;
 
+use sampan_http::buffers::Allowance;
+use sampan_http::buffers::copy::until_bulk;
 use sampan_resources::Share;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
-use super::copy::until_bulk;
 use crate::system;
 
-/// The same as [`super::both_ways`], for sockets. Its pipes count against `share`.
-pub(super) async fn both_ways(a: &mut TcpStream, b: &mut TcpStream, share: &Share) -> io::Result<()> {
+/// The size of a pipe in bytes: four times the usual one. The pipes of a user who is not root may have 64 MiB together.
+pub(crate) const PIPE: usize = 256 << 10;
+
+/// The same as [`sampan_http::buffers::copy::both_ways`], for sockets. Its pipes count against `share` and `allowance`.
+pub(super) async fn both_ways(
+    a: &mut TcpStream,
+    b: &mut TcpStream,
+    share: &Share,
+    allowance: &Allowance,
+) -> io::Result<()> {
     let ((from_a, to_a), (from_b, to_b)) = (a.split(), b.split());
-    tokio::try_join!(one_way(from_a, to_b, share), one_way(from_b, to_a, share)).map(drop)
+    tokio::try_join!(one_way(from_a, to_b, share, allowance), one_way(from_b, to_a, share, allowance))
+        .map(drop)
 }
 
-async fn one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, share: &Share) -> io::Result<()> {
-    while until_bulk(&mut from, &mut to).await?.is_continue() {
-        if let Some(_pipe) = share.take(2) {
+async fn one_way(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    share: &Share,
+    allowance: &Allowance,
+) -> io::Result<()> {
+    while until_bulk(&mut from, &mut to, allowance).await?.is_continue() {
+        if let Some(_pipe) = share.take(2)
+            && let Some(_memory) = allowance.transfers().take_share(PIPE + allowance.sizes().stalled_copy())
+        {
             system::splice((from.as_ref(), to.as_ref())).await?;
         }
     }
@@ -61,6 +78,7 @@ mod tests {
             server.shutdown().await.unwrap();
         };
         let share = sampan_resources::Pool::new(4, 4).share();
-        tokio::join!(both_ways(&mut front, &mut back, &share), asking, echoing).0.unwrap();
+        let allowance = sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic).allowance();
+        tokio::join!(both_ways(&mut front, &mut back, &share, &allowance), asking, echoing).0.unwrap();
     }
 }

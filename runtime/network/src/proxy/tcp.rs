@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use sampan_http::buffers::copy::{IDLE_CONNECTION, both_ways};
+use sampan_http::buffers::socket;
 use sampan_resources::ports::{self, Transport};
 use tokio::net::TcpStream;
 use tokio_util::context::TokioContext;
 
 use super::access::Client;
-use super::copy::both_ways;
 use super::shares::PER_CONNECTION;
 use super::sockets::reset_on_close;
 use super::{Inner, health, splice};
@@ -71,11 +72,14 @@ impl Inner {
         let port = port.filter(|port| self.admits(port, front, client.ip()));
         let Some(port) = port else { return reset_on_close(connection.as_fd()) };
         if let At::Health(_) = front.at {
-            return health::answer(connection, &port);
+            return match self.lease_client(&port.name, 1, 2 * IDLE_CONNECTION) {
+                Some(leases) => health::answer(connection, &port, leases),
+                None => reset_on_close(connection.as_fd()),
+            };
         }
         if port.waits() {
-            return match self.take_descriptors(&port.name, 1) {
-                Some(descriptor) => self.keep(connection, client, front, descriptor),
+            return match self.lease_client(&port.name, 1, IDLE_CONNECTION) {
+                Some(leases) => self.keep(connection, client, front, leases),
                 None => reset_on_close(connection.as_fd()),
             };
         }
@@ -84,12 +88,12 @@ impl Inner {
         let mut candidates = port.choose(via, client.ip(), Instant::now()).filter(allowed);
         let Some(first) = candidates.next() else { return reset_on_close(connection.as_fd()) };
         let Some(connection) = self.hand_over(connection, client, &first) else { return };
-        let Some(descriptors) = self.take_descriptors(&port.name, PER_CONNECTION) else {
+        let Some(leases) = self.lease_client(&port.name, PER_CONNECTION, IDLE_CONNECTION) else {
             return reset_on_close(connection.as_fd());
         };
         let inner = self.clone();
         let carrying = async move {
-            let _descriptors = descriptors;
+            let _leases = leases;
             if let Err(error) = inner.carry(connection, (client, identity), &port, first, candidates).await {
                 tracing::debug!(service = %port.name, %client, %error, "a connection to a service ended early");
             }
@@ -178,12 +182,20 @@ impl Inner {
         let relay = self.relays.begin(endpoint.address.ip());
         let forbidden =
             self.config.policies.until_forbidden(|policies| from.may_pass(policies, endpoint, Protocol::Tcp));
+        let allowance = self.allowances.get(&port.name);
         let copying = async {
             match pod {
                 Dialled::Socket(mut pod) => {
-                    splice::both_ways(&mut client, &mut pod, &self.shares.get(&port.name)).await
+                    let copied =
+                        splice::both_ways(&mut client, &mut pod, &self.shares.get(&port.name), &allowance)
+                            .await;
+                    if copied.as_ref().is_err_and(is_out_of_memory) {
+                        // Otherwise the kernel would keep the unsent data.
+                        reset_on_close(pod.as_fd());
+                    }
+                    copied
                 }
-                Dialled::Stream(mut pod) => both_ways(&mut client, &mut pod).await,
+                Dialled::Stream(mut pod) => both_ways(&mut client, &mut pod, &allowance).await,
             }
         };
         let cut_off = async {
@@ -196,6 +208,9 @@ impl Inner {
             ended = copying => ended,
             why = cut_off => Err(io::Error::other(why)),
         };
+        if ended.as_ref().is_err_and(is_out_of_memory) {
+            self.report_cap(&port.name, "memory");
+        }
         if ended.is_err() {
             reset_on_close(client.as_fd());
         }
@@ -234,7 +249,7 @@ impl Inner {
                 }
                 _ => {}
             }
-            let pod = ports::connect(endpoint.address).await?;
+            let pod = socket::connect(endpoint.address).await?;
             pod.set_nodelay(true)?;
             Ok(Dialled::Socket(pod))
         });
@@ -251,4 +266,8 @@ impl Inner {
         }
         dialled
     }
+}
+
+fn is_out_of_memory(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::OutOfMemory
 }

@@ -106,6 +106,7 @@ async fn start_before_policies() -> Harness {
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap(), "127.0.0.2".parse().unwrap()]);
     let config = ProxyConfig {
         descriptors: sampan_resources::limits::descriptors(),
+        memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
         node: "here".into(),
         mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),

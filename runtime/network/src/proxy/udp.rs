@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use sampan_resources::Lease;
+use sampan_http::buffers::copy::with_buffer;
+use sampan_http::buffers::{Allowance, Reservation};
 use sampan_resources::ports::{self, Owner, Transport};
 use tokio::sync::mpsc;
 
 use super::access::Client;
-use super::copy::with_buffer;
+use super::shares::ClientLeases;
 use super::sockets::{self, Token};
 use super::{Inner, Socket};
 use crate::Family;
@@ -28,6 +29,10 @@ use crate::service::{Endpoint, Front, Place, Protocol};
 const DATAGRAMS_PER_TURN: usize = 64;
 /// The largest datagram.
 const SIZE: usize = 64 << 10;
+/// What a flow to an endpoint of this node holds, in bytes: a socket.
+const NEAR_FLOW: usize = 4 << 10;
+/// The same for another node: a stream, two tasks and a buffer.
+const FAR_FLOW: usize = SIZE + (8 << 10);
 /// How many clients are served at the same time; with more, idle ones are forgotten first.
 const MAX_CLIENTS: usize = 8192;
 /// A client that sends only a few datagrams is forgotten after this idle time,
@@ -67,7 +72,7 @@ pub(super) struct Flow {
     /// The time of the last datagram, in milliseconds since the start.
     last: AtomicU64,
     sent: AtomicU64,
-    _descriptor: Lease,
+    _leases: ClientLeases,
     _owner: Owner,
 }
 
@@ -75,14 +80,17 @@ enum Way {
     /// A socket connected to an endpoint of this node.
     Near(UdpSocket),
     /// A queue for datagrams to another node.
-    Far(mpsc::Sender<Box<[u8]>>),
+    Far(mpsc::Sender<Queued>, Allowance),
 }
+
+/// A datagram for another node, with its memory.
+type Queued = (Box<[u8]>, Reservation);
 
 impl AsFd for Flow {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.way {
             Way::Near(socket) => socket.as_fd(),
-            Way::Far(_) => self.service.as_fd(),
+            Way::Far(..) => self.service.as_fd(),
         }
     }
 }
@@ -112,10 +120,13 @@ impl Flow {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
                 other => other.map(drop),
             },
-            Way::Far(queue) => match queue.try_send(datagram.into()) {
-                Err(mpsc::error::TrySendError::Closed(_)) => Err(io::ErrorKind::ConnectionRefused.into()),
-                Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
-            },
+            Way::Far(queue, allowance) => {
+                let Some(memory) = allowance.transfers().take(datagram.len()) else { return Ok(()) };
+                match queue.try_send((datagram.into(), memory)) {
+                    Err(mpsc::error::TrySendError::Closed(_)) => Err(io::ErrorKind::ConnectionRefused.into()),
+                    Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
+                }
+            }
         }
     }
 
@@ -193,13 +204,16 @@ impl Inner {
         let Some(endpoint) = chosen else { return Ok(None) };
         let endpoint = self.config.policies.locate(endpoint);
         let has_room = || self.flows.held.lock().len() < MAX_CLIENTS;
-        let descriptor = self.shares.get(&port.name).take(1).filter(|_| has_room()).or_else(|| {
+        let allowance = self.allowances.get(&port.name);
+        let bytes = if matches!(endpoint.place, Place::Node(_)) { FAR_FLOW } else { NEAR_FLOW };
+        let leases = self.shares.get(&port.name).take(1).zip(allowance.connections().take(bytes));
+        let leases = leases.filter(|_| has_room()).or_else(|| {
             self.end_flows(|flow| flow.quiet() >= Duration::from_secs(1));
-            self.take_descriptors(&port.name, 1).filter(|_| has_room())
+            self.lease_client(&port.name, 1, bytes).filter(|_| has_room())
         });
-        let descriptor = descriptor.ok_or_else(|| io::Error::other("too many concurrent UDP clients"))?;
+        let leases = leases.ok_or_else(|| io::Error::other("too many concurrent UDP clients"))?;
         let owner = Owner::default();
-        let (way, carrier) = self.way(&endpoint, &owner)?;
+        let (way, carrier) = self.way(&endpoint, &owner, allowance)?;
         let flow = Arc::new(Flow {
             key,
             client: identity,
@@ -210,7 +224,7 @@ impl Inner {
             since: Instant::now(),
             last: AtomicU64::new(0),
             sent: AtomicU64::new(0),
-            _descriptor: descriptor,
+            _leases: leases,
             _owner: owner,
         });
         let token = match carrier {
@@ -224,12 +238,17 @@ impl Inner {
         Ok(Some(flow))
     }
 
-    fn way(&self, endpoint: &Endpoint, owner: &Owner) -> io::Result<(Way, Option<Carrier>)> {
+    fn way(
+        &self,
+        endpoint: &Endpoint,
+        owner: &Owner,
+        allowance: Allowance,
+    ) -> io::Result<(Way, Option<Carrier>)> {
         if let (Place::Node(node), Some(remote)) = (&endpoint.place, &self.config.remote) {
             let (queue, datagrams) = mpsc::channel(QUEUE);
             let carrier =
                 Carrier { remote: remote.clone(), node: node.clone(), to: endpoint.address, datagrams };
-            return Ok((Way::Far(queue), Some(carrier)));
+            return Ok((Way::Far(queue, allowance), Some(carrier)));
         }
         // A pod with a loopback address cannot reply to 127.0.0.1, which stands for itself: so its own address is the source.
         let ip = endpoint.address.ip();
@@ -283,7 +302,7 @@ struct Carrier {
     remote: Arc<dyn RemotePods>,
     node: Arc<str>,
     to: SocketAddr,
-    datagrams: mpsc::Receiver<Box<[u8]>>,
+    datagrams: mpsc::Receiver<Queued>,
 }
 
 impl Carrier {
@@ -295,7 +314,7 @@ impl Carrier {
             loop {
                 tokio::select! {
                     datagram = self.datagrams.recv() => match datagram {
-                        Some(datagram) => way.send(&datagram).await?,
+                        Some((datagram, _memory)) => way.send(&datagram).await?,
                         None => return Ok(()),
                     },
                     length = way.receive(&mut buffer) => {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_api::from_zero::WAITS;
 use sampan_client::ObjectKey;
-use sampan_resources::Lease;
 
+use super::shares::ClientLeases;
 use super::sockets::reset_on_close;
 use super::{Inner, Proxy};
 use crate::service::PortRef;
@@ -62,12 +62,12 @@ impl Inner {
         connection: std::net::TcpStream,
         client: SocketAddr,
         front: &Front,
-        descriptor: Lease,
+        leases: ClientLeases,
     ) {
         let (inner, front) = (self.clone(), *front);
         sampan_util::spawn(async move {
             let found = inner.first_endpoint(|table| table.find(&front).cloned()).await;
-            drop(descriptor);
+            drop(leases);
             match found {
                 Some(_) => inner.begin(connection, client, &front),
                 None => reset_on_close(connection.as_fd()),

@@ -13,7 +13,7 @@ mod collect;
 mod upload;
 
 use std::collections::HashMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,8 @@ pub(crate) const MAX_UPLOADS: usize = 128;
 const MAX_REPOSITORIES: usize = 1_000;
 /// The most tags, manifests and blobs in one repository, together.
 const MAX_ENTRIES: usize = 20_000;
+/// The most bytes of a repository's file: far more than [`MAX_ENTRIES`] take.
+const MAX_INDEX: u64 = 32 << 20;
 /// The disk space that is left to the cluster's database.
 const SPARE_DISK: u64 = 256 << 20;
 
@@ -123,7 +125,7 @@ impl Store {
 
     /// The bytes of a manifest; `None` if its file is lost.
     pub(crate) fn read_manifest(&self, digest: &Digest) -> io::Result<Option<Vec<u8>>> {
-        if_found(fs::read(self.blob_path(digest)))
+        if_found(sampan_util::bounded::read_file(self.blob_path(digest), MAX_MANIFEST))
     }
 
     /// Protects content from collection, if the repository has it: a client that finds it there does not push it.
@@ -276,7 +278,7 @@ impl Store {
 
 /// A damaged file counts as missing, so that its images can be pushed again.
 fn read_repository(path: &Path) -> io::Result<Option<Repository>> {
-    let Some(bytes) = if_found(fs::read(path))? else { return Ok(None) };
+    let Some(bytes) = if_found(sampan_util::bounded::read_file(path, MAX_INDEX))? else { return Ok(None) };
     let parsed = serde_json::from_slice::<Repository>(&bytes);
     if let Err(error) = &parsed {
         tracing::warn!(%error, path = %path.display(), "a repository of the registry is damaged; push its images again");

@@ -176,7 +176,10 @@ impl Writer<'_> {
         })?;
         // Under the lock, so that only one manifest is in memory at a time.
         let mut state = self.store.state.lock();
-        let manifest = Manifest::parse(&fs::read(self.store.upload_path(&self.id))?)?;
+        let manifest = Manifest::parse(&sampan_util::bounded::read_file(
+            self.store.upload_path(&self.id),
+            super::MAX_MANIFEST,
+        )?)?;
         let media_type = manifest.validate(content_type)?.to_owned();
         let mut repository = self.store.repository_with_room(&mut state, &self.repository)?;
         self.store.check_references(&repository, &manifest)?;

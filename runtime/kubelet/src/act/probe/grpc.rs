@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{Either, select};
 use http::{HeaderMap, Request};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use prost::Message;
 use tokio::net::TcpStream;
 
 use super::{ProbeResult, target};
 
 /// The largest response that is read, in bytes.
-const MAX_RESPONSE_BYTES: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 const OK: u32 = 0;
 const DEADLINE_EXCEEDED: u32 = 4;
 const UNIMPLEMENTED: u32 = 12;
@@ -127,10 +127,15 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<Healt
         }
         // A response without a message has its status among the headers.
         let early = status(response.headers());
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(|error| unavailable(error.as_ref()))?;
-        match early.or_else(|| body.trailers().and_then(status)) {
-            Some(Status { code: OK, .. }) => unframed(&body.to_bytes()),
+        let mut late = None;
+        let body = response.into_body().map_frame(|frame| {
+            late = late.take().or_else(|| frame.trailers_ref().and_then(status));
+            frame
+        });
+        let body = sampan_util::bounded::collect(body, MAX_RESPONSE_BYTES).await;
+        let body = body.map_err(|error| unavailable(&error))?;
+        match early.or(late) {
+            Some(Status { code: OK, .. }) => unframed(&body),
             Some(status) => Err(status),
             None => {
                 Err(Status { code: 13, message: "server closed the stream without sending trailers".into() })

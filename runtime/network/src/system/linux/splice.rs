@@ -8,8 +8,8 @@ use rustix::pipe::{SpliceFlags, fcntl_setpipe_size};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// The size of a pipe in bytes: four times the usual one. The pipes of a user who is not root may have 64 MiB together.
-const PIPE: usize = 256 << 10;
+use crate::proxy::PIPE;
+
 /// After this time without data, the pipe is closed.
 const IDLE: Duration = Duration::from_millis(200);
 

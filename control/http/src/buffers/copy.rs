@@ -1,5 +1,9 @@
-//! Copies bytes between two connections. A buffer is allocated only while it contains data, so
-//! that thousands of idle connections need none.
+//! Copies bytes between two connections. A buffer is allocated only while it contains data, so that thousands of idle
+//! connections need none.
+//!
+//! When a receiver does not read, the kernel's buffers on both sides fill without anybody's permission. They count against
+//! the user's transfers from then on; if no lease covers them after a short time, the copy fails with
+//! [`io::ErrorKind::OutOfMemory`].
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -7,28 +11,38 @@ use std::io;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
 
-/// The size of a buffer in bytes.
-const SIZE: usize = 64 << 10;
+use super::{Allowance, Reservation, Sizes};
+
+/// What a copied connection holds while it is idle, in bytes: a task, and two sockets or streams.
+pub const IDLE_CONNECTION: usize = 12 << 10;
+/// How long a receiver may read nothing while no lease covers the full buffers.
+const UNLEASED_STALL: Duration = Duration::from_secs(2);
+/// The largest datagram, in bytes.
+const DATAGRAM: usize = 64 << 10;
 /// How many free buffers a thread keeps for later use.
 const MAX_FREE_BUFFERS: usize = 4;
 
 thread_local! {
     static POOL: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
+    static DATAGRAM_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Provides a buffer that is large enough for any datagram.
-pub(super) fn with_buffer<T>(work: impl FnOnce(&mut [u8]) -> T) -> T {
-    let mut buffer = take();
+pub fn with_buffer<T>(work: impl FnOnce(&mut [u8]) -> T) -> T {
+    let mut buffer = DATAGRAM_BUFFER.take();
+    buffer.resize(DATAGRAM, 0);
     let outcome = work(&mut buffer);
-    give(buffer);
+    DATAGRAM_BUFFER.set(buffer);
     outcome
 }
 
 fn take() -> Box<[u8]> {
-    POOL.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; SIZE].into_boxed_slice())
+    POOL.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; Sizes::of_this_machine().copy()].into())
 }
 
 fn give(buffer: Box<[u8]>) {
@@ -40,24 +54,55 @@ fn give(buffer: Box<[u8]>) {
 }
 
 /// One direction of a connection.
-#[derive(Default)]
-struct Half {
+struct Half<'a> {
+    allowance: &'a Allowance,
     /// The bytes that were read and not written yet.
     held: Option<(Box<[u8]>, std::ops::Range<usize>)>,
+    stall: Stall,
     unflushed: bool,
     state: State,
 }
 
-#[derive(Default, Clone, Copy)]
+/// The memory of a direction whose receiver does not read.
+#[derive(Default)]
+struct Stall {
+    memory: Option<Reservation>,
+    /// When an overdraft must have become a lease.
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl Stall {
+    /// Counts the full buffers; fails if the allowance has had no room for them for too long.
+    fn charge(&mut self, cx: &mut Context<'_>, allowance: &Allowance) -> io::Result<()> {
+        let (account, bytes) = (allowance.transfers(), allowance.sizes().stalled_copy());
+        if !self.memory.get_or_insert_with(|| account.overdraw(bytes)).is_overdraft() {
+            return Ok(());
+        }
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(UNLEASED_STALL)));
+        if deadline.as_mut().poll(cx).is_ready() {
+            // The overdraft must not stand in the way of its own lease.
+            *self = Self::default();
+            let message = "the receiver does not read, and the memory budget has no room for its data";
+            let memory = account.take(bytes);
+            self.memory = Some(memory.ok_or_else(|| io::Error::new(io::ErrorKind::OutOfMemory, message))?);
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy)]
 enum State {
-    #[default]
     Open,
     /// The reader has ended: the writer must be closed.
     Closing,
     Done,
 }
 
-impl Half {
+impl<'a> Half<'a> {
+    fn new(allowance: &'a Allowance) -> Self {
+        Self { allowance, held: None, stall: Stall::default(), unflushed: false, state: State::Open }
+    }
+
     fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
@@ -88,7 +133,11 @@ impl Half {
                 }
                 break;
             }
-            let written = ready!(Pin::new(&mut *to).poll_write(cx, rest))?;
+            let Poll::Ready(written) = Pin::new(&mut *to).poll_write(cx, rest)? else {
+                self.stall.charge(cx, self.allowance)?;
+                return Poll::Pending;
+            };
+            self.stall = Stall::default();
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -131,12 +180,12 @@ impl Half {
 
 /// Copies in both directions until both sides have ended. When one side ends its stream, the end is passed on to the
 /// other side, which may continue to send.
-pub async fn both_ways<A, B>(a: &mut A, b: &mut B) -> io::Result<()>
+pub async fn both_ways<A, B>(a: &mut A, b: &mut B, allowance: &Allowance) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin + ?Sized,
     B: AsyncRead + AsyncWrite + Unpin + ?Sized,
 {
-    let (mut there, mut back) = (Half::default(), Half::default());
+    let (mut there, mut back) = (Half::new(allowance), Half::new(allowance));
     let (mut a, mut b) = (a, b);
     poll_fn(|cx| {
         let there = there.poll(cx, &mut a, &mut b)?;
@@ -147,18 +196,19 @@ where
 }
 
 /// Copies in one direction until the reader has ended (`Break`), or one read has filled half a buffer (`Continue`).
-pub(super) async fn until_bulk(
+pub async fn until_bulk(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
+    allowance: &Allowance,
 ) -> io::Result<ControlFlow<()>> {
-    let mut half = Half::default();
+    let mut half = Half::new(allowance);
     loop {
         poll_fn(|cx| half.read(cx, from, to)).await?;
         let Some(length) = half.held.as_ref().map(|(_, range)| range.len()) else {
             return poll_fn(|cx| half.poll(cx, from, to)).await.map(ControlFlow::Break);
         };
         poll_fn(|cx| half.write(cx, to)).await?;
-        if length >= SIZE / 2 {
+        if length >= Sizes::of_this_machine().copy() / 2 {
             return Ok(ControlFlow::Continue(()));
         }
     }
@@ -168,13 +218,40 @@ pub(super) async fn until_bulk(
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
+    use sampan_resources::{Budget, Consumer, Memory};
+
     use super::*;
+    use crate::buffers::Pools;
+
+    fn allowance() -> Allowance {
+        Pools::new(Budget::new(8 << 20, Memory::default), Consumer::Traffic).allowance()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_connections_are_kept_as_far_as_the_budget_covers_them() {
+        let (allowance, mut ends, mut copies) = (allowance(), Vec::new(), tokio::task::JoinSet::new());
+        for _ in 0..100 {
+            let ((mut client, mut front), (mut back, server)) = (duplex(100), duplex(10));
+            client.write_all(&[0; 100]).await.unwrap();
+            ends.push((client, server));
+            let allowance = allowance.clone();
+            copies.spawn(async move { both_ways(&mut front, &mut back, &allowance).await });
+        }
+        tokio::time::sleep(UNLEASED_STALL / 2).await;
+        assert!(copies.try_join_next().is_none());
+        tokio::time::sleep(100 * UNLEASED_STALL).await;
+        while let Some(ended) = copies.try_join_next() {
+            assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::OutOfMemory);
+        }
+        let held = copies.len() * allowance.sizes().stalled_copy();
+        assert!((1 << 20..6 << 20).contains(&held), "{held}");
+    }
 
     #[tokio::test]
     async fn a_client_that_has_ended_its_stream_still_gets_the_response() {
         let (mut client, mut front) = duplex(1000);
         let (mut back, mut server) = duplex(10);
-        let carrying = tokio::spawn(async move { both_ways(&mut front, &mut back).await });
+        let carrying = tokio::spawn(async move { both_ways(&mut front, &mut back, &allowance()).await });
         let served = tokio::spawn(async move {
             let mut asked = Vec::new();
             server.read_to_end(&mut asked).await.unwrap();

@@ -1,0 +1,13 @@
+//! The memory of connections: how large their buffers are on this machine ([`Sizes`]), how they are leased from the
+//! budget ([`Allowance`]), the kernel's buffers ([`socket`]), and copying between two connections ([`copy`]).
+//!
+//! A connection costs little while it is idle, and much when its receiver does not read: then every buffer on the way is
+//! full. So the two are leased apart, as a *connection* and as a *transfer*.
+
+mod allowance;
+pub mod copy;
+mod sizes;
+pub mod socket;
+
+pub use allowance::{Account, Allowance, Allowances, Pools, Reservation};
+pub use sizes::Sizes;
