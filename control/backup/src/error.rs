@@ -77,6 +77,15 @@ pub enum BackupError {
     /// A passphrase was given, so that a sealed backup was expected, but this one is not.
     #[error("the backup is not encrypted, but a passphrase was given")]
     NotSealed,
+    /// The machine has no memory to spare for a step.
+    #[error("not enough memory to {step}")]
+    Memory {
+        /// The step, as a verb phrase.
+        step: &'static str,
+        /// How much it needs.
+        #[source]
+        source: sampan_resources::Refusal,
+    },
     /// The system lacks what sealing needs.
     #[error("failed to encrypt the backup: {why}")]
     Sealing {

@@ -8,6 +8,7 @@
 mod error;
 mod format;
 mod key_files;
+mod memory;
 mod name;
 mod open;
 mod place;

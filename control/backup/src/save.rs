@@ -29,7 +29,7 @@ pub struct Origin {
 pub struct Seal {
     /// What opens it again.
     pub passphrase: Passphrase,
-    /// What it costs to try a passphrase.
+    /// What it costs to try a passphrase, at most: a small machine takes less memory and more passes.
     pub cost: Cost,
 }
 

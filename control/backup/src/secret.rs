@@ -1,7 +1,8 @@
 //! Text that must not be seen, and the keys that a passphrase gives.
 
 use argon2::{Algorithm, Argon2, Params, Version};
-use sampan_util::bounded;
+use sampan_resources::{Budget, Consumer, Lease};
+use sampan_util::bounded::{self, ByteSize};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -75,6 +76,43 @@ impl Cost {
     pub const DEFAULT: Self = Self { memory_kib: 64 << 10, passes: 3 };
     /// The most that a file's header may demand; more is taken for damage or malice.
     const MOST: Self = Self { memory_kib: 1 << 20, passes: 64 };
+    /// What takes the place of [`Self::DEFAULT`] where memory is short, strongest first. OWASP recommends at least
+    /// 19 MiB and 2 passes, 12 MiB and 3, or 7 MiB and 5. These have as many passes as it takes to do the default's work.
+    const SMALLER: [Self; 4] = [
+        Self { memory_kib: 32 << 10, passes: 6 },
+        Self { memory_kib: 19 << 10, passes: 11 },
+        Self { memory_kib: 12 << 10, passes: 16 },
+        Self { memory_kib: 7 << 10, passes: 28 },
+    ];
+
+    fn bytes(self) -> u64 {
+        u64::from(self.memory_kib) << 10
+    }
+
+    /// This cost or the strongest smaller one that the machine can afford now, and its memory. A cost beyond the whole
+    /// budget is not borrowed for: the same machine must be able to restore the backup.
+    async fn lease_at_most(self, budget: &Budget) -> Result<(Self, Lease), BackupError> {
+        let mut cost = self;
+        for smaller in Self::SMALLER.into_iter().filter(|smaller| smaller.memory_kib < self.memory_kib) {
+            if cost.bytes() <= budget.capacity()
+                && let Ok(lease) = budget.try_acquire(Consumer::Files, cost.bytes())
+            {
+                return Ok((cost, lease));
+            }
+            cost = smaller;
+        }
+        Ok((cost, cost.lease(budget).await?))
+    }
+
+    async fn lease(self, budget: &Budget) -> Result<Lease, BackupError> {
+        crate::memory::lease(budget, self.bytes(), "derive the key from the passphrase").await
+    }
+}
+
+impl std::fmt::Display for Cost {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Argon2id with {} and {} passes", ByteSize(self.bytes()), self.passes)
+    }
 }
 
 impl Default for Cost {
@@ -104,14 +142,15 @@ const KEY_BYTES: usize = 32;
 pub(crate) struct SealingKey(pub(crate) [u8; KEY_BYTES]);
 
 impl Derivation {
-    /// A new salt, and the key that it gives. Takes a good part of a second.
+    /// A new salt, and the key that it gives at this cost or, where memory is short, a smaller one. Takes a good part of a second.
     pub(crate) async fn begin(
         passphrase: &Passphrase,
         cost: Cost,
     ) -> Result<(Self, SealingKey), BackupError> {
         let mut salt = [0; SALT_BYTES];
         random(&mut salt)?;
-        let (key, proof) = derive(passphrase.text.clone(), cost, salt.to_vec()).await?;
+        let (cost, memory) = cost.lease_at_most(&Budget::default()).await?;
+        let (key, proof) = derive(passphrase.text.clone(), cost, salt.to_vec(), memory).await?;
         Ok((Self { function: FUNCTION.into(), cost, salt: hex::encode(&salt), proof }, key))
     }
 
@@ -124,7 +163,8 @@ impl Derivation {
         }
         let salt = hex::decode(&self.salt).filter(|salt| salt.len() == SALT_BYTES).ok_or_else(strange)?;
         for text in std::iter::once(&passphrase.text).chain(&passphrase.verbatim) {
-            let (key, proof) = derive(text.clone(), self.cost, salt.clone()).await?;
+            let memory = self.cost.lease(&Budget::default()).await?;
+            let (key, proof) = derive(text.clone(), self.cost, salt.clone(), memory).await?;
             if proof == self.proof {
                 return Ok(key);
             }
@@ -134,9 +174,16 @@ impl Derivation {
 }
 
 /// On a thread of its own: it keeps a processor busy.
-async fn derive(passphrase: Secret, cost: Cost, salt: Vec<u8>) -> Result<(SealingKey, String), BackupError> {
+async fn derive(
+    passphrase: Secret,
+    cost: Cost,
+    salt: Vec<u8>,
+    memory: Lease,
+) -> Result<(SealingKey, String), BackupError> {
     let failed = |why: String| BackupError::Sealing { why };
     let derived = tokio::task::spawn_blocking(move || {
+        // The thread goes on if the caller is cancelled, so it holds the lease.
+        let _memory = memory;
         let params = Params::new(cost.memory_kib, cost.passes, 1, Some(2 * KEY_BYTES))?;
         let mut out = [0; 2 * KEY_BYTES];
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
@@ -160,7 +207,38 @@ pub(crate) fn random(out: &mut [u8]) -> Result<(), BackupError> {
 
 #[cfg(test)]
 mod tests {
+    use sampan_resources::{Memory, MemoryPlan};
+
     use super::*;
+
+    fn machine(total: u64, available: u64) -> Budget {
+        let (total, available) = (total << 20, available << 20);
+        Budget::new(MemoryPlan::new(total).budget(), move || Memory { total, available })
+    }
+
+    #[tokio::test]
+    async fn the_cost_fits_the_machine_and_does_the_same_work() {
+        for (total, available, mib) in
+            [(64, 24, 7), (128, 50, 12), (256, 150, 32), (256, 72, 19), (512, 300, 64)]
+        {
+            let (cost, lease) = Cost::DEFAULT.lease_at_most(&machine(total, available)).await.unwrap();
+            assert_eq!(
+                (cost.memory_kib >> 10, lease.amount() >> 20),
+                (mib, mib.into()),
+                "{total}, {available}"
+            );
+            assert!(cost.memory_kib * cost.passes >= Cost::DEFAULT.memory_kib * Cost::DEFAULT.passes);
+            assert!(cost.passes <= Cost::MOST.passes);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_machine_without_the_memory_gets_a_refusal_that_names_it() {
+        let saving = Cost::DEFAULT.lease_at_most(&machine(64, 14)).await.unwrap_err();
+        assert!(sampan_util::error::chain(&saving).contains("needs 7 MiB"), "{saving:?}");
+        let restoring = Cost::DEFAULT.lease(&machine(64, 50)).await.unwrap_err();
+        assert!(sampan_util::error::chain(&restoring).contains("needs 64 MiB"), "{restoring:?}");
+    }
 
     const CHEAP: Cost = Cost { memory_kib: 64, passes: 1 };
 

@@ -29,7 +29,7 @@ pub(crate) use seal::Sealer;
 pub(crate) use write::Encoder;
 
 use crate::BackupError;
-use crate::secret::Derivation;
+use crate::secret::{Cost, Derivation};
 use sampan_util::hex;
 
 const MAGIC: &[u8; 16] = b"sampan backup\n\x1a\n";
@@ -166,6 +166,9 @@ pub struct Summary {
     pub sha256: String,
     /// Whether a passphrase is needed to restore it.
     pub sealed: bool,
+    /// What it costs to try a passphrase; restoring takes that much memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost: Option<Cost>,
     /// Whether it carries the cluster's private files: authorities, the key of tokens, sealing keys.
     pub private: bool,
     /// Whether the keys within were checked, too; in a sealed backup that takes the passphrase.
@@ -186,6 +189,7 @@ impl Summary {
             size,
             sha256: hex::encode(hash),
             sealed: header.seal.is_some(),
+            cost: header.seal.as_ref().map(|seal| seal.key.cost),
             private: header.private.is_some(),
             opened,
         }

@@ -159,6 +159,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
             size: self.from.size,
             sha256: hex::encode(&self.from.hash.finalize_reset()),
             sealed: false,
+            cost: None,
             private: false,
             opened: true,
         });

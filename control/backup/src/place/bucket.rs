@@ -13,6 +13,7 @@ use object_store::path::Path;
 use object_store::{
     BackoffConfig, ClientOptions, GetOptions, GetRange, MultipartId, ObjectStore, ObjectStoreExt, RetryConfig,
 };
+use sampan_resources::{Budget, Consumer, Lease};
 use tokio::io::AsyncRead;
 use tokio::task::JoinSet;
 use tokio_util::io::StreamReader;
@@ -25,7 +26,7 @@ use crate::secret::Secret;
 
 /// The least that S3 takes for every part but the last.
 const PART: usize = 5 << 20;
-/// So many parts are under way at once; with the one that fills they bound the memory taken.
+/// At most so many parts are under way at once; fewer if the memory budget has no room for them.
 const UNDER_WAY: usize = 2;
 /// For what moves no backup: list, delete, begin, complete, abort.
 const CONTROL_WITHIN: Duration = Duration::from_secs(120);
@@ -230,6 +231,7 @@ impl Bucket {
             name: name.to_owned(),
             path,
             waiting: BytesMut::new(),
+            memory: None,
             begun: Begun(None),
             under_way: JoinSet::new(),
             done: Vec::new(),
@@ -246,6 +248,8 @@ struct Upload {
     name: String,
     path: Path,
     waiting: BytesMut,
+    /// The lease for `waiting`, which goes with it when it becomes a part.
+    memory: Option<Lease>,
     begun: Begun,
     under_way: JoinSet<object_store::Result<(usize, PartId)>>,
     done: Vec<(usize, PartId)>,
@@ -283,6 +287,18 @@ impl Upload {
         self.bucket.failed(WRITING, &self.name, error)
     }
 
+    /// Leases the memory of the next part. A small machine has it only after the parts under way have arrived.
+    async fn lease_part(&mut self) -> Result<Lease, BackupError> {
+        let budget = Budget::default();
+        while !self.under_way.is_empty() {
+            if let Some(lease) = budget.share(Consumer::Files).take(PART as u64) {
+                return Ok(lease);
+            }
+            self.finish_one().await.map_err(|error| self.failed(error))?;
+        }
+        crate::memory::lease(&budget, PART as u64, "upload the backup to S3").await
+    }
+
     async fn put_part(&mut self, part: Bytes) -> object_store::Result<()> {
         let store = Arc::clone(&self.bucket.store);
         let id = match &self.begun.0 {
@@ -297,8 +313,9 @@ impl Upload {
             self.finish_one().await?;
         }
         let index = self.done.len() + self.under_way.len();
-        let path = self.path.clone();
+        let (path, memory) = (self.path.clone(), self.memory.take());
         self.under_way.spawn(async move {
+            let _memory = memory;
             let done = store.put_part(&path, &id, index, part.into()).await?;
             Ok((index, done))
         });
@@ -338,10 +355,14 @@ impl Upload {
 impl Sink for Upload {
     async fn write(&mut self, mut bytes: Bytes) -> Result<(), BackupError> {
         while !bytes.is_empty() {
+            if self.memory.is_none() {
+                self.memory = Some(self.lease_part().await?);
+                self.waiting = BytesMut::with_capacity(PART);
+            }
             let now = bytes.split_to(bytes.len().min(PART - self.waiting.len()));
             self.waiting.extend_from_slice(&now);
             if self.waiting.len() == PART {
-                let part = self.waiting.split().freeze();
+                let part = std::mem::take(&mut self.waiting).freeze();
                 self.put_part(part).await.map_err(|error| self.failed(error))?;
             }
         }

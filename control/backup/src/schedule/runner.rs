@@ -179,7 +179,8 @@ impl<'a> Pace<'a> {
         let name = |revision| BackupName::new(&origin.node, begun, revision).to_string();
         let (location, summary) = save_named(&**storage, self.place, name, &options).await?;
         let (revision, keys, bytes) = (summary.revision.0, summary.keys, summary.size);
-        tracing::info!(%location, revision, keys, bytes, "saved a backup");
+        let key_derivation = summary.cost.map(tracing::field::display);
+        tracing::info!(%location, revision, keys, bytes, key_derivation, "saved a backup");
         Ok(())
     }
 

@@ -223,7 +223,7 @@ fn describe(summary: &Summary) -> String {
     let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "unknown".to_owned());
     let created = summary.created.map_or_else(|| "unknown".to_owned(), |at| at.to_string());
     format!(
-        "created   {created}\ncluster   {}\nnode      {}\nversion   {}\nrevision  {}\nkeys      {}\nsize      {}\nsha256    {}\nsealed    {}\nidentity  {}\n",
+        "created   {created}\ncluster   {}\nnode      {}\nversion   {}\nrevision  {}\nkeys      {}\nsize      {}\nsha256    {}\nsealed    {}\nidentity  {}\n{}",
         or(&summary.cluster),
         or(&summary.node),
         or(&summary.version),
@@ -233,6 +233,7 @@ fn describe(summary: &Summary) -> String {
         summary.sha256,
         if summary.sealed { "yes" } else { "no" },
         if summary.private { "inside: CAs, token key, encryption keys" } else { "not inside" },
+        summary.cost.map(|cost| format!("kdf       {cost}\n")).unwrap_or_default(),
     )
 }
 
