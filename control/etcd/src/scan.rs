@@ -5,6 +5,8 @@ use sampan_store::{KeyValue, RangeRequest, Revision, Storage, StorageError};
 
 /// How many keys are held at a time.
 const PAGE: usize = 1000;
+/// About how many bytes are held at a time.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// Goes over every key in order, without holding them all.
 pub(crate) struct Scan<'a> {
@@ -30,7 +32,7 @@ impl<'a> Scan<'a> {
             keys_only: false,
             count_only: false,
         };
-        let found = self.storage.range(page).await?;
+        let found = self.storage.range_within(page, PAGE_BYTES).await?;
         if let Some(last) = found.kvs.last().filter(|_| found.more) {
             let mut next = last.key.to_vec();
             next.push(0);

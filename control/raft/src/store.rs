@@ -402,12 +402,16 @@ impl Storage for RaftStore {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
+        self.range_within(request, usize::MAX).await
+    }
+
+    async fn range_within(&self, request: RangeRequest, bytes: usize) -> Result<RangeResponse, StorageError> {
         self.know(&request.start, request.end.as_ref()).await;
         if request.revision.is_none_or(|revision| revision > self.core.machine.revision()) {
             self.current_revision().await?;
         }
         self.core.check_open()?;
-        self.core.machine.range(request).await
+        self.core.machine.range_within(request, bytes).await
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResponse, StorageError> {

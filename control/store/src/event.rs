@@ -27,7 +27,6 @@ impl Event {
         &self.change.record.key
     }
 
-    #[cfg(test)]
     pub(crate) fn revision(&self) -> u64 {
         self.change.record.pos.rev
     }

@@ -77,6 +77,16 @@ impl Layer {
         self.bytes
     }
 
+    /// The revision up to which history must be forgotten to leave at most `bytes` of superseded records; 0 if none.
+    pub(crate) fn history_beyond(&self, bytes: usize) -> u64 {
+        let mut superseded = 0;
+        let exceeds = |record: &&Arc<Record>| {
+            superseded += self.records.get(&record.prev).map_or(0, |older| older.weight());
+            superseded > bytes
+        };
+        self.records.values().rev().find(exceeds).map_or(0, |record| record.pos.rev)
+    }
+
     /// How many keys exist as far as this layer knows.
     pub(crate) fn live_keys(&self) -> u64 {
         self.heads.values().filter(|head| head.is_live()).count() as u64

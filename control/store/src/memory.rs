@@ -48,7 +48,11 @@ impl Storage for MemoryStore {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
-        self.core.range(&request)
+        self.range_within(request, usize::MAX).await
+    }
+
+    async fn range_within(&self, request: RangeRequest, bytes: usize) -> Result<RangeResponse, StorageError> {
+        self.core.range(&request, bytes)
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResponse, StorageError> {

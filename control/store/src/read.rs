@@ -12,12 +12,16 @@ use bytes::Bytes;
 
 use crate::attached::Attached;
 use crate::evaluate::{Answered, Change, Lookup};
+use crate::event::{decoded, key_value};
 use crate::machine::{Core, Frozen, State};
 use crate::record::{Head, Kind, Pos, Record};
 use crate::span::Span;
 use crate::storage::StorageError;
 use crate::tables::TablesRead;
 use crate::types::{LeaseId, RangeRequest, RangeResponse, Revision};
+
+/// About how many bytes of records one read of history takes from a layer or the tables.
+const HISTORY_BYTES: usize = 512 << 10;
 
 /// The newest state, for the one writer. Nothing changes meanwhile, except that a checkpoint may finish;
 /// the reader keeps a reference to its generation.
@@ -276,13 +280,13 @@ impl Core {
     pub(crate) fn range_in_memory(
         &self,
         request: &RangeRequest,
+        bytes: usize,
     ) -> Option<Result<RangeResponse, StorageError>> {
-        let span = Span::new(&request.start, request.end.as_ref());
         let sufficient = {
             let state = self.state.read();
             state.tables.is_none() || (request.end.is_none() && self.settled(&state, request))
         };
-        sufficient.then(|| self.range_over(&span, request))
+        sufficient.then(|| self.range(request, bytes))
     }
 
     /// Whether the layers alone know the newest state of the one key asked for.
@@ -292,14 +296,27 @@ impl Core {
         request.revision.is_none() && (self.is_volatile(key) || state.active.head(key).or(frozen).is_some())
     }
 
-    /// Answers a range; reads the tables.
-    pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, StorageError> {
-        self.range_over(&Span::new(&request.start, request.end.as_ref()), request)
-    }
-
-    fn range_over(&self, span: &Span, request: &RangeRequest) -> Result<RangeResponse, StorageError> {
-        let at = request.revision.map(|revision| revision.0);
-        self.range_response(&self.records(span, request, at)?)
+    /// Answers a range, see [`crate::Storage::range_within`]; reads the tables. The decoded values count, as a record
+    /// may be a thousandth of its value.
+    pub(crate) fn range(&self, request: &RangeRequest, bytes: usize) -> Result<RangeResponse, StorageError> {
+        let span = Span::new(&request.start, request.end.as_ref());
+        let cut = Cut::take(self, &span, request.revision.map(|revision| revision.0))?;
+        let (mut kvs, mut count, mut taken) = (Vec::new(), 0, 0);
+        cut.visit(&span, |found| {
+            count += 1;
+            if kvs.len() < wanted(request) && taken < bytes.max(1) {
+                let record = cut.load(found)?;
+                let kv = match request.keys_only {
+                    true => key_value(&record, Bytes::new()),
+                    false => decoded(&record, &self.codec)?,
+                };
+                taken += kv.key.len() + kv.value.len();
+                kvs.push(kv);
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let more = !request.count_only && count > kvs.len() as u64;
+        Ok(RangeResponse { revision: Revision(cut.revision), kvs, more, count })
     }
 
     /// The records that a range finds at a revision, or at the newest.
@@ -309,12 +326,7 @@ impl Core {
         request: &RangeRequest,
         at: Option<u64>,
     ) -> Result<Answered, StorageError> {
-        let cut = Cut::take(self, span, at)?;
-        let wanted = match (request.count_only, request.limit) {
-            (true, _) => 0,
-            (false, 0) => usize::MAX,
-            (false, limit) => limit,
-        };
+        let (cut, wanted) = (Cut::take(self, span, at)?, wanted(request));
         let mut records = Vec::new();
         let mut count = 0;
         cut.visit(span, |found| {
@@ -399,20 +411,30 @@ impl Core {
     }
 }
 
-/// Hands on records until about `max` were seen and a revision is whole; returns the last whole one.
+/// The most keys in the response to a request.
+fn wanted(request: &RangeRequest) -> usize {
+    match (request.count_only, request.limit) {
+        (true, _) => 0,
+        (false, 0) => usize::MAX,
+        (false, limit) => limit,
+    }
+}
+
+/// Hands on records until about `max` or [`HISTORY_BYTES`] were seen and a revision is whole; returns the last whole one.
 fn take(
     records: impl Iterator<Item = Result<Arc<Record>, StorageError>>,
     upto: u64,
     max: usize,
     mut found: impl FnMut(Arc<Record>),
 ) -> Result<u64, StorageError> {
-    let mut last = 0;
+    let (mut last, mut bytes) = (0, 0);
     for (seen, record) in records.enumerate() {
         let record = record?;
-        if seen >= max && record.pos.rev > last {
+        if (seen >= max || bytes >= HISTORY_BYTES) && record.pos.rev > last {
             return Ok(last);
         }
         last = record.pos.rev;
+        bytes += record.weight();
         found(record);
     }
     Ok(upto)

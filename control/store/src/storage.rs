@@ -93,6 +93,16 @@ pub trait Storage: Send + Sync + 'static {
     /// Reads one key or a range, at the newest or an older revision.
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError>;
 
+    /// The same, but the response ends with the key at which keys and values reach `bytes`, as if the request's limit
+    /// had cut it. The default suits a store that has all values in memory anyway: it cuts nothing.
+    async fn range_within(
+        &self,
+        request: RangeRequest,
+        _bytes: usize,
+    ) -> Result<RangeResponse, StorageError> {
+        self.range(request).await
+    }
+
     /// Runs a transaction. The revision grows if it changed anything: by one, unless the store
     /// skipped revisions to be sure that none is ever given out twice.
     async fn txn(&self, txn: Txn) -> Result<TxnResponse, StorageError>;

@@ -111,6 +111,13 @@ impl RangeRequest {
         self.limit = limit;
         self
     }
+
+    /// The request for the keys that `page` has left out; `None` if it was the last page.
+    #[must_use]
+    pub fn after(&self, page: &RangeResponse) -> Option<Self> {
+        let last = page.kvs.last().filter(|_| page.more)?;
+        Some(Self { start: [&*last.key, &[0]].concat().into(), ..self.clone() })
+    }
 }
 
 /// The first key after all keys that begin with `prefix`; for a prefix of only `0xff`

@@ -25,6 +25,8 @@ use crate::types::{Revision, Txn};
 const GROWTH_BYTES: usize = 512 << 10;
 /// The revisions that such a cut keeps, for watchers that lag.
 const KEPT_REVISIONS: u64 = 2048;
+/// It keeps fewer if the records that they have superseded take more bytes than this.
+const KEPT_BYTES: usize = 1 << 20;
 
 /// What is known here of the volatile keyspaces.
 #[derive(Clone, Debug, Default)]
@@ -80,7 +82,8 @@ impl State {
     /// Bounds the history by its size: it is in memory, and compactions are minutes apart.
     fn bound_volatile(&mut self) {
         if self.volatile.bytes() > self.known.bytes_after_cut + GROWTH_BYTES {
-            self.forget_volatile(self.position.revision.saturating_sub(KEPT_REVISIONS));
+            let by_count = self.position.revision.saturating_sub(KEPT_REVISIONS);
+            self.forget_volatile(by_count.max(self.volatile.history_beyond(KEPT_BYTES)));
         }
     }
 

@@ -3,6 +3,7 @@
 //! History comes from the hub's ring where it suffices, else in chunks from layers and tables;
 //! live events wait in the bounded queue meanwhile.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::stream;
@@ -14,12 +15,14 @@ use crate::hub::{End, Item, Subscription};
 use crate::machine::Core;
 use crate::span::Span;
 use crate::storage::{StorageError, WatchStream};
-use crate::types::{Revision, WatchBatch, WatchRequest};
+use crate::types::{Revision, WatchBatch, WatchEvent, WatchRequest};
 
 /// How many records one step of reading history looks at.
 const CHUNK: usize = 512;
 /// How many revisions that wait already are put into one batch.
 const COALESCE: usize = 64;
+/// A batch ends with the revision at which its decoded values reach this size.
+const BATCH_BYTES: usize = 512 << 10;
 
 /// Begins a watch.
 pub(crate) fn watch(
@@ -45,7 +48,16 @@ pub(crate) fn watch(
         Some(_) => Phase::Recent,
         None => Phase::History { core: Arc::clone(core), next: from },
     };
-    let watch = Watch { span, codec: Arc::clone(&core.codec), subscription, phase, next: from, background };
+    let watch = Watch {
+        span,
+        codec: Arc::clone(&core.codec),
+        subscription,
+        phase,
+        next: from,
+        background,
+        backlog: VecDeque::new(),
+        horizon: 0,
+    };
     Ok(Box::pin(stream::unfold(watch, |mut watch| async move {
         let batch = watch.next_batch().await?;
         if batch.is_err() {
@@ -63,6 +75,10 @@ struct Watch {
     /// The first revision not yet delivered.
     next: u64,
     background: Background,
+    /// Events that are read but not decoded yet.
+    backlog: VecDeque<Arc<Event>>,
+    /// The revision up to which `backlog` is complete.
+    horizon: u64,
 }
 
 enum Phase {
@@ -81,11 +97,12 @@ impl Watch {
     async fn next_batch(&mut self) -> Option<Result<WatchBatch, StorageError>> {
         match &self.phase {
             Phase::Over => None,
+            _ if !self.backlog.is_empty() => Some(self.decode()),
             Phase::Live => Some(self.live().await),
             Phase::Recent => {
                 self.phase = Phase::Live;
                 let events = self.subscription.recent.take().unwrap_or_default();
-                Some(self.batch(self.subscription.published, &events))
+                Some(self.batch(self.subscription.published, events))
             }
             Phase::History { core, next } => {
                 let (core, next) = (Arc::clone(core), *next);
@@ -104,7 +121,7 @@ impl Watch {
         let (core, changes, horizon) = self.background.run(reading).await?;
         self.phase = if horizon >= upto { Phase::Live } else { Phase::History { core, next: horizon + 1 } };
         let events: Vec<_> = changes.into_iter().map(|change| Arc::new(Event::new(change))).collect();
-        self.batch(horizon, &events)
+        self.batch(horizon, events)
     }
 
     async fn live(&mut self) -> Result<WatchBatch, StorageError> {
@@ -115,13 +132,32 @@ impl Watch {
             let Ok(item) = self.subscription.queue.try_recv() else { break };
             revision = collect(item, &mut events);
         }
-        self.batch(revision, &events)
+        self.batch(revision, events)
     }
 
-    fn batch(&mut self, revision: u64, events: &[Arc<Event>]) -> Result<WatchBatch, StorageError> {
+    /// The first batch of the events up to a revision.
+    fn batch(&mut self, revision: u64, events: Vec<Arc<Event>>) -> Result<WatchBatch, StorageError> {
+        (self.backlog, self.horizon) = (events.into(), revision);
+        self.decode()
+    }
+
+    /// Takes the next batch from the backlog.
+    fn decode(&mut self) -> Result<WatchBatch, StorageError> {
+        let (mut events, mut bytes, mut last) = (Vec::new(), 0, 0);
+        while let Some(event) =
+            self.backlog.pop_front_if(|next| bytes < BATCH_BYTES || next.revision() == last)
+        {
+            last = event.revision();
+            let event = event.to_watch_event(&self.codec)?;
+            if let WatchEvent::Put { kv, .. } = &event {
+                bytes += kv.value.len();
+            }
+            let (WatchEvent::Put { previous, .. } | WatchEvent::Delete { previous, .. }) = &event;
+            bytes += previous.as_ref().map_or(0, |kv| kv.value.len());
+            events.push(event);
+        }
+        let revision = if self.backlog.is_empty() { self.horizon } else { last };
         self.next = revision + 1;
-        let events =
-            events.iter().map(|event| event.to_watch_event(&self.codec)).collect::<Result<_, _>>()?;
         Ok(WatchBatch { revision: Revision(revision), events })
     }
 

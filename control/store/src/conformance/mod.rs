@@ -51,6 +51,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("leases are part of a snapshot", |s| Box::pin(transactions::leases_in_snapshots(s))),
     ("a range comes in key order within its bounds", |s| Box::pin(reads::ranges(s))),
     ("a limit cuts a range and says so", |s| Box::pin(reads::limits(s))),
+    ("pages of any size make up the whole range", |s| Box::pin(reads::pages(s))),
     ("the past can be read", |s| Box::pin(reads::the_past(s))),
     ("compaction forgets the past and nothing else", |s| Box::pin(reads::compaction(s))),
     ("a watch delivers every change once and in order", |s| Box::pin(watches::live(s))),

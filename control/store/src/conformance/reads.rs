@@ -36,6 +36,21 @@ pub(super) async fn ranges(store: Store) {
     }
 }
 
+pub(super) async fn pages(store: Store) {
+    for at in 0..5 {
+        put(&store, &format!("/p/{at}"), &"v".repeat(1000)).await;
+    }
+    for bytes in [0, 1500, usize::MAX] {
+        let (mut next, mut found) = (Some(RangeRequest::prefix("/p/")), Vec::new());
+        while let Some(request) = next {
+            let page = store.range_within(request.clone(), bytes).await.unwrap();
+            next = request.after(&page);
+            found.extend(page.kvs);
+        }
+        assert_eq!(found, list(&store, "/p/").await.kvs, "{bytes}");
+    }
+}
+
 pub(super) async fn limits(store: Store) {
     for at in 0..10 {
         put(&store, &format!("/k/{at}"), "v").await;

@@ -26,7 +26,7 @@ use crate::volatile::Known;
 use crate::wal::LogId;
 
 /// How many bytes a build gathers before it writes them to its tables.
-const GATHER: usize = 4 << 20;
+const GATHER: usize = 1 << 20;
 
 /// One frame. Sent as postcard: variants are only ever appended.
 #[derive(Serialize, Deserialize)]

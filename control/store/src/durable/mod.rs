@@ -416,12 +416,21 @@ impl Machine {
 
     /// Reads one key or a range, here and now.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
+        self.range_within(request, usize::MAX).await
+    }
+
+    /// The same, see [`crate::Storage::range_within`].
+    pub async fn range_within(
+        &self,
+        request: RangeRequest,
+        bytes: usize,
+    ) -> Result<RangeResponse, StorageError> {
         self.check_open()?;
-        if let Some(response) = self.shared.core.range_in_memory(&request) {
+        if let Some(response) = self.shared.core.range_in_memory(&request, bytes) {
             return response;
         }
         let core = Arc::clone(&self.shared.core);
-        self.shared.config.background.run(move || core.range(&request)).await
+        self.shared.config.background.run(move || core.range(&request, bytes)).await
     }
 
     /// Follows a range, see [`crate::Storage::watch`].

@@ -27,6 +27,8 @@ use crate::disk::{DiskFile, is_no_space};
 const BLOCK: u64 = 4096;
 /// Neighbouring blocks are written together up to about this size.
 const RUN: usize = 256 << 10;
+/// At most so many blocks are staged: 4 MiB. Sweeping between large values can rewrite far more than a generation.
+const MOST_STAGED: usize = 1024;
 
 /// See the module's description.
 #[derive(Debug)]
@@ -79,7 +81,7 @@ impl Backend {
         self.file.rename(to)
     }
 
-    /// Holds writes back until the next sync. The transaction that follows must fit into memory.
+    /// Holds writes back until the next sync, or until they are [`MOST_STAGED`] blocks.
     pub(super) fn stage(&self) -> io::Result<()> {
         let len = self.file.len()?;
         self.held.write().get_or_insert(Held::new(Why::Staged, len));
@@ -162,7 +164,7 @@ impl Backend {
         }
         let mut slot = self.held.write();
         match &mut *slot {
-            Some(held) => hold(held, &self.file),
+            Some(held) => hold(held, &self.file).and_then(|()| held.limit_staged(&self.file)),
             // Settled this very moment, which only the one writer does, between its transactions.
             None => Err(io::ErrorKind::StorageFull.into()),
         }
@@ -194,6 +196,20 @@ impl Held {
             run.extend_from_slice(block.get(..whole).unwrap_or(block));
         }
         file.write_all_at(&run, start)
+    }
+
+    /// Writes the staged blocks early if they are too many. They count only with the header, which stays.
+    fn limit_staged(&mut self, file: &DiskFile) -> io::Result<()> {
+        if self.why != Why::Staged || self.blocks.len() <= MOST_STAGED {
+            return Ok(());
+        }
+        match self.write_body(file) {
+            Ok(()) => self.blocks.retain(|number, _| *number == 0),
+            Err(error) if is_no_space(&error) => self.why = Why::Parked,
+            Err(error) => return Err(error),
+        }
+        self.on_disk = file.len()?;
+        Ok(())
     }
 
     fn write_header(&self, file: &DiskFile) -> io::Result<()> {
@@ -352,6 +368,22 @@ mod tests {
         backend.settle().unwrap();
         assert!(!backend.is_parked());
         assert_eq!(std::fs::read(&path).unwrap(), expected);
+    }
+
+    #[test]
+    fn many_staged_writes_reach_the_file_early_except_for_the_header() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let backend = Arc::new(Backend::new(Disk::default().open(&path, Create::Anew).unwrap()));
+        let (handle, data) = (Handle(Arc::clone(&backend)), vec![7; 5 << 20]);
+        backend.stage().unwrap();
+        handle.write(0, &data).unwrap();
+        assert_eq!(backend.held.read().as_ref().unwrap().blocks.len(), 1);
+        assert_eq!(std::fs::read(&path).unwrap()[4095..4097], [0, 7]);
+        let mut read = vec![0; data.len()];
+        handle.read(0, &mut read).unwrap();
+        handle.sync_data().unwrap();
+        assert!(read == data && std::fs::read(&path).unwrap() == data);
     }
 
     #[test]
