@@ -29,6 +29,7 @@ mod nodes;
 mod objects;
 mod oidc;
 mod openapi;
+mod quota;
 mod registry;
 mod remotes;
 mod request;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use sampan_api::scheme::Scheme;
+use sampan_api::selector::labels::LabelSelector;
 use sampan_api::status::Status;
 use sampan_store::{RangeRequest, Storage};
 use serde_json::Value;
@@ -65,7 +66,7 @@ impl ObjectReader {
         name: &str,
     ) -> Result<Option<Value>, Status> {
         let key = relative_key(namespace, name);
-        if let Some(object) = self.caches.cacher(place).and_then(|c| c.get(&key)) {
+        if let Some(object) = self.caches.cacher(place).and_then(|c| c.get(&key)).filter(|o| !o.is_stub()) {
             return Ok(Some(object.to_value(None, object.revision())));
         }
         self.stored(place, namespace, name).await
@@ -88,8 +89,31 @@ impl ObjectReader {
         Ok(Some(object))
     }
 
+    /// The objects of any kind that lie in a namespace (empty: in any or none) and have these labels.
+    pub(crate) async fn labelled(
+        &self,
+        place: &str,
+        namespace: &str,
+        labels: LabelSelector,
+    ) -> Result<Vec<Value>, Status> {
+        let Some(cacher) = self.caches.cacher(place) else { return Ok(Vec::new()) };
+        let selection = Selection { namespace: namespace.to_owned(), labels, ..Selection::default() };
+        let found = cacher.list(&selection, Page { limit: usize::MAX, from: None });
+        if found.next.is_some() {
+            let limit = sampan_util::bounded::ByteSize(self.caches.limits.page as u64);
+            return Err(Status::internal(format!(
+                "the selected objects of {place} exceed the limit of {limit}"
+            )));
+        }
+        let mut values = Vec::new();
+        for object in &found.objects {
+            values.push(self.caches.load(&cacher, object).await?.to_value(None, object.revision()));
+        }
+        Ok(values)
+    }
+
     /// All objects of a place in the store that lie in a namespace (empty: in any or none), as the cache has
-    /// them.
+    /// them. Not for kinds that have stubs.
     pub(crate) fn in_namespace(&self, place: &str, namespace: &str) -> Vec<Value> {
         let Some(cacher) = self.caches.cacher(place) else { return Vec::new() };
         let selection = Selection { namespace: namespace.to_owned(), ..Selection::default() };

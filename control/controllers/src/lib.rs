@@ -23,6 +23,7 @@ mod load_balancer;
 pub mod namespace;
 pub mod node_lifecycle;
 mod ownership;
+mod pages;
 mod pod_control;
 pub mod pod_gc;
 mod pods;

@@ -195,20 +195,20 @@ async fn list(
     namespace: &str,
     resource: ApiResource,
 ) -> Result<Remaining, ControllerError> {
-    let found = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource)
-        .list_metadata(&ListParams::default())
-        .await
-        .map_err(ControllerError::api(format!("listing {} of namespace {namespace}", resource.plural)))?;
-    let mut finalizers: Vec<(String, usize)> = Vec::new();
-    for object in &found.items {
-        for finalizer in object.metadata.finalizers.iter().flatten() {
-            match finalizers.iter_mut().find(|(name, _)| name == finalizer) {
+    let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
+    let (mut objects, mut finalizers) = (0, Vec::<(String, usize)>::new());
+    let listed = crate::pages::for_each_metadata(&api, &mut |meta| {
+        objects += 1;
+        for finalizer in meta.finalizers.into_iter().flatten() {
+            match finalizers.iter_mut().find(|(name, _)| *name == finalizer) {
                 Some((_, count)) => *count += 1,
-                None => finalizers.push((finalizer.clone(), 1)),
+                None => finalizers.push((finalizer, 1)),
             }
         }
-    }
-    Ok(Remaining { resource, objects: found.items.len(), finalizers })
+    })
+    .await;
+    listed.map_err(ControllerError::api(format!("listing {} of namespace {namespace}", resource.plural)))?;
+    Ok(Remaining { resource, objects, finalizers })
 }
 
 async fn delete_all(

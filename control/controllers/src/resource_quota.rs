@@ -227,9 +227,10 @@ impl Counter {
     /// How many objects of a kind there are; none of one that is not served.
     async fn number(&self, namespace: &str, group: &str, plural: &str) -> Result<usize, ControllerError> {
         let Some(api) = self.api(namespace, group, plural).await? else { return Ok(0) };
-        let found = api.list_metadata(&ListParams::default()).await;
+        let mut count = 0;
+        let found = crate::pages::for_each_metadata(&api, &mut |_| count += 1).await;
         found
-            .map(|list| list.items.len())
+            .map(|()| count)
             .map_err(ControllerError::api(format!("counting {plural} of namespace {namespace}")))
     }
 

@@ -10,6 +10,7 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use sampan_agent::LinkState;
+use sampan_apiserver::ApiServer;
 use sampan_backup::{Existing, Location, SaveOptions};
 use sampan_kubelet::manager::{PodReadiness, Readiness};
 use sampan_manifests::Applier;
@@ -50,6 +51,7 @@ struct Parts {
     node: Option<Readiness>,
     handlers: Option<Weak<dyn LocalPods>>,
     api: Weak<Applier>,
+    server: Weak<ApiServer>,
 }
 
 impl Health {
@@ -80,6 +82,13 @@ impl Health {
         let api = Arc::new(Applier::new(client, "sampan-health"));
         self.0.lock().api = Arc::downgrade(&api);
         api
+    }
+
+    /// Lets a server report on its quota for as long as the result is kept.
+    pub(crate) fn set_server(&self, server: ApiServer) -> Arc<ApiServer> {
+        let server = Arc::new(server);
+        self.0.lock().server = Arc::downgrade(&server);
+        server
     }
 
     /// The UIDs of the pods that this process runs and has not seen ready; `None` until its node is ready.
@@ -185,6 +194,7 @@ async fn status(settings: &NodeSettings) -> Status {
             None => status.problems.push("the node is not ready".to_owned()),
         }
     }
+    status.quota_warning = settings.health.parts().server.upgrade().and_then(|server| server.quota_warning());
     if let Some(api) = api.upgrade().filter(|_| status.problems.is_empty()) {
         status.releases = unready_releases(&api).await;
     }

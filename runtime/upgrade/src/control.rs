@@ -57,6 +57,8 @@ pub struct Status {
     pub images: Vec<String>,
     /// On a server, the cluster's Releases that are not ready.
     pub releases: Vec<Release>,
+    /// On a server, a warning that the objects are near the database's quota or beyond it.
+    pub quota_warning: Option<String>,
 }
 
 /// A Release in a [`Status`].

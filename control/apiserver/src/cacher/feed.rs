@@ -152,12 +152,18 @@ async fn load(caches: &Caches, revision: Revision) -> Result<(), StorageError> {
 
 async fn fill(caches: &Caches, place: &str, cacher: &Cacher, revision: Revision) -> Result<(), StorageError> {
     let prefix = format!("{ROOT}{place}/");
-    let found = caches.storage.range(RangeRequest::prefix(prefix.clone()).at(revision)).await?;
-    let objects = found.kvs.iter().filter_map(|kv| {
-        let key = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?;
-        object(cacher, key, &kv.value, kv.mod_revision.0)
-    });
-    cacher.reset(objects.collect(), revision.0);
+    let mut objects = Vec::new();
+    let mut next = Some(RangeRequest::prefix(prefix.clone()).at(revision));
+    while let Some(request) = next {
+        let page = caches.storage.range_within(request.clone(), caches.limits.page).await?;
+        objects.extend(page.kvs.iter().filter_map(|kv| {
+            let key = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?;
+            object(cacher, key, &kv.value, kv.mod_revision.0)
+        }));
+        next = request.after(&page);
+    }
+    cacher.reset(objects, revision.0);
+    caches.log_quota();
     Ok(())
 }
 
@@ -186,7 +192,7 @@ async fn join(caches: &Caches, joining: Joining) {
 fn object(cacher: &Cacher, key: &str, value: &[u8], revision: u64) -> Option<Object> {
     let written_here = cacher.pending.take(key, value).map(|object| Ok(object.at(revision)));
     match written_here.unwrap_or_else(|| Object::from_stored(cacher.strategy(), key, value, revision)) {
-        Ok(object) => Some(object.packed(&mut cacher.base.lock())),
+        Ok(object) => Some(cacher.shrink(object)),
         Err(error) => {
             tracing::error!(
                 key,
@@ -216,6 +222,7 @@ fn apply(caches: &Caches, batch: WatchBatch) {
             cacher.apply(changes);
         }
     }
+    caches.log_quota();
     caches.progress.send_if_modified(|progress| {
         let newer = batch.revision.0 > *progress;
         *progress = batch.revision.0.max(*progress);
@@ -224,7 +231,7 @@ fn apply(caches: &Caches, batch: WatchBatch) {
 }
 
 /// The place that a key lies in, the cache of it, and the key within it.
-fn locate<'a>(places: &'a Places, key: &'a [u8]) -> Option<(&'a str, &'a Arc<Cacher>, &'a str)> {
+pub(super) fn locate<'a>(places: &'a Places, key: &'a [u8]) -> Option<(&'a str, &'a Arc<Cacher>, &'a str)> {
     let path = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?;
     let (end, _) = path.match_indices('/').nth(1)?;
     let (place, rest) = path.split_at(end);

@@ -4,8 +4,13 @@
 //! revision says how far all of them are: a read that must be current waits until that revision
 //! has reached the store's. Lists and watches are served from here; each object is kept once, as
 //! the bytes that go to clients, with the few values that selectors ask for beside it.
+//!
+//! Where memory is short, ConfigMaps, Secrets and custom resources are kept as stubs: only those values, while the rest is
+//! read from the store for each response (`limits`, `load`). The caches also count the objects for the quota.
 
 mod feed;
+mod limits;
+mod load;
 mod object;
 mod packed;
 mod pending;
@@ -14,6 +19,7 @@ mod replay;
 mod selection;
 mod state;
 mod texts;
+mod usage;
 mod watcher;
 
 use std::collections::HashMap;
@@ -27,8 +33,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::errors::{storage_status, too_large_resource_version};
+use crate::quota::{Class, Quota};
 use sampan_kinds::strategy::Strategy;
+use state::Common;
 
+pub(crate) use limits::Limits;
 pub(crate) use object::{Object, TypeMeta};
 pub(crate) use selection::Selection;
 pub(crate) use state::{Cacher, Listing, Page};
@@ -48,6 +57,8 @@ pub(crate) struct Caches {
     joining: mpsc::UnboundedSender<Joining>,
     /// All events up to this revision have been applied and handed out.
     progress: watch::Sender<u64>,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) quota: Arc<Quota>,
 }
 
 impl Caches {
@@ -55,17 +66,38 @@ impl Caches {
     pub(crate) async fn start(
         storage: Arc<dyn Storage>,
         strategies: impl Iterator<Item = (String, Arc<dyn Strategy>)>,
+        limits: Limits,
+        quota: Quota,
         shutdown: CancellationToken,
     ) -> Result<Arc<Self>, StorageError> {
         let (progress, _) = watch::channel(0);
         let (joining, newcomers) = mpsc::unbounded_channel();
-        let cacher = |strategy| Arc::new(Cacher::new(strategy, progress.subscribe()));
-        let by_place: Places = strategies.map(|(place, strategy)| (place, cacher(strategy))).collect();
-        let by_place = RwLock::new(Arc::new(by_place));
-        let caches = Arc::new(Self { storage, by_place, joining, progress });
+        let (limits, quota) = (Arc::new(limits), Arc::new(quota));
+        let caches =
+            Arc::new(Self { storage, by_place: RwLock::default(), joining, progress, limits, quota });
+        let built_in = strategies.map(|(place, strategy)| {
+            let cacher = caches.new_cacher(&place, Class::of_built_in(&place), strategy);
+            (place, cacher)
+        });
+        *caches.by_place.write() = Arc::new(built_in.collect());
         let feed = feed::Feed::open(Arc::clone(&caches), newcomers).await?;
         sampan_util::spawn(feed.run(shutdown));
         Ok(caches)
+    }
+
+    fn new_cacher(&self, place: &str, class: Class, strategy: Arc<dyn Strategy>) -> Arc<Cacher> {
+        let (limits, quota) = (Arc::clone(&self.limits), Arc::clone(&self.quota));
+        Arc::new(Cacher::new(
+            place,
+            class,
+            strategy,
+            Common { progress: self.progress.subscribe(), limits, quota },
+        ))
+    }
+
+    /// What the keys begin with that are in the same cache as `key`, if a cache has it.
+    pub(crate) fn prefix_of(&self, key: &[u8]) -> Option<String> {
+        feed::locate(&self.places(), key).map(|(place, ..)| format!("{}{place}/", crate::stored::ROOT))
     }
 
     /// The cache of a resource, by its place in the store.
@@ -78,9 +110,9 @@ impl Caches {
         Arc::clone(&self.by_place.read())
     }
 
-    /// Adds the cache of a place; it is filled when this returns.
+    /// Adds the cache of a custom resource; it is filled when this returns.
     pub(crate) async fn add(&self, place: &str, strategy: Arc<dyn Strategy>) -> Result<(), StorageError> {
-        self.fill(place, Arc::new(Cacher::new(strategy, self.progress.subscribe()))).await
+        self.fill(place, self.new_cacher(place, Class::of_custom(place), strategy)).await
     }
 
     /// Fills the cache of a place anew, because its strategy has changed; its watches end.

@@ -1,12 +1,15 @@
 //! One cached object: the bytes that clients get, and what selectors ask for.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use sampan_api::meta::ObjectMeta;
+use sampan_resources::Lease;
 use serde_json::Value;
 
 use super::packed::Packed;
 use super::texts::Texts;
+use crate::quota::Class;
 use sampan_kinds::strategy::Strategy;
 use sampan_kinds::validation::view::member;
 
@@ -16,6 +19,8 @@ use sampan_kinds::validation::view::member;
 /// them (kind, version, revision) is written when the object is served, so that the same bytes
 /// serve every form of an answer: alone, in a list, in a watch event, as the last state of a
 /// deleted object.
+///
+/// A *stub* has only what selectors ask for; [`super::Caches::load`] gives it its bytes before it is written.
 #[derive(Debug)]
 pub(crate) struct Object {
     revision: u64,
@@ -26,6 +31,10 @@ pub(crate) struct Object {
     texts: Texts,
     /// The index of the first label in `texts`.
     labels: usize,
+    /// See [`Object::valid_at`]; 0 for none.
+    valid_at: AtomicU64,
+    /// The room for `tail`, for kinds that have stubs.
+    _memory: Option<Lease>,
 }
 
 const KEY: usize = 0;
@@ -59,7 +68,8 @@ impl Object {
             .chain(fields.iter().map(AsRef::as_ref))
             .chain(labels.flat_map(|(name, value)| [name, value.as_str().unwrap_or_default()]));
         let (tail, metadata_end) = tail(value);
-        Self { revision: 0, tail, metadata_end, texts: texts.collect(), labels: FIELDS + fields.len() }
+        let (texts, labels) = (texts.collect(), FIELDS + fields.len());
+        Self { revision: 0, tail, metadata_end, texts, labels, valid_at: AtomicU64::new(0), _memory: None }
     }
 
     fn text(&self, index: usize) -> &str {
@@ -72,9 +82,28 @@ impl Object {
     }
 
     /// See [`Packed::pack`].
-    pub(super) fn packed(mut self, base: &mut Arc<[u8]>) -> Self {
+    pub(super) fn packed(mut self, base: &mut Arc<[u8]>, memory: Option<Lease>) -> Self {
         self.tail.pack(base);
-        self
+        Self { _memory: memory, ..self }
+    }
+
+    /// The object without its content.
+    pub(super) fn into_stub(self) -> Self {
+        Self { tail: Packed::Absent { length: self.tail.len() }, ..self }
+    }
+
+    /// Whether its content is only in the store.
+    pub(crate) fn is_stub(&self) -> bool {
+        matches!(self.tail, Packed::Absent { .. })
+    }
+
+    /// A late revision at which the store had this state, unless it is the current one in the cache.
+    pub(super) fn valid_at(&self) -> Option<u64> {
+        Some(self.valid_at.load(Ordering::Acquire)).filter(|revision| *revision > 0)
+    }
+
+    pub(crate) fn set_valid_at(&self, revision: u64) {
+        self.valid_at.store(revision, Ordering::Release);
     }
 
     /// The bytes for the store: everything but the resourceVersion, which the store knows.
@@ -133,9 +162,19 @@ impl Object {
         self.text(REFERENCES).lines().any(|line| line.split_once('/') == Some((plural, name)))
     }
 
-    /// Roughly how many bytes it takes.
+    /// Roughly how many bytes it takes in a response.
     pub(crate) fn size(&self) -> usize {
         self.tail.len() + 256
+    }
+
+    /// Roughly how many bytes it holds in memory, at most.
+    pub(crate) fn memory(&self) -> usize {
+        if self.is_stub() { self.texts.size() + 256 } else { self.size() }
+    }
+
+    /// What it counts for the quota.
+    pub(crate) fn charge(&self, class: Class) -> u64 {
+        class.charge(self.tail.len(), self.texts.size())
     }
 
     /// Appends the JSON as of `revision`, with its type where one is given.
@@ -223,8 +262,9 @@ mod tests {
 
     fn written(value: Value) -> Value {
         let (tail, metadata_end) = tail(&value);
+        let (texts, valid_at) = (["ns/a"].into_iter().collect(), AtomicU64::new(0));
         let object =
-            Object { revision: 3, tail, metadata_end, texts: ["ns/a"].into_iter().collect(), labels: FIELDS };
+            Object { revision: 3, tail, metadata_end, texts, labels: FIELDS, valid_at, _memory: None };
         object.to_value(Some(TypeMeta { api_version: "v1", kind: "Pod" }), 7)
     }
 

@@ -13,7 +13,15 @@ const FACTOR: usize = 3;
 #[derive(Debug)]
 pub(super) enum Packed {
     Whole(Arc<[u8]>),
-    Difference { base: Arc<[u8]>, block: Box<[u8]>, length: usize },
+    Difference {
+        base: Arc<[u8]>,
+        block: Box<[u8]>,
+        length: usize,
+    },
+    /// The bytes are only in the store.
+    Absent {
+        length: usize,
+    },
 }
 
 impl Packed {
@@ -39,7 +47,7 @@ impl Packed {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Whole(bytes) => bytes.len(),
-            Self::Difference { length, .. } => *length,
+            Self::Difference { length, .. } | Self::Absent { length } => *length,
         }
     }
 
@@ -54,6 +62,8 @@ impl Packed {
                 // It cannot fail: `pack` made the block.
                 out.truncate(start + unpacked.unwrap_or_default().min(count));
             }
+            // The text that results is no JSON, so no client takes it for the object.
+            Self::Absent { .. } => debug_assert!(false, "a stub must be loaded before it is written"),
         }
     }
 }

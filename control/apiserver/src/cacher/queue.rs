@@ -15,11 +15,22 @@ const LIMIT: usize = 1024;
 struct Shared<T>(Mutex<State<T>>);
 
 struct State<T> {
-    items: VecDeque<T>,
+    /// Each with its bytes.
+    items: VecDeque<(T, usize)>,
+    /// The bytes that further items may have; the one that uses them up is the last.
+    spare: isize,
     waiting: Option<Waker>,
     /// Whether one of the two ends was dropped.
     is_closed: bool,
     has_rung: bool,
+}
+
+impl<T> State<T> {
+    fn pop(&mut self) -> Option<T> {
+        let (item, bytes) = self.items.pop_front()?;
+        self.spare = self.spare.saturating_add_unsigned(bytes);
+        Some(item)
+    }
 }
 
 impl<T> Shared<T> {
@@ -55,20 +66,22 @@ pub(crate) enum Next<T> {
     End,
 }
 
-/// Makes an empty queue.
-pub(crate) fn new<T>() -> (Sender<T>, Receiver<T>) {
-    let state = State { items: VecDeque::new(), waiting: None, is_closed: false, has_rung: false };
+/// Makes an empty queue for items of about `bytes` in all.
+pub(crate) fn new<T>(bytes: usize) -> (Sender<T>, Receiver<T>) {
+    let spare = isize::try_from(bytes).unwrap_or(isize::MAX);
+    let state = State { items: VecDeque::new(), spare, waiting: None, is_closed: false, has_rung: false };
     let shared = Arc::new(Shared(Mutex::new(state)));
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
 impl<T> Sender<T> {
-    /// Adds an item. Returns false if the queue is full or its receiver was dropped.
-    pub(crate) fn send(&self, item: T) -> bool {
+    /// Adds an item that holds `bytes`. Returns false if the queue is full or its receiver was dropped.
+    pub(crate) fn send(&self, item: T, bytes: usize) -> bool {
         self.0.change(|state| {
-            let has_room = !state.is_closed && state.items.len() < LIMIT;
+            let has_room = !state.is_closed && state.items.len() < LIMIT && state.spare > 0;
             if has_room {
-                state.items.push_back(item);
+                state.items.push_back((item, bytes));
+                state.spare = state.spare.saturating_sub_unsigned(bytes);
             }
             has_room
         })
@@ -87,7 +100,7 @@ impl<T: Send + 'static> Receiver<T> {
         let mut state = self.0.0.lock();
         let next = if std::mem::take(&mut state.has_rung) {
             Next::Alarm
-        } else if let Some(item) = state.items.pop_front() {
+        } else if let Some(item) = state.pop() {
             Next::Item(item)
         } else if state.is_closed {
             Next::End
@@ -112,7 +125,7 @@ impl<T: Send + 'static> Receiver<T> {
 
     /// The next item, if one is waiting.
     pub(crate) fn try_recv(&mut self) -> Option<T> {
-        self.0.0.lock().items.pop_front()
+        self.0.0.lock().pop()
     }
 
     /// Whether the sender was dropped.
@@ -139,7 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_refuses_more_and_ends_after_its_items() {
-        let (sender, mut receiver) = new();
+        let (sender, mut receiver) = new(1);
         let received = tokio::spawn(async move {
             let mut all = Vec::new();
             while let Some(item) = receiver.recv().await {
@@ -148,19 +161,27 @@ mod tests {
             all
         });
         tokio::task::yield_now().await;
-        assert_eq!((0..=LIMIT).find(|item| !sender.send(*item)), Some(LIMIT));
+        assert_eq!((0..=LIMIT).find(|item| !sender.send(*item, 0)), Some(LIMIT));
         drop(sender);
         assert_eq!(received.await.unwrap(), Vec::from_iter(0..LIMIT));
     }
 
     #[test]
+    fn a_queue_is_also_full_by_the_bytes_of_its_items() {
+        let (sender, mut receiver) = new(100);
+        assert_eq!([60, 500, 1].map(|bytes| sender.send((), bytes)), [true, true, false]);
+        assert_eq!((receiver.try_recv(), receiver.try_recv()), (Some(()), Some(())));
+        assert!(sender.send((), 1));
+    }
+
+    #[test]
     fn an_alarm_comes_once_and_before_items() {
-        let (sender, mut receiver) = new();
-        sender.send(1);
+        let (sender, mut receiver) = new(1);
+        sender.send(1, 0);
         receiver.alarm().wake();
         let seen = [(); 3].map(|()| receiver.poll_next(&mut Context::from_waker(Waker::noop())));
         assert_eq!(seen, [Poll::Ready(Next::Alarm), Poll::Ready(Next::Item(1)), Poll::Pending]);
         drop(receiver);
-        assert!(!sender.send(2));
+        assert!(!sender.send(2, 0));
     }
 }

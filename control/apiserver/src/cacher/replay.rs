@@ -47,7 +47,7 @@ impl Replay<'_> {
         let within = RangeRequest::prefix(format!("{}{}", self.prefix, self.selection.key_prefix()));
         let request = WatchRequest { start: within.start, end: within.end, from: Revision(after + 1) };
         let mut batches = self.caches.storage.watch(request).await.ok()?;
-        let (mut deliveries, mut spare) = (Vec::new(), MAX_BYTES);
+        let (mut deliveries, mut spare) = (Vec::new(), MAX_BYTES.min(self.caches.limits.queue));
         loop {
             let batch = batches.next().await?.ok()?;
             for event in &batch.events {

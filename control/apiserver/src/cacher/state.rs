@@ -5,19 +5,20 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use sampan_api::gateway;
 use sampan_api::status::Status;
 use tokio::sync::watch;
 
+use super::limits::{Limits, Residence};
 use super::object::Object;
 use super::pending::Pending;
 use super::selection::Selection;
 use super::watcher::{Delivery, Start, Subscription, Watchers};
+use crate::quota::{Class, Quota};
 use sampan_kinds::strategy::Strategy;
 
-/// At most so many past events are kept,
+/// At most so many past events are kept; see also [`Limits::history`].
 const HISTORY_EVENTS: usize = 1024;
-/// and at most so many bytes of them, unpacked. Watches from older revisions are served from the store's history.
-const HISTORY_BYTES: usize = 1 << 20;
 /// So many past events are kept however old: after a long outage, a watch of a quiet resource then needs no new list.
 const HISTORY_FLOOR: usize = 16;
 
@@ -33,23 +34,36 @@ pub(super) struct Event {
 
 impl Event {
     fn size(&self) -> usize {
-        self.before.as_ref().map_or(0, |o| o.size()) + size_of::<Self>()
+        self.before.as_ref().map_or(0, |o| o.memory()) + size_of::<Self>()
     }
 }
 
 /// The cache of one resource.
 pub(crate) struct Cacher {
+    /// Its place in the store: `core/pods`.
+    place: String,
+    class: Class,
     strategy: Arc<dyn Strategy>,
     state: Mutex<State>,
     pub(crate) pending: Pending,
     /// The bytes against which the next object is packed.
-    pub(super) base: Mutex<Arc<[u8]>>,
-    progress: watch::Receiver<u64>,
+    base: Mutex<Arc<[u8]>>,
+    common: Common,
+}
+
+/// What all caches of a server have in common.
+#[derive(Clone)]
+pub(super) struct Common {
+    pub(super) progress: watch::Receiver<u64>,
+    pub(super) limits: Arc<Limits>,
+    pub(super) quota: Arc<Quota>,
 }
 
 #[derive(Default)]
 struct State {
     objects: BTreeMap<Box<str>, Arc<Object>>,
+    /// What the objects count, see [`Object::charge`].
+    charged: u64,
     history: VecDeque<Event>,
     history_bytes: usize,
     /// Every event after this revision is in `history`.
@@ -62,7 +76,7 @@ struct State {
 /// Part of a list.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Page<'a> {
-    /// At most so many; 0 is all.
+    /// At most so many, and fewer if they exceed [`Limits::page`]; 0 is all.
     pub(crate) limit: usize,
     /// Only keys from this one on.
     pub(crate) from: Option<&'a str>,
@@ -82,13 +96,40 @@ pub(crate) struct Listing {
 }
 
 impl Cacher {
-    pub(super) fn new(strategy: Arc<dyn Strategy>, progress: watch::Receiver<u64>) -> Self {
+    pub(super) fn new(place: &str, class: Class, strategy: Arc<dyn Strategy>, common: Common) -> Self {
         Self {
+            place: place.to_owned(),
+            class,
             strategy,
             state: Mutex::default(),
             pending: Pending::default(),
             base: Mutex::default(),
-            progress,
+            common,
+        }
+    }
+
+    pub(super) fn place(&self) -> &str {
+        &self.place
+    }
+
+    pub(crate) fn class(&self) -> Class {
+        self.class
+    }
+
+    /// What its objects count, see [`Object::charge`].
+    pub(crate) fn charged(&self) -> u64 {
+        self.state.lock().charged
+    }
+
+    /// An object in the form in which it is kept: packed, or as a stub.
+    pub(crate) fn shrink(&self, object: Object) -> Object {
+        // The node authorizer reads the gateways' table for each request of a certificate.
+        let may_leave = self.class == Class::Data && (object.namespace(), object.name()) != gateway::TABLE;
+        let residence =
+            if may_leave { self.common.limits.residence(object.size()) } else { Residence::Memory(None) };
+        match residence {
+            Residence::Memory(lease) => object.packed(&mut self.base.lock(), lease),
+            Residence::Store => object.into_stub(),
         }
     }
 
@@ -99,7 +140,7 @@ impl Cacher {
 
     /// How far the caches are.
     pub(crate) fn progress(&self) -> u64 {
-        *self.progress.borrow()
+        *self.common.progress.borrow()
     }
 
     /// The revision at which an object last changed, as far as this cache knows.
@@ -110,7 +151,7 @@ impl Cacher {
     /// Returns when an object has changed after a revision, or the feed has stopped.
     pub(crate) async fn changed_after(&self, revision: u64) {
         // Not `wait_for`: it would hold the channel's lock while `changed` takes the state's.
-        let mut progress = self.progress.clone();
+        let mut progress = self.common.progress.clone();
         while self.changed() <= revision && progress.changed().await.is_ok() {}
     }
 
@@ -145,14 +186,16 @@ impl Cacher {
         let range = state.objects.range::<str, _>((Bound::Included(from), Bound::Unbounded));
         let mut within = range.map(|(_, object)| object).take_while(|o| o.key().starts_with(&prefix));
         let mut listing = Listing { revision, ..Listing::default() };
+        let mut bytes = 0;
         for object in within.by_ref() {
             if !selection.matches(&*self.strategy, object) {
                 continue;
             }
-            if page.limit > 0 && listing.objects.len() == page.limit {
+            if page.limit > 0 && (listing.objects.len() == page.limit || bytes >= self.common.limits.page) {
                 listing.next = Some(object.key().to_owned());
                 break;
             }
+            bytes += object.size();
             listing.objects.push(Arc::clone(object));
         }
         if listing.next.is_some() && !selection.is_filtered() {
@@ -192,7 +235,7 @@ impl Cacher {
                 (initial, now.max(revision))
             }
         };
-        let (id, receiver) = state.watchers.add(selection, revision);
+        let (id, receiver) = state.watchers.add(selection, revision, self.common.limits.queue);
         Ok(Subscription::new(Arc::clone(self), id, initial, revision, receiver))
     }
 
@@ -204,6 +247,8 @@ impl Cacher {
     /// Takes a whole new state; watchers end and history is dropped.
     pub(super) fn reset(&self, objects: Vec<Object>, revision: u64) {
         let mut state = self.state.lock();
+        let charged = objects.iter().map(|object| object.charge(self.class)).sum();
+        self.common.quota.record(self.class, std::mem::replace(&mut state.charged, charged), charged);
         state.objects = objects.into_iter().map(|o| (o.key().into(), Arc::new(o))).collect();
         state.history.clear();
         state.history_bytes = 0;
@@ -226,9 +271,11 @@ impl Cacher {
     /// Applies changes in order, and hands them to the watchers that want them.
     pub(super) fn apply(&self, changes: Vec<Change>) {
         let mut state = self.state.lock();
+        let before = state.charged;
         for change in changes {
-            state.apply(&*self.strategy, change);
+            state.apply(self, change);
         }
+        self.common.quota.record(self.class, before, state.charged);
     }
 }
 
@@ -250,7 +297,7 @@ impl Change {
 }
 
 impl State {
-    fn apply(&mut self, strategy: &dyn Strategy, change: Change) {
+    fn apply(&mut self, cacher: &Cacher, change: Change) {
         if change.revision() <= self.oldest {
             // It is in what was loaded.
             return;
@@ -267,14 +314,21 @@ impl State {
             }
         };
         self.newest = self.newest.max(event.revision);
-        self.watchers.offer(strategy, &event);
-        self.remember(event);
+        if let Some(now) = &event.now {
+            self.charged += now.charge(cacher.class);
+        }
+        if let Some(before) = &event.before {
+            self.charged -= before.charge(cacher.class);
+            before.set_valid_at(event.revision - 1);
+        }
+        self.watchers.offer(cacher.strategy(), &event);
+        self.remember(event, cacher.common.limits.history);
     }
 
-    fn remember(&mut self, event: Event) {
+    fn remember(&mut self, event: Event, most_bytes: usize) {
         self.history_bytes += event.size();
         self.history.push_back(event);
-        while self.history.len() > HISTORY_EVENTS || self.history_bytes > HISTORY_BYTES {
+        while self.history.len() > HISTORY_EVENTS || self.history_bytes > most_bytes {
             self.forget_oldest();
         }
     }
@@ -301,7 +355,9 @@ mod tests {
     fn old_history_is_dropped_except_for_the_newest_events() {
         let mut kinds = sampan_kinds::all(&Settings::default()).into_iter();
         let (_, strategy) = kinds.find(|(resource, _)| resource.plural == "configmaps").unwrap();
-        let cacher = Arc::new(Cacher::new(strategy, watch::channel(100).1));
+        let limits = Arc::new(Limits::new(sampan_resources::MemoryPlan::new(0)));
+        let common = Common { progress: watch::channel(100).1, limits, quota: Arc::new(Quota::new(0)) };
+        let cacher = Arc::new(Cacher::new("core/configmaps", Class::Data, strategy, common));
         let object =
             || Object::new(cacher.strategy(), "default/a", &serde_json::json!({"metadata": {"name": "a"}}));
         cacher.apply((1..=100).map(|revision| Change::Put(object().at(revision))).collect());

@@ -22,6 +22,11 @@ impl<T: AsRef<str>> FromIterator<T> for Texts {
 }
 
 impl Texts {
+    /// The bytes of all texts and their index.
+    pub(super) fn size(&self) -> usize {
+        self.joined.len() + size_of_val(&*self.ends)
+    }
+
     /// The text at an index.
     pub(super) fn get(&self, index: usize) -> Option<&str> {
         let start = index.checked_sub(1).map_or(Some(&0), |before| self.ends.get(before))?;

@@ -67,6 +67,11 @@ impl Delivery {
         Self::new(DeliveryKind::Added, object.revision(), object)
     }
 
+    /// The same event with its object loaded.
+    pub(crate) fn with(&self, object: Arc<Object>) -> Self {
+        Self::new(self.kind, self.revision, object)
+    }
+
     /// The event as a selection sees it, if it concerns the selection.
     pub(super) fn of(selection: &Selection, strategy: &dyn Strategy, event: &Event) -> Option<Self> {
         let wanted = |object: &Option<Arc<Object>>| {
@@ -116,9 +121,14 @@ struct Slot {
 }
 
 impl Watchers {
-    /// Adds a watcher of the events after a revision; returns its id and its queue.
-    pub(super) fn add(&mut self, selection: Selection, after: u64) -> (u64, Receiver<Arc<Delivery>>) {
-        let (id, (queue, receiver)) = (self.next_id, queue::new());
+    /// Adds a watcher of the events after a revision; returns its id and its queue for `bytes`.
+    pub(super) fn add(
+        &mut self,
+        selection: Selection,
+        after: u64,
+        bytes: usize,
+    ) -> (u64, Receiver<Arc<Delivery>>) {
+        let (id, (queue, receiver)) = (self.next_id, queue::new(bytes));
         self.next_id += 1;
         let slot = Slot { id, after, queue };
         match self.groups.iter_mut().find(|(known, _)| *known == selection) {
@@ -147,7 +157,10 @@ impl Watchers {
     pub(super) fn offer(&mut self, strategy: &dyn Strategy, event: &Event) {
         for (selection, slots) in &mut self.groups {
             if let Some(delivery) = Delivery::of(selection, strategy, event).map(Arc::new) {
-                slots.retain(|slot| event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery)));
+                let bytes = delivery.object.memory();
+                slots.retain(|slot| {
+                    event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery), bytes)
+                });
             }
         }
     }

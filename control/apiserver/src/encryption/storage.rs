@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::rules::{Key, Rules};
 use crate::stored::ROOT;
 
-/// How many objects are read at a time to check new rules.
-const PAGE: usize = 1_000;
+/// How many bytes of objects are read at a time to check new rules.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// A store with encryption. Transactions cannot compare encrypted values; snapshots keep them encrypted.
 pub(crate) struct EncryptedStorage {
@@ -40,12 +40,12 @@ impl EncryptedStorage {
 
     /// Uses other rules from now on, unless they cannot decrypt some stored object.
     pub(super) async fn replace(&self, rules: Rules) -> Result<(), StorageError> {
-        let mut request = RangeRequest::prefix(ROOT).limit(PAGE);
+        let mut request = RangeRequest::prefix(ROOT);
         loop {
-            let mut page = self.inner.range(request.clone()).await?;
+            let mut page = self.inner.range_within(request.clone(), PAGE_BYTES).await?;
             decrypt(&rules, &mut page.kvs).await?;
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-            request.start = [&*last.key, &[0]].concat().into();
+            let Some(rest) = request.after(&page) else { break };
+            request = rest;
         }
         *self.rules.write() = Arc::new(rules);
         Ok(())
@@ -72,7 +72,11 @@ impl Storage for EncryptedStorage {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StorageError> {
-        let mut found = self.inner.range(request).await?;
+        self.range_within(request, usize::MAX).await
+    }
+
+    async fn range_within(&self, request: RangeRequest, bytes: usize) -> Result<RangeResponse, StorageError> {
+        let mut found = self.inner.range_within(request, bytes).await?;
         decrypt(&self.rules(), &mut found.kvs).await?;
         Ok(found)
     }

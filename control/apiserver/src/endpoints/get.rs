@@ -19,6 +19,7 @@ pub(super) async fn get(call: &Call, target: Target<'_>) -> Result<Response<Body
         })?;
         call.state.caches.wait_for(revision).await?;
         if let Some(object) = target.registry.cacher().get(&relative_key(namespace, name)) {
+            let object = target.registry.load(&object).await?;
             let api_version = target.registry.resource().api_version();
             let of = TypeMeta { api_version: &api_version, kind: &target.resource.kind };
             return Ok(renderer.object(StatusCode::OK, object.to_value(Some(of), object.revision())));

@@ -1,6 +1,5 @@
 //! `list`: many objects.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -28,6 +27,8 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
         _ => status,
     })?;
     listing.objects = target.registry.selected(target.resource, &request.selection, listing.objects).await?;
+    let is_yaml = renderer.output.format == Format::Yaml;
+    let _memory = if is_yaml { target.registry.lease_for(&listing.objects)? } else { None };
     let mut writer = ListWriter::new(&renderer, listing);
     if renderer.output.form == Form::Plain && target.resource.custom.is_none() {
         let content_type = call.headers.get(http::header::CONTENT_TYPE);
@@ -35,27 +36,29 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
             if content_type.is_some_and(|named| named == views::HELD) { &call.body } else { &[] };
         writer.abridger = Abridger::new(request.selection.view.clone(), digests);
     }
-    if renderer.output.format == Format::Yaml {
-        let json: Vec<u8> = std::iter::from_fn(|| writer.next(&renderer)).flatten().collect();
+    if is_yaml {
+        let mut json = Vec::new();
+        while let Some(chunk) = writer.next(&renderer).await? {
+            json.extend(chunk);
+        }
         let list = serde_json::from_slice(&json).map_err(|error| Status::internal(error.to_string()))?;
         return Ok(respond::value_as(StatusCode::OK, renderer.output, &list));
     }
-    let first = writer.next(&renderer).unwrap_or_default();
+    let first = writer.next(&renderer).await?.unwrap_or_default();
     let body = if writer.is_done() { first.into() } else { streamed(call, target, first, writer) };
     Ok(respond::bytes(StatusCode::OK, renderer.output.content_type(), "").map(|_| body))
 }
 
-/// A body whose chunks after the first are written as the client reads them.
-fn streamed(call: &Arc<Call>, target: Target<'_>, first: Vec<u8>, mut writer: ListWriter) -> Body {
-    let (call, resource) = (Arc::clone(call), Arc::clone(target.resource));
-    let rest = std::iter::from_fn(move || {
-        let target = Target { resource: &resource, registry: call.catalog.registry(&resource)? };
-        writer.next(&call.renderer(target).ok()?)
-    });
-    Body::from_stream(stream::iter(std::iter::once(first).chain(rest)).then(|chunk| async {
+/// A body whose chunks after the first are written as the client reads them. It breaks off if an object cannot be read.
+fn streamed(call: &Arc<Call>, target: Target<'_>, first: Vec<u8>, writer: ListWriter) -> Body {
+    let state = (Arc::clone(call), Arc::clone(target.resource), writer);
+    let rest = stream::try_unfold(state, |(call, resource, mut writer)| async move {
         tokio::task::yield_now().await;
-        Ok::<_, Infallible>(chunk)
-    }))
+        let registry = call.catalog.registry(&resource).ok_or_else(Status::no_such_resource)?;
+        let chunk = writer.next(&call.renderer(Target { resource: &resource, registry })?).await?;
+        Ok::<_, Status>(chunk.map(|chunk| (chunk, (call, resource, writer))))
+    });
+    Body::from_stream(stream::iter([Ok(first)]).chain(rest))
 }
 
 /// Which objects a list, watch or deletion is about; refuses field labels that the kind has not.

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Response, StatusCode};
 use http_body::Frame;
 use rand::Rng;
@@ -93,6 +94,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         deadline,
         timer: Box::pin(sleep_until(deadline)),
         shutdown: Box::pin(call.state.shutdown.clone().cancelled_owned()),
+        loading: None,
         done: false,
     };
     Ok(streaming(output, Body::new(stream)))
@@ -109,7 +111,7 @@ async fn convert(
     let (call, resource) = (Arc::clone(call), Arc::clone(resource));
     let initial = std::mem::take(&mut subscription.initial);
     subscription.initial = converted(&call, &resource, &selection, initial).await?;
-    let (converted_ones, queue) = queue::new();
+    let (converted_ones, queue) = queue::new(call.state.caches.limits.queue);
     let mut given = std::mem::replace(&mut subscription.queue, queue);
     sampan_util::spawn(async move {
         while let Some(delivery) = given.recv().await {
@@ -119,7 +121,8 @@ async fn convert(
                 return;
             };
             for delivery in deliveries {
-                if !converted_ones.send(Arc::new(delivery)) {
+                let bytes = delivery.object.memory();
+                if !converted_ones.send(Arc::new(delivery), bytes) {
                     return;
                 }
             }
@@ -193,6 +196,8 @@ struct Watch {
     /// For the next bookmark or the deadline. Like `shutdown` it rings the queue's alarm.
     timer: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// The event whose object is a stub and is being read from the store. Nothing is written before it.
+    loading: Option<BoxFuture<'static, Result<Delivery, Status>>>,
     done: bool,
 }
 
@@ -204,12 +209,21 @@ impl http_body::Body for Watch {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let mut chunk = Bytes::from(self.begin());
-        while chunk.is_empty() && !self.done {
-            chunk = match ready!(self.subscription.queue.poll_next(cx)) {
-                Next::Item(delivery) => self.deliver(&delivery),
-                Next::Alarm => self.check_timers().into(),
-                Next::End => self.end().into(),
+        let mut chunk = Bytes::new();
+        while chunk.is_empty() {
+            chunk = if let Some(loading) = &mut self.loading {
+                let loaded = ready!(loading.as_mut().poll(cx));
+                self.loaded(loaded).into()
+            } else if self.done {
+                break;
+            } else if self.initial.is_some() {
+                self.begin().into()
+            } else {
+                match ready!(self.subscription.queue.poll_next(cx)) {
+                    Next::Item(delivery) => self.deliver(&delivery),
+                    Next::Alarm => self.check_timers().into(),
+                    Next::End => self.end().into(),
+                }
             };
         }
         Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk))))
@@ -242,7 +256,9 @@ impl Watch {
     /// The next chunk of the events that come first, and the bookmark at their end; nothing after that.
     fn begin(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
-        while let Some(initial) = self.initial.as_mut().filter(|_| out.len() < CHUNK) {
+        while let Some(initial) =
+            self.initial.as_mut().filter(|_| out.len() < CHUNK && self.loading.is_none())
+        {
             if let Some(delivery) = initial.next() {
                 self.write(&mut out, &delivery);
             } else {
@@ -257,6 +273,10 @@ impl Watch {
 
     /// An event, and as many more as are waiting and fit into a chunk.
     fn deliver(&mut self, first: &Delivery) -> Bytes {
+        if first.object.is_stub() {
+            self.load(first);
+            return Bytes::new();
+        }
         let (second, shares_lines) = (self.subscription.queue.try_recv(), self.shares_lines);
         self.position = self.position.max(first.revision);
         let mut chunk = || {
@@ -273,6 +293,7 @@ impl Watch {
 
     fn drain(&mut self, out: &mut Vec<u8>, up_to: usize) {
         while out.len() < up_to
+            && self.loading.is_none()
             && let Some(delivery) = self.subscription.queue.try_recv()
         {
             self.write(out, &delivery);
@@ -290,8 +311,10 @@ impl Watch {
         let mut out = Vec::new();
         let Some(reached) = self.subscription.progress() else { return self.end() };
         self.drain(&mut out, usize::MAX);
-        self.position = self.position.max(reached);
-        self.write_bookmark(&mut out, false);
+        if self.loading.is_none() {
+            self.position = self.position.max(reached);
+            self.write_bookmark(&mut out, false);
+        }
         out
     }
 
@@ -303,7 +326,34 @@ impl Watch {
         out
     }
 
+    /// Begins to read the object of an event from the store.
+    fn load(&mut self, delivery: &Delivery) {
+        let (call, resource, delivery) =
+            (Arc::clone(&self.call), Arc::clone(&self.resource), delivery.clone());
+        self.loading = Some(Box::pin(async move {
+            let registry = call.catalog.registry(&resource).ok_or_else(Status::no_such_resource)?;
+            Ok(delivery.with(registry.load(&delivery.object).await?))
+        }));
+    }
+
+    /// The event that was loaded, or the error that ends the watch.
+    fn loaded(&mut self, loaded: Result<Delivery, Status>) -> Vec<u8> {
+        self.loading = None;
+        let mut out = Vec::new();
+        match loaded {
+            Ok(delivery) => self.write(&mut out, &delivery),
+            Err(status) => {
+                write_error(&mut out, &status);
+                self.done = true;
+            }
+        }
+        out
+    }
+
     fn write(&mut self, out: &mut Vec<u8>, delivery: &Delivery) {
+        if delivery.object.is_stub() {
+            return self.load(delivery);
+        }
         let Some(renderer) = self.renderer() else { return };
         out.extend_from_slice(b"{\"type\":\"");
         out.extend_from_slice(delivery.kind.as_str().as_bytes());

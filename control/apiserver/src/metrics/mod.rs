@@ -90,6 +90,14 @@ fn render_server(state: &ServerState, out: &mut String) -> fmt::Result {
         let (name, is_unavailable) = (&remote.name, u8::from(remote.resources.is_none()));
         writeln!(out, r#"aggregator_unavailable_apiservice{{name="{name}"}} {is_unavailable}"#)?;
     }
+    let quota = &state.caches.quota;
+    for (name, kind, value) in [
+        ("sampan_server_quota_backend_bytes", "gauge", quota.limit()),
+        ("sampan_server_quota_used_bytes", "gauge", quota.used()),
+        ("sampan_server_quota_refusals_total", "counter", quota.refusals()),
+    ] {
+        writeln!(out, "# TYPE {name} {kind}\n{name} {value}")?;
+    }
     out.write_str(&sampan_util::process::metrics())
 }
 

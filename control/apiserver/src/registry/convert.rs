@@ -7,10 +7,14 @@ use sampan_api::custom::Conversion;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use sampan_api::structural;
+use sampan_resources::{Budget, Consumer, Lease};
 use serde_json::Value;
 
 use super::{Registry, Stored};
 use crate::cacher::{Object, Selection, TypeMeta};
+
+/// How many times an object's text is in memory while it is converted: as text and as a tree, before and after.
+const COPIES: u64 = 6;
 
 impl Registry {
     fn conversion(&self) -> Option<&Conversion> {
@@ -66,17 +70,45 @@ impl Registry {
         selection: &Selection,
         objects: Vec<Arc<Object>>,
     ) -> Result<Vec<Arc<Object>>, Status> {
-        let mut objects = self.converted(requested, objects).await?;
-        objects.retain(|object| selection.matches_converted(&*self.strategy, object));
-        Ok(objects)
+        if self.converts() {
+            let mut objects = self.converted(requested, objects).await?;
+            objects.retain(|object| selection.matches_converted(&*self.strategy, object));
+            return Ok(objects);
+        }
+        if selection.converted_fields.is_everything() {
+            return Ok(objects);
+        }
+        let mut wanted = Vec::new();
+        for object in objects {
+            if selection.matches_converted(&*self.strategy, &*self.load(&object).await?) {
+                wanted.push(object);
+            }
+        }
+        Ok(wanted)
     }
 
-    /// Converts objects from the cache to the requested version.
+    /// Leases memory to have the content of all these objects at once, where some are stubs.
+    pub(crate) fn lease_for(&self, objects: &[Arc<Object>]) -> Result<Option<Lease>, Status> {
+        let bytes: usize = objects.iter().filter(|object| object.is_stub()).map(|object| object.size()).sum();
+        // The quota leaves room for a page, and for the object that ends it.
+        if bytes <= self.caches.limits.page + sampan_store::MAX_TXN_BYTES {
+            return Ok(None);
+        }
+        Budget::default().try_acquire(Consumer::Api, COPIES * bytes as u64).map(Some).map_err(|refusal| {
+            Status::too_many_requests(format!("{refusal}; list the objects in pages, with limit"), 5)
+        })
+    }
+
+    /// Loads objects from the cache, and converts them to the requested version.
     pub(crate) async fn converted(
         &self,
         requested: &Resource,
-        objects: Vec<Arc<Object>>,
+        mut objects: Vec<Arc<Object>>,
     ) -> Result<Vec<Arc<Object>>, Status> {
+        let _memory = self.lease_for(&objects)?;
+        for object in &mut objects {
+            *object = self.load(object).await?;
+        }
         if !self.converts() {
             return Ok(objects);
         }

@@ -16,6 +16,8 @@ use sampan_kinds::strategy::claims::Allocator;
 
 /// How many objects of a collection are deleted at a time.
 const WORKERS: usize = 8;
+/// The memory of an object as a tree, as a multiple of its text.
+const TREE_FACTOR: usize = 8;
 
 /// How the objects are handled that have the deleted one as their owner. The garbage collector does it;
 /// a deletion only requests it by a finalizer.
@@ -124,7 +126,7 @@ impl Registry {
         }))
     }
 
-    /// Deletes all selected objects; the answer is what they were.
+    /// Deletes all selected objects; the answer is what they were, up to the size of a page.
     pub(crate) async fn delete_collection(
         &self,
         write: &Write<'_>,
@@ -136,18 +138,34 @@ impl Registry {
         if !selection.converted_fields.is_everything() {
             objects = self.selected(&write.cx.requested, selection, objects).await?;
         }
+        let page = self.caches.limits.page;
+        let largest = objects.iter().map(|object| object.size()).max().unwrap_or(1);
         let deletions = objects.into_iter().map(|object| async move {
             let one = Write { namespace: object.namespace(), ..write.clone() };
             match self.delete(&one, object.name(), options).await {
-                Ok(deleted) => Ok(Some(deleted.object)),
+                Ok(deleted) => Ok(Some((deleted.object, object.size()))),
                 // Another request deleted it meanwhile.
                 Err(status) if status.code == 404 => Ok(None),
                 Err(status) => Err(status),
             }
         });
-        let done: Vec<Result<Option<Value>, Status>> =
-            futures::stream::iter(deletions).buffered(WORKERS).collect().await;
-        done.into_iter().filter_map(Result::transpose).collect()
+        let mut done = futures::stream::iter(deletions).buffered((page / largest).clamp(1, WORKERS));
+        let (mut listed, mut bytes, mut omitted, mut failure) = (Vec::new(), 0, 0, None);
+        while let Some(deleted) = done.next().await {
+            match deleted {
+                Ok(Some((object, size))) if bytes < page => {
+                    bytes += TREE_FACTOR * size;
+                    listed.push(object);
+                }
+                Ok(Some(_)) => omitted += 1,
+                Ok(None) => {}
+                Err(status) => failure = failure.or(Some(status)),
+            }
+        }
+        if omitted > 0 {
+            write.warnings.add(format!("{omitted} more objects were deleted than the response lists"));
+        }
+        failure.map_or(Ok(listed), Err)
     }
 }
 

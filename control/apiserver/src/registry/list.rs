@@ -69,17 +69,17 @@ impl Registry {
     async fn list_at(&self, request: &ListRequest, revision: u64) -> Result<Listing, Status> {
         let filtered = request.selection.is_filtered();
         let within = format!("{}{}", self.prefix, request.selection.key_prefix());
-        let mut start = match &request.from {
-            Some(from) => format!("{}{from}", self.prefix),
-            None => within.clone(),
-        };
+        // One more than wanted shows where the next page begins.
+        let batch = if request.limit == 0 || filtered { BATCH } else { request.limit.saturating_add(1) };
+        let mut range = RangeRequest::prefix(within).at(Revision(revision)).limit(batch);
+        if let Some(from) = &request.from {
+            range.start = format!("{}{from}", self.prefix).into();
+        }
         let mut listing = Listing { revision, ..Listing::default() };
+        let (page, mut bytes) = (self.caches.limits.page, 0);
         loop {
-            // One more than wanted shows where the next page begins.
-            let batch = if request.limit == 0 || filtered { BATCH } else { request.limit.saturating_add(1) };
-            let range = RangeRequest::prefix(within.clone()).at(Revision(revision)).limit(batch);
-            let range = RangeRequest { start: start.clone().into(), ..range };
-            let found = self.storage.range(range).await.map_err(|e| storage_status(&e))?;
+            let found =
+                self.storage.range_within(range.clone(), page).await.map_err(|e| storage_status(&e))?;
             for (index, kv) in found.kvs.iter().enumerate() {
                 let Some(key) = std::str::from_utf8(&kv.key).ok().and_then(|k| k.strip_prefix(&self.prefix))
                 else {
@@ -90,18 +90,21 @@ impl Registry {
                 if !request.selection.matches(&*self.strategy, &object) {
                     continue;
                 }
-                if request.limit > 0 && listing.objects.len() == request.limit {
+                if request.limit > 0 && (listing.objects.len() == request.limit || bytes >= page) {
                     listing.next = Some(key.to_owned());
                     let seen = u64::try_from(index).unwrap_or_default();
                     listing.remaining = (!filtered).then(|| found.count.saturating_sub(seen));
                     return Ok(listing);
                 }
-                listing.objects.push(Arc::new(object));
+                // A list without a limit goes on beyond the size of a page, as the cache would keep it.
+                let is_beyond = bytes >= page;
+                bytes += object.size();
+                object.set_valid_at(revision);
+                listing.objects.push(Arc::new(if is_beyond { self.cacher.shrink(object) } else { object }));
             }
-            match found.kvs.last() {
-                // The next key after this one.
-                Some(last) if found.more => start = format!("{}\0", String::from_utf8_lossy(&last.key)),
-                _ => return Ok(listing),
+            match range.after(&found) {
+                Some(rest) => range = rest,
+                None => return Ok(listing),
             }
         }
     }

@@ -11,6 +11,7 @@ mod delete;
 mod deletion;
 mod list;
 mod managed;
+mod quota;
 mod update;
 
 use std::sync::Arc;
@@ -40,6 +41,10 @@ pub(crate) use update::{Change, Updated};
 
 /// How often a write that names no resourceVersion is tried against newer states of its object.
 const ATTEMPTS: u64 = 500;
+
+/// A write of so many bytes is answered only when the watch cache has it. Otherwise such writes could pile up in front of
+/// the cache, where the quota does not count them.
+const LARGE_WRITE: usize = 32 << 10;
 
 /// Waits before the next attempt, for longer after each: writers of one object then get their turns.
 async fn back_off(attempt: u64) {
@@ -106,6 +111,11 @@ impl Registry {
         &self.resource
     }
 
+    /// A cached object with its content, see [`Caches::load`].
+    pub(crate) async fn load(&self, object: &Arc<Object>) -> Result<Arc<Object>, Status> {
+        self.caches.load(&self.cacher, object).await
+    }
+
     fn key(&self, namespace: &str, name: &str) -> Bytes {
         format!("{}{}", self.prefix, relative_key(namespace, name)).into()
     }
@@ -170,6 +180,8 @@ impl Registry {
         } else {
             self.encode(&within, value)?
         };
+        let reservation = self.reserve(write, old, value, &object)?;
+        let is_large = bytes.len() >= LARGE_WRITE;
         // A custom resource gets the defaults of its newest schema when it enters the cache.
         let pending = self.resource.custom.is_none().then(|| self.cacher.pending.add(object, bytes.clone()));
         let mut claims = self.claims_between(old.map(|old| &old.value), Some(value))?;
@@ -182,6 +194,11 @@ impl Registry {
         let done = self.storage.txn(txn).await.map_err(|e| storage_status(&e))?;
         if done.succeeded {
             pending.into_iter().for_each(|write| write.succeeded());
+            if is_large {
+                // The write has succeeded even if the cache is late.
+                let _ = self.caches.wait_for(done.revision.0).await;
+            }
+            reservation.into_iter().for_each(|reservation| reservation.succeeded());
             return Ok(Put::Written(done.revision.0));
         }
         self.judge(write, name, claims, &done.results, draw).await

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use sampan_api::status::Status;
 use serde_json::{Value, json};
 
 use super::Renderer;
@@ -38,9 +39,9 @@ impl ListWriter {
     }
 
     /// The next chunk; `None` after the last.
-    pub(crate) fn next(&mut self, renderer: &Renderer<'_>) -> Option<Vec<u8>> {
+    pub(crate) async fn next(&mut self, renderer: &Renderer<'_>) -> Result<Option<Vec<u8>>, Status> {
         if self.is_done() {
-            return None;
+            return Ok(None);
         }
         let mut out = std::mem::take(&mut self.head);
         let api_version = renderer.requested.api_version();
@@ -48,6 +49,8 @@ impl ListWriter {
         while out.len() < CHUNK
             && let Some(object) = self.objects.next()
         {
+            let object =
+                if object.is_stub() { Box::pin(renderer.registry.load(&object)).await? } else { object };
             match &self.abridger {
                 Some(abridger) => write(&mut out, &abridger.item(renderer.requested, &object)),
                 None => renderer.write_item(&mut out, &object, of),
@@ -59,7 +62,7 @@ impl ListWriter {
         if self.is_done() {
             out.extend_from_slice(b"]}");
         }
-        Some(out)
+        Ok(Some(out))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Limits the number of events. They are in memory for an hour (`event_ttl`), in which a busy cluster records more than
+//! Limits the number and size of events. They are in memory for an hour (`event_ttl`), in which a busy cluster records more than
 //! a small machine can hold; beyond the limit, those that were seen longest ago are deleted.
 
 use std::sync::Arc;
@@ -32,7 +32,9 @@ pub(super) async fn run(
         loop {
             let checked = events.changed();
             if leading.as_ref().is_none_or(|leading| *leading.borrow())
-                && let Err(error) = delete_oldest(&*storage, &events, BASE + PER_POD * pods.counts().0).await
+                && let Err(error) =
+                    delete_oldest(&*storage, &events, BASE + PER_POD * pods.counts().0, caches.limits.events)
+                        .await
             {
                 tracing::debug!(%error, "failed to delete the oldest events");
             }
@@ -43,13 +45,24 @@ pub(super) async fn run(
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn delete_oldest(storage: &dyn Storage, events: &Cacher, limit: usize) -> Result<(), StorageError> {
-    if events.counts().0 <= limit {
+async fn delete_oldest(
+    storage: &dyn Storage,
+    events: &Cacher,
+    limit: usize,
+    bytes: u64,
+) -> Result<(), StorageError> {
+    if events.counts().0 <= limit && events.charged() <= bytes {
         return Ok(());
     }
     let mut all = events.list(&Selection::default(), Page::default()).objects;
     all.sort_unstable_by_key(|event| event.revision());
-    all.truncate(all.len().saturating_sub(limit));
+    let mut taken = 0;
+    let kept = all.iter().rev().take(limit).take_while(|event| {
+        taken += event.charge(events.class());
+        taken <= bytes
+    });
+    let surplus = all.len() - kept.count();
+    all.truncate(surplus);
     // Concurrent transactions are proposed together, so that deletions keep up with many writers.
     for batch in all.chunks(64) {
         let keys = batch.iter().map(|event| ([PREFIX, event.key().as_bytes()].concat(), event.revision()));

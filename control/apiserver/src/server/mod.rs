@@ -5,6 +5,7 @@ mod batched;
 mod bootstrap;
 mod event_limit;
 mod event_ttl;
+mod limited;
 mod listener;
 mod local;
 
@@ -15,6 +16,7 @@ use futures::future::BoxFuture;
 use ipnet::IpNet;
 use parking_lot::RwLock;
 use sampan_api::status::Status;
+use sampan_resources::MemoryPlan;
 use sampan_store::{Storage, StorageError};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -25,7 +27,7 @@ use crate::aggregation;
 use crate::audit::{AuditLog, Policy};
 use crate::auth::rbac::{RbacAuthorizer, Roles};
 use crate::auth::{Authorizer, BuiltInAuthorizer, NodeAuthorizer, Revocations, TokenAuthority, UserInfo};
-use crate::cacher::Caches;
+use crate::cacher::{Caches, Limits};
 use crate::catalog::Catalog;
 use crate::definitions;
 use crate::encryption::{self, EncryptionError, EncryptionSettings};
@@ -35,6 +37,7 @@ use crate::nodes::NodeConnector;
 use crate::objects::ObjectReader;
 use crate::oidc::{Oidc, OidcSettings};
 use crate::openapi::Documents;
+use crate::quota::{self, Quota};
 use crate::remotes::Remotes;
 use crate::state::{Figures, PageData, Pages, ServerState};
 use crate::webhook::WebhookClient;
@@ -102,6 +105,10 @@ pub enum Mode {
 pub struct Config {
     /// Where objects are kept.
     pub storage: Arc<dyn Storage>,
+    /// The machine's memory, from which the limits of the watch cache follow.
+    pub memory: MemoryPlan,
+    /// The quota of the store in bytes, in place of the one that follows from `memory`.
+    pub quota: Option<u64>,
     /// Keys and certificates.
     pub pki: Arc<Pki>,
     /// Where the audit log goes; none without a file.
@@ -153,6 +160,8 @@ impl Config {
     pub fn new(storage: Arc<dyn Storage>, pki: Arc<Pki>, advertise: impl Into<String>) -> Self {
         Self {
             storage,
+            memory: MemoryPlan::of_this_machine(),
+            quota: None,
             pki,
             audit: None,
             audit_policy: None,
@@ -185,6 +194,13 @@ fn audit_log(path: &Path, policy: Option<&Path>) -> Result<AuditLog, ServerError
         .map_err(|source| ServerError::Audit { path: path.display().to_string(), source })
 }
 
+fn limits(mode: Mode, memory: MemoryPlan, quota: Option<u64>) -> (Limits, Quota) {
+    match mode {
+        Mode::Primary => (Limits::new(memory), Quota::new(quota.unwrap_or(quota::default_limit(memory)))),
+        Mode::ReadOnlyCopy => (Limits::new(memory).without_stubs(), Quota::new(u64::MAX)),
+    }
+}
+
 /// A running API server. Cheap to clone.
 #[derive(Clone)]
 pub struct ApiServer {
@@ -214,7 +230,8 @@ impl ApiServer {
             let places = strategies
                 .iter()
                 .filter_map(|(resource, strategy)| Some((resource.storage.clone()?, Arc::clone(strategy))));
-            let caches = Caches::start(Arc::clone(&storage), places, shutdown.clone()).await?;
+            let (limits, quota) = limits(mode, config.memory, config.quota);
+            let caches = Caches::start(Arc::clone(&storage), places, limits, quota, shutdown.clone()).await?;
             let objects = ObjectReader::new(Arc::clone(&caches), Arc::clone(&storage));
             let roles = Arc::new(Roles::new(Arc::clone(&caches)));
             let authorizer = Arc::new(RbacAuthorizer::new(Arc::clone(&roles), authorizer));
@@ -278,6 +295,17 @@ impl ApiServer {
     /// The server as a tower service, for a user of this process: give it to `kube::Client::new`.
     pub fn service(&self, user: UserInfo) -> LocalService {
         LocalService::new(Arc::clone(&self.state), user)
+    }
+
+    /// The warning for users, if the objects are near the quota of the store or beyond it.
+    pub fn quota_warning(&self) -> Option<String> {
+        self.state.caches.quota_warning()
+    }
+
+    /// This server's store for clients that write to it directly: their keys count for the quota, and at the quota their
+    /// writes get [`StorageError::NoSpace`]. Call it once.
+    pub fn limit_storage(&self, storage: Arc<dyn Storage>) -> Arc<dyn Storage> {
+        limited::LimitedStorage::start(storage, Arc::clone(&self.state.caches), self.state.shutdown.clone())
     }
 
     /// Serves TLS connections until `shutdown`; then watches end, requests under way are finished,

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{
-    Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, Preconditions, PropagationPolicy,
-};
+use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
 use kube::core::ApiResource;
 use sampan_client::EventType;
 use sampan_client::workqueue::Next;
@@ -70,16 +68,20 @@ impl Collector {
     /// Releases dependents that are so new that no watch has shown them yet: they would be deleted after their owner.
     async fn release_unseen(&self, owner: &Object) -> Result<(), ControllerError> {
         for kind in self.kinds.ownable(&owner.namespace) {
-            let listed = match self.api(&kind, &owner.namespace).list_metadata(&ListParams::default()).await {
-                Err(kube::Error::Api(status)) if status.code == 404 => continue,
-                listed => listed.map_err(ControllerError::api(format!("listing {}", kind.plural)))?,
-            };
-            for meta in listed.iter().map(|object| &object.metadata) {
+            let mut dependents = Vec::new();
+            let listed = crate::pages::for_each_metadata(&self.api(&kind, &owner.namespace), &mut |meta| {
                 if meta.owner_references.iter().flatten().any(|named| named.uid == *owner.uid) {
                     let namespace = meta.namespace.as_deref().unwrap_or_default().into();
-                    let dependent = Object::new(kind.clone(), namespace, uid_of(meta).into(), meta);
-                    self.edit(&dependent, |meta| drop_owners(meta, |uid| *uid == *owner.uid)).await?;
+                    dependents.push(Object::new(kind.clone(), namespace, uid_of(&meta).into(), &meta));
                 }
+            })
+            .await;
+            match listed {
+                Err(kube::Error::Api(status)) if status.code == 404 => continue,
+                listed => listed.map_err(ControllerError::api(format!("listing {}", kind.plural)))?,
+            }
+            for dependent in &dependents {
+                self.edit(dependent, |meta| drop_owners(meta, |uid| *uid == *owner.uid)).await?;
             }
         }
         Ok(())

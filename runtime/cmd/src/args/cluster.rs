@@ -165,6 +165,10 @@ pub(crate) struct ClusterArgs {
     pub(crate) encryption_provider_config_automatic_reload: bool,
     #[command(flatten)]
     pub(crate) oidc: OidcArgs,
+    /// Quota of the database's objects, such as 64Mi: at it, writes that grow them are refused [default: about half of
+    /// the machine's memory less 16Mi, at most 8Gi]
+    #[arg(long, value_name = "SIZE", value_parser = super::pods::size)]
+    pub(crate) quota_backend_bytes: Option<u64>,
     /// Serve the etcd v3 API on this address: in plaintext on loopback, with mutual TLS elsewhere [default: not
     /// served]
     #[arg(long, value_name = "IP:PORT")]

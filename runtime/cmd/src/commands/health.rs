@@ -69,6 +69,8 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
 fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
     let (code, mut text) = worst_finding(status, args);
     text.extend(status.releases.iter().flat_map(|release| ["\n", release.summary.as_str()]));
+    // It changes no exit code: an update tool would roll back for it, which cures nothing.
+    text.extend(status.quota_warning.iter().flat_map(|warning| ["\nwarning: ", warning.as_str()]));
     (code, text)
 }
 

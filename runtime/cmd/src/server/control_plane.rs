@@ -68,6 +68,7 @@ impl ControlPlane {
             look_up::Images::new(settings.node.data_dir.join("images"), &settings.node.registries)
                 .for_admission(),
         );
+        config.quota = settings.quota;
         config.oidc.clone_from(&settings.oidc);
         config.leading = Some(leading.clone());
         config.service_ranges = setup.facts.service_cidr.iter().collect();
@@ -121,7 +122,7 @@ impl ControlPlane {
         crate::plans::start(components, settings, &api, (&setup.store, &router), &leading);
         super::last_good::start(components, settings, &api, &setup.store);
         snapshots::start(components, settings, setup, leading)?;
-        etcd::start(components, settings, setup).await?;
+        etcd::start(components, settings, setup, &api).await?;
         Ok(Self { api, join })
     }
 }

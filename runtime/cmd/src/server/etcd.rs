@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::{FutureExt as _, StreamExt};
 use rustls::pki_types::CertificateDer;
+use sampan_apiserver::ApiServer;
 use sampan_etcd::{
     ClusterView, DbSize, EtcdServer, Leadership, LeadershipStream, Lessor, Listener, LogPosition, MemberView,
     Options, Security, ViewError,
@@ -13,6 +14,7 @@ use sampan_etcd::{
 use sampan_http::BoxedStream;
 use sampan_pki::{ClientCertificate, Pki, Revocable};
 use sampan_raft::RaftStore;
+use sampan_store::Storage;
 use tokio_stream::wrappers::WatchStream;
 
 use super::setup::ServerSetup;
@@ -30,9 +32,12 @@ pub(super) async fn start(
     components: &mut Components,
     settings: &Settings,
     setup: &ServerSetup,
+    api: &ApiServer,
 ) -> Result<(), CommandError> {
     let view: Arc<dyn ClusterView> = Arc::new(View(Arc::clone(&setup.store)));
-    let lessor = Lessor::new(storage(setup), Arc::clone(&view));
+    let storage =
+        if settings.etcd_listen.is_some() { api.limit_storage(storage(setup)) } else { storage(setup) };
+    let lessor = Lessor::new(Arc::clone(&storage), Arc::clone(&view));
     let keeper = Arc::clone(&lessor);
     // Leases must expire even if only another server serves the etcd API.
     components.start("leases", STOP_TIMEOUT, |shutdown| async move { keeper.run(shutdown).await });
@@ -43,7 +48,7 @@ pub(super) async fn start(
         return Ok(());
     };
     if const { ETCD.is_built } {
-        serve(components, settings, setup, address, (view, lessor)).boxed().await
+        serve(components, settings, setup, address, (storage, view, lessor)).boxed().await
     } else {
         ETCD.require("--etcd-listen")
     }
@@ -54,7 +59,7 @@ async fn serve(
     settings: &Settings,
     setup: &ServerSetup,
     address: SocketAddr,
-    (view, lessor): (Arc<dyn ClusterView>, Arc<Lessor>),
+    (storage, view, lessor): (Arc<dyn Storage>, Arc<dyn ClusterView>, Arc<Lessor>),
 ) -> Result<(), CommandError> {
     let store = Arc::clone(&setup.store);
     let mend = || "--etcd-listen".to_owned();
@@ -74,7 +79,7 @@ async fn serve(
     let url = move || Some(etcd_urls::url(&own, local));
     components.start("etcd API's URL", STOP_TIMEOUT, |shutdown| etcd_urls::publish(store, url, shutdown));
     let options = Options { progress_interval: settings.etcd_progress_interval, ..Options::default() };
-    let server = EtcdServer::new(storage(setup), view, lessor, options);
+    let server = EtcdServer::new(storage, view, lessor, options);
     components.start("etcd API", STOP_TIMEOUT, |shutdown| server.serve(listener, shutdown));
     Ok(())
 }

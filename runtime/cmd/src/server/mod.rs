@@ -169,6 +169,7 @@ async fn bring_up(settings: &Settings, api: &ApiServer) -> CommandError {
     let client = || kube::Client::new(api.service(UserInfo::admin("sampan:dev")), "default");
     let health = &settings.node.health;
     let _api = health.set_api(kube::Client::new(api.service(UserInfo::admin("sampan:health")), "default"));
+    let _server = health.set_server(api.clone());
     let (progress, observed) = tokio::sync::watch::channel(bring_up::Progress::Applying);
     let applied = async {
         if settings.sources.is_empty() {

@@ -10,7 +10,6 @@ use sampan_api::status::Status;
 use serde_json::{Value, json};
 
 use super::GROUP;
-use crate::admission::matching::has_labels;
 use crate::admission::{Plugin, Review};
 use crate::auth::{Attributes, Authorizer, Decision};
 use crate::objects::ObjectReader;
@@ -41,8 +40,7 @@ pub(super) async fn find(
         None => {
             let selector = LabelSelector::from_json(part(chosen, "selector"));
             let selector = selector.unwrap_or_else(|_| LabelSelector::nothing());
-            let all = objects.in_namespace(&place, namespace).into_iter();
-            all.filter(|object| has_labels(&selector, object)).collect()
+            objects.labelled(&place, namespace, selector).await?
         }
     };
     if found.is_empty() && text(chosen, "parameterNotFoundAction") == "Deny" {
