@@ -12,6 +12,9 @@ pub(crate) const MEMORY_WEIGHT: u64 = 4;
 const OBJECT_MEMORY: u64 = 1 << 10;
 /// The copies of a [`Class::Watched`] object's content: in the watch cache, and decoded in an informer.
 const WATCHED_COPIES: u64 = 2;
+/// The further memory of a [`Class::Workload`] object in an informer, however short its JSON is: the struct of a pod
+/// template has room for every field. Measured with a thousand Deployments.
+const TEMPLATE_MEMORY: u64 = 8 << 10;
 /// The percentage of the quota at which warnings begin,
 const WARN_AT: u64 = 80;
 /// and the one below which the log reports that they have ended.
@@ -29,6 +32,8 @@ pub(crate) enum Class {
     Data,
     /// Admission or controllers keep them in memory.
     Watched,
+    /// The same, and they have a pod template.
+    Workload,
     /// Events. They have a limit of their own, and do not count for the quota.
     Events,
 }
@@ -39,6 +44,13 @@ impl Class {
         match place {
             "core/configmaps" | "core/secrets" => Self::Data,
             "core/events" => Self::Events,
+            "apps/deployments"
+            | "apps/replicasets"
+            | "apps/statefulsets"
+            | "apps/daemonsets"
+            | "batch/jobs"
+            | "batch/cronjobs"
+            | "core/replicationcontrollers" => Self::Workload,
             _ => Self::Watched,
         }
     }
@@ -57,6 +69,7 @@ impl Class {
         match self {
             Self::Data => content + MEMORY_WEIGHT * entry,
             Self::Watched => MEMORY_WEIGHT * (WATCHED_COPIES * content + entry),
+            Self::Workload => MEMORY_WEIGHT * (WATCHED_COPIES * content + entry + TEMPLATE_MEMORY),
             Self::Events => content,
         }
     }
@@ -114,7 +127,7 @@ pub(crate) struct Quota {
 #[derive(Debug, Default)]
 struct Ledger {
     used: u64,
-    /// The part of `used` that is of [`Class::Watched`].
+    /// The part of `used` that is not of [`Class::Data`].
     watched: u64,
     /// The growth by writes that are under way.
     reserved: u64,
@@ -173,7 +186,7 @@ impl Quota {
         let mut ledger = self.ledger.lock();
         ledger.used = (ledger.used + after).saturating_sub(before);
         ledger.granted = ledger.granted.saturating_sub(before.saturating_sub(after));
-        if class == Class::Watched {
+        if class != Class::Data {
             ledger.watched = (ledger.watched + after).saturating_sub(before);
         }
     }

@@ -90,8 +90,7 @@ impl Registry {
     /// Leases memory to have the content of all these objects at once, where some are stubs.
     pub(crate) fn lease_for(&self, objects: &[Arc<Object>]) -> Result<Option<Lease>, Status> {
         let bytes: usize = objects.iter().filter(|object| object.is_stub()).map(|object| object.size()).sum();
-        // The quota leaves room for a page, and for the object that ends it.
-        if bytes <= self.caches.limits.page + sampan_store::MAX_TXN_BYTES {
+        if bytes == 0 {
             return Ok(None);
         }
         Budget::default().try_acquire(Consumer::Api, COPIES * bytes as u64).map(Some).map_err(|refusal| {
