@@ -86,7 +86,8 @@ pub(crate) fn key_charge(key: &[u8], value: &[u8]) -> u64 {
 pub(crate) enum Priority {
     /// What clients write.
     Ordinary,
-    /// Small changes by which clients keep existing things going: status, scale, leases, finalizers.
+    /// Small changes by which clients keep existing things going: status, scale, leases, finalizers. Also the objects
+    /// that a Release adds.
     Upkeep,
     /// What the cluster's own components write, such as the pods of a Deployment.
     Component,

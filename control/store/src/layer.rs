@@ -157,6 +157,17 @@ mod tests {
     }
 
     #[test]
+    fn history_is_measured_by_the_records_that_are_superseded() {
+        let records = [1, 2, 3, 4].map(|rev| record(rev, "a", rev, rev - 1, Kind::Put));
+        let weight = records[0].weight();
+        for (kept, expected) in [(0, vec![4]), (2, vec![2, 3, 4]), (3, vec![1, 2, 3, 4])] {
+            let mut layer = layer(&records);
+            layer.compact(0, layer.history_beyond(kept * weight), Tombstones::Drop);
+            assert_eq!(revisions(&layer), expected);
+        }
+    }
+
+    #[test]
     fn compaction_keeps_what_later_reads_can_see() {
         let records = [
             record(11, "a", 2, 10, Kind::Put),

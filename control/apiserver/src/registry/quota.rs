@@ -54,6 +54,7 @@ impl Registry {
 
     fn priority(&self, write: &Write<'_>, old: Option<&Value>, value: &Value, growth: u64) -> Priority {
         let (old, new) = (old.map(ObjectMeta::of), ObjectMeta::of(value));
+        let is_new = old.is_none();
         let marks_deletion = new.is_deleting() && old.as_ref().is_some_and(|old| !old.is_deleting());
         if marks_deletion || write.user.component_name() == Some("apiserver") {
             return Priority::Exempt;
@@ -64,6 +65,8 @@ impl Registry {
             || matches!(self.resource.storage.as_deref(), Some("coordination.k8s.io/leases" | "core/nodes"));
         match (is_own(write), is_upkeep) {
             (true, true) => Priority::ComponentUpkeep,
+            // An update that fills its headroom with new objects must leave room for the rollback and its pods.
+            (true, false) if is_new && write.user.component_name().is_none() => Priority::Upkeep,
             (true, false) => Priority::Component,
             (false, true) if growth <= LARGEST_UPKEEP => Priority::Upkeep,
             (false, _) => Priority::Ordinary,
