@@ -30,6 +30,7 @@ mod nodes;
 mod objects;
 mod oidc;
 mod openapi;
+mod quota;
 mod registry;
 mod remotes;
 mod request;

@@ -77,6 +77,16 @@ impl Layer {
         self.bytes
     }
 
+    /// The revision up to which history must be forgotten to leave at most `bytes` of superseded records; 0 if none.
+    pub(crate) fn history_beyond(&self, bytes: usize) -> u64 {
+        let mut superseded = 0;
+        let exceeds = |record: &&Arc<Record>| {
+            superseded += self.records.get(&record.prev).map_or(0, |older| older.weight());
+            superseded > bytes
+        };
+        self.records.values().rev().find(exceeds).map_or(0, |record| record.pos.rev)
+    }
+
     /// How many keys exist as far as this layer knows.
     pub(crate) fn live_keys(&self) -> u64 {
         self.heads.values().filter(|head| head.is_live()).count() as u64
@@ -144,6 +154,17 @@ mod tests {
 
     fn revisions(layer: &Layer) -> Vec<u64> {
         layer.all_records().map(|record| record.pos.rev).collect()
+    }
+
+    #[test]
+    fn history_is_measured_by_the_records_that_are_superseded() {
+        let records = [1, 2, 3, 4].map(|rev| record(rev, "a", rev, rev - 1, Kind::Put));
+        let weight = records[0].weight();
+        for (kept, expected) in [(0, vec![4]), (2, vec![2, 3, 4]), (3, vec![1, 2, 3, 4])] {
+            let mut layer = layer(&records);
+            layer.compact(0, layer.history_beyond(kept * weight), Tombstones::Drop);
+            assert_eq!(revisions(&layer), expected);
+        }
     }
 
     #[test]

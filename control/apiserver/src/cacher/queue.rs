@@ -18,7 +18,10 @@ const STALLED: Duration = Duration::from_secs(2);
 struct Shared<T>(Mutex<State<T>>);
 
 struct State<T> {
-    items: VecDeque<T>,
+    /// Each with its bytes.
+    items: VecDeque<(T, usize)>,
+    /// The bytes that further items may have; the one that uses them up is the last.
+    spare: isize,
     waiting: Option<Waker>,
     /// Whether one of the two ends was dropped.
     is_closed: bool,
@@ -30,7 +33,9 @@ struct State<T> {
 impl<T> State<T> {
     fn pop(&mut self) -> Option<T> {
         self.warned = None;
-        self.items.pop_front()
+        let (item, bytes) = self.items.pop_front()?;
+        self.spare = self.spare.saturating_add_unsigned(bytes);
+        Some(item)
     }
 }
 
@@ -67,38 +72,34 @@ pub(crate) enum Next<T> {
     End,
 }
 
-/// Makes an empty queue.
-pub(crate) fn new<T>() -> (Sender<T>, Receiver<T>) {
-    let state =
-        State { items: VecDeque::new(), waiting: None, is_closed: false, has_rung: false, warned: None };
+/// Makes an empty queue for items of about `bytes` in all.
+pub(crate) fn new<T>(bytes: usize) -> (Sender<T>, Receiver<T>) {
+    let spare = isize::try_from(bytes).unwrap_or(isize::MAX);
+    let state = State { items: VecDeque::new(), spare, waiting: None, is_closed: false, has_rung: false, warned: None };
     let shared = Arc::new(Shared(Mutex::new(state)));
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
 impl<T> Sender<T> {
-    /// Adds an item. Returns false if the queue is full or its receiver was dropped.
-    pub(crate) fn send(&self, item: T) -> bool {
+    /// Adds an item that holds `bytes`. Returns false if the queue is full or its receiver was dropped.
+    pub(crate) fn send(&self, item: T, bytes: usize) -> bool {
         self.0.change(|state| {
-            let has_room = !state.is_closed && state.items.len() < LIMIT;
+            let has_room = !state.is_closed && state.items.len() < LIMIT && state.spare > 0;
             if has_room {
-                state.items.push_back(item);
+                state.items.push_back((item, bytes));
+                state.spare = state.spare.saturating_sub_unsigned(bytes);
             }
             has_room
         })
     }
 
-    /// The sum over the items that wait.
-    pub(crate) fn weight(&self, weight: impl Fn(&T) -> usize) -> usize {
-        self.0.0.lock().items.iter().map(weight).sum()
-    }
-
-    /// Called when memory is short. Drops the items and closes the queue if the receiver has stalled, or if they weigh
-    /// more than `most`. Returns whether it is still open.
-    pub(crate) fn shed(&self, now: Instant, most: usize, weight: impl Fn(&T) -> usize) -> bool {
+    /// Called when memory is short. Drops the items and closes the queue if the receiver has stalled, or if they have
+    /// more than `most` bytes. Returns whether it is still open.
+    pub(crate) fn shed(&self, now: Instant, most: usize) -> bool {
         self.0.change(|state| {
             if !state.items.is_empty()
                 && (now - *state.warned.get_or_insert(now) >= STALLED
-                    || state.items.iter().map(weight).sum::<usize>() > most)
+                    || state.items.iter().map(|(_, bytes)| bytes).sum::<usize>() > most)
             {
                 (state.items, state.is_closed) = (VecDeque::new(), true);
             }
@@ -171,7 +172,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_refuses_more_and_ends_after_its_items() {
-        let (sender, mut receiver) = new();
+        let (sender, mut receiver) = new(1);
         let received = tokio::spawn(async move {
             let mut all = Vec::new();
             while let Some(item) = receiver.recv().await {
@@ -180,7 +181,7 @@ mod tests {
             all
         });
         tokio::task::yield_now().await;
-        assert_eq!((0..=LIMIT).find(|item| !sender.send(*item)), Some(LIMIT));
+        assert_eq!((0..=LIMIT).find(|item| !sender.send(*item, 0)), Some(LIMIT));
         drop(sender);
         assert_eq!(received.await.unwrap(), Vec::from_iter(0..LIMIT));
     }
@@ -189,25 +190,33 @@ mod tests {
     fn a_stalled_or_heavy_queue_is_shed_and_one_that_moves_is_not() {
         let start = Instant::now();
         for (reads, most, expected) in [(true, 9, true), (false, 9, false), (true, 2, false)] {
-            let (sender, mut receiver) = new();
-            assert!([1, 1, 1].into_iter().all(|item| sender.send(item)));
-            sender.shed(start, most, |item| *item);
+            let (sender, mut receiver) = new(100);
+            assert!([1, 1, 1].into_iter().all(|item| sender.send(item, item)));
+            sender.shed(start, most);
             if reads {
                 receiver.try_recv();
             }
-            assert_eq!(sender.shed(start + STALLED, most, |item| *item), expected);
+            assert_eq!(sender.shed(start + STALLED, most), expected);
             assert_eq!(receiver.try_recv().is_some(), expected);
         }
     }
 
     #[test]
+    fn a_queue_is_also_full_by_the_bytes_of_its_items() {
+        let (sender, mut receiver) = new(100);
+        assert_eq!([60, 500, 1].map(|bytes| sender.send((), bytes)), [true, true, false]);
+        assert_eq!((receiver.try_recv(), receiver.try_recv()), (Some(()), Some(())));
+        assert!(sender.send((), 1));
+    }
+
+    #[test]
     fn an_alarm_comes_once_and_before_items() {
-        let (sender, mut receiver) = new();
-        sender.send(1);
+        let (sender, mut receiver) = new(1);
+        sender.send(1, 0);
         receiver.alarm().wake();
         let seen = [(); 3].map(|()| receiver.poll_next(&mut Context::from_waker(Waker::noop())));
         assert_eq!(seen, [Poll::Ready(Next::Alarm), Poll::Ready(Next::Item(1)), Poll::Pending]);
         drop(receiver);
-        assert!(!sender.send(2));
+        assert!(!sender.send(2, 0));
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use sampan_api::status::Status;
-use sampan_resources::Budget;
 use sampan_store::{KeyValue, RangeRequest, Revision, WatchEvent, WatchRequest};
 
 use super::state::Event;
@@ -48,8 +47,7 @@ impl Replay<'_> {
         let within = RangeRequest::prefix(format!("{}{}", self.prefix, self.selection.key_prefix()));
         let request = WatchRequest { start: within.start, end: within.end, from: Revision(after + 1) };
         let mut batches = self.caches.storage.watch(request).await.ok()?;
-        let budget = usize::try_from(Budget::default().capacity()).unwrap_or(usize::MAX);
-        let (mut deliveries, mut spare) = (Vec::new(), MAX_BYTES.min(budget / 4));
+        let (mut deliveries, mut spare) = (Vec::new(), MAX_BYTES.min(self.caches.limits.queue));
         loop {
             let batch = batches.next().await?.ok()?;
             for event in &batch.events {

@@ -75,6 +75,11 @@ impl Delivery {
         Self::new(DeliveryKind::Added, object.revision(), object)
     }
 
+    /// The same event with its object loaded.
+    pub(crate) fn with(&self, object: Arc<Object>) -> Self {
+        Self::new(self.kind, self.revision, object)
+    }
+
     /// The event as a selection sees it, if it concerns the selection.
     pub(super) fn of(selection: &Selection, strategy: &dyn Strategy, event: &Event) -> Option<Self> {
         let wanted = |object: &Option<Arc<Object>>| {
@@ -124,9 +129,14 @@ struct Slot {
 }
 
 impl Watchers {
-    /// Adds a watcher of the events after a revision; returns its id and its queue.
-    pub(super) fn add(&mut self, selection: Selection, after: u64) -> (u64, Receiver<Arc<Delivery>>) {
-        let (id, (queue, receiver)) = (self.next_id, queue::new());
+    /// Adds a watcher of the events after a revision; returns its id and its queue for `bytes`.
+    pub(super) fn add(
+        &mut self,
+        selection: Selection,
+        after: u64,
+        bytes: usize,
+    ) -> (u64, Receiver<Arc<Delivery>>) {
+        let (id, (queue, receiver)) = (self.next_id, queue::new(bytes));
         self.next_id += 1;
         let slot = Slot { id, after, queue };
         match self.groups.iter_mut().find(|(known, _)| *known == selection) {
@@ -158,16 +168,17 @@ impl Watchers {
             let (queued, most) = &*QUEUED;
             if queued.held() > *most {
                 let (now, most) = (Instant::now(), usize::try_from(*most).unwrap_or(usize::MAX));
-                slots.retain(|slot| slot.queue.shed(now, most, |waiting| waiting.object.size()));
+                slots.retain(|slot| slot.queue.shed(now, most));
             }
             let mut lease = queued.empty_lease();
-            lease.set(delivery.object.size() as u64);
+            let bytes = delivery.object.memory();
+            lease.set(bytes as u64);
             let delivery = Arc::new(Delivery { _queued: Some(Arc::new(lease)), ..delivery });
             slots.retain(|slot| {
-                let is_served = event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery));
+                let is_served = event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery), bytes);
                 // Nothing would shed the queue of a watcher that has been removed.
                 if !is_served && queued.held() > *most {
-                    slot.queue.shed(Instant::now(), 0, |_| 1);
+                    slot.queue.shed(Instant::now(), 0);
                 }
                 is_served
             });

@@ -1,6 +1,5 @@
 //! `list`: many objects.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -43,7 +42,7 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
     }
     let bytes = copies + writer.cost(&renderer) + 2 * call.body.len() as u64;
     call.account.work(bytes, Urgency::Ordinary).await?;
-    Ok(respond(call, target, &renderer, writer, bytes))
+    respond(call, target, &renderer, writer, bytes).await
 }
 
 /// Leases the memory of a list whose objects are not those of the cache, because they come from an older revision or
@@ -70,14 +69,14 @@ fn trees(objects: &[Arc<Object>]) -> u64 {
 }
 
 /// The response with a list, which needs `bytes` until it has been sent.
-pub(super) fn respond(
+pub(super) async fn respond(
     call: &Arc<Call>,
     target: Target<'_>,
     renderer: &Renderer<'_>,
     mut writer: ListWriter,
     bytes: u64,
-) -> Response<Body> {
-    let first = writer.next(renderer).unwrap_or_default();
+) -> Result<Response<Body>, Status> {
+    let first = writer.next(renderer).await?.unwrap_or_default();
     let body = if writer.is_done() {
         first.into()
     } else {
@@ -85,20 +84,19 @@ pub(super) fn respond(
         call.state.memory.close_abandoned();
         streamed(call, target, first, writer)
     };
-    respond::bytes(StatusCode::OK, renderer.output.content_type(), "").map(|_| body)
+    Ok(respond::bytes(StatusCode::OK, renderer.output.content_type(), "").map(|_| body))
 }
 
-/// A body whose chunks after the first are written as the client reads them.
-fn streamed(call: &Arc<Call>, target: Target<'_>, first: Vec<u8>, mut writer: ListWriter) -> Body {
-    let (call, resource) = (Arc::clone(call), Arc::clone(target.resource));
-    let rest = std::iter::from_fn(move || {
-        let target = Target { resource: &resource, registry: call.catalog.registry(&resource)? };
-        writer.next(&call.renderer(target).ok()?)
-    });
-    Body::from_stream(stream::iter(std::iter::once(first).chain(rest)).then(|chunk| async {
+/// A body whose chunks after the first are written as the client reads them. It breaks off if an object cannot be read.
+fn streamed(call: &Arc<Call>, target: Target<'_>, first: Vec<u8>, writer: ListWriter) -> Body {
+    let state = (Arc::clone(call), Arc::clone(target.resource), writer);
+    let rest = stream::try_unfold(state, |(call, resource, mut writer)| async move {
         tokio::task::yield_now().await;
-        Ok::<_, Infallible>(chunk)
-    }))
+        let registry = call.catalog.registry(&resource).ok_or_else(Status::no_such_resource)?;
+        let chunk = writer.next(&call.renderer(Target { resource: &resource, registry })?).await?;
+        Ok::<_, Status>(chunk.map(|chunk| (chunk, (call, resource, writer))))
+    });
+    Body::from_stream(stream::iter([Ok(first)]).chain(rest))
 }
 
 /// Which objects a list, watch or deletion is about; refuses field labels that the kind has not.

@@ -24,7 +24,7 @@ pub(crate) fn stream(subresource: &str) -> u64 {
 
 /// The footprint of a cached object.
 pub(crate) fn of_object(object: &Object) -> Footprint {
-    if object.size() <= SMALL_OBJECT {
+    if object.size() <= SMALL_OBJECT || object.is_stub() {
         return Footprint { text: object.size() as u64, nodes: object.size() as u64 * TYPICAL_NODES };
     }
     let mut text = Vec::new();

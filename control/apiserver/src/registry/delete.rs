@@ -143,7 +143,7 @@ impl Registry {
         self.selected(requested, selection, objects).await
     }
 
-    /// Deletes objects; returns those that were still there.
+    /// Deletes objects; returns those that were still there, but stubs only up to the size of a page.
     pub(crate) async fn delete_all(
         &self,
         write: &Write<'_>,
@@ -162,7 +162,18 @@ impl Registry {
         });
         let done: Vec<Result<Option<Arc<Object>>, Status>> =
             futures::stream::iter(deletions).buffered(workers).collect().await;
-        done.into_iter().filter_map(Result::transpose).collect()
+        let mut deleted = done.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+        // The response has to read stubs from the store, and a deletion must not fail for lack of memory.
+        let (count, mut loaded) = (deleted.len(), 0);
+        deleted.retain(|object| {
+            let is_listed = !object.is_stub() || loaded + object.size() <= self.caches.limits.page;
+            loaded += if is_listed && object.is_stub() { object.size() } else { 0 };
+            is_listed
+        });
+        if let omitted @ 1.. = count - deleted.len() {
+            write.warnings.add(format!("{omitted} more objects were deleted than the response lists"));
+        }
+        Ok(deleted)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use sampan_api::status::Status;
 use serde_json::{Value, json};
 
 use super::Renderer;
@@ -53,9 +54,9 @@ impl ListWriter {
     }
 
     /// The next chunk; `None` after the last.
-    pub(crate) fn next(&mut self, renderer: &Renderer<'_>) -> Option<Vec<u8>> {
+    pub(crate) async fn next(&mut self, renderer: &Renderer<'_>) -> Result<Option<Vec<u8>>, Status> {
         if self.is_done() {
-            return None;
+            return Ok(None);
         }
         let mut out = std::mem::take(&mut self.head);
         let is_yaml = renderer.output.format == Format::Yaml;
@@ -67,6 +68,8 @@ impl ListWriter {
         while out.len() < CHUNK
             && let Some(object) = self.objects.next()
         {
+            let object =
+                if object.is_stub() { Box::pin(renderer.registry.load(&object)).await? } else { object };
             let start = out.len();
             match &self.abridger {
                 Some(abridger) => write(&mut out, &abridger.item(renderer.requested, &object)),
@@ -82,7 +85,7 @@ impl ListWriter {
         if self.is_done() && !is_yaml {
             out.extend_from_slice(b"]}");
         }
-        Some(out)
+        Ok(Some(out))
     }
 }
 
