@@ -13,7 +13,9 @@ pub(crate) fn storage_status(error: &StorageError) -> Status {
         StorageError::TooLarge { size, limit } => {
             Status::too_large(format!("the object has {size} bytes, limit is {limit}"))
         }
-        StorageError::NoSpace => Status::failure(507, "InsufficientStorage", error.to_string()),
+        StorageError::NoSpace | StorageError::ReadOnly => {
+            Status::failure(507, "InsufficientStorage", error.to_string())
+        }
         // Without `retryAfterSeconds`: with it, kubectl would wait and try again many times without showing the
         // error.
         StorageError::NoQuorum { .. } => Status::unavailable(error.to_string()),

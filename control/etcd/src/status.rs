@@ -111,6 +111,7 @@ impl Context {
             StorageError::Compacted { .. } => compacted(),
             StorageError::Future { .. } => future(),
             StorageError::NoSpace => no_space(),
+            StorageError::ReadOnly => Status::resource_exhausted(format!("etcdserver: {error}")),
             StorageError::TooLarge { .. } => too_large(),
             StorageError::Invalid { why } => Status::invalid_argument(format!("etcdserver: {why}")),
             StorageError::Corrupt { what } => Status::data_loss(format!("etcdserver: corrupt: {what}")),

@@ -21,7 +21,10 @@ impl Vault {
     pub(crate) fn directory(dir: &Path) -> Result<Self, PkiError> {
         let made = file::make_private_dir(dir)
             .and_then(|()| std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700)));
-        made.map_err(|source| file_error(dir, source))?;
+        match made {
+            Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem && dir.is_dir() => {}
+            made => made.map_err(|source| file_error(dir, source))?,
+        }
         Ok(Self::Directory(dir.to_owned()))
     }
 
@@ -122,6 +125,20 @@ impl Vault {
     pub(crate) fn write_identity(&self, name: &str, identity: &Identity) -> Result<(), PkiError> {
         self.write_private(&format!("{name}.key"), &identity.key_pem)?;
         self.write_private(&format!("{name}.crt"), &identity.certificate_pem)
+    }
+
+    /// The same for a certificate that any start can issue again: a full or read-only disk is no error.
+    pub(crate) fn cache_identity(&self, name: &str, identity: &Identity) -> Result<(), PkiError> {
+        use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        match self.write_identity(name, identity) {
+            Err(PkiError::File { path, source })
+                if matches!(source.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem) =>
+            {
+                tracing::warn!(path, error = %source, "a new certificate is kept in memory only");
+                Ok(())
+            }
+            written => written,
+        }
     }
 }
 

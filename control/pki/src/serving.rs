@@ -67,7 +67,7 @@ pub(crate) fn issue(
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
     let identity = authority.issue(&Subject::Server { dns: &names.dns, ips: &names.ips }, now, life)?;
-    vault.write_identity(FILE, &identity)?;
+    vault.cache_identity(FILE, &identity)?;
     Ok(identity)
 }
 

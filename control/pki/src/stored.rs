@@ -193,6 +193,6 @@ pub(crate) fn issue_admin(
     let issued = revocations.time_of_issue(ADMIN, now);
     let subject = Subject::Client { user: ADMIN, groups: &[crate::groups::MASTERS], issued };
     let identity = authority.issue(&subject, now, life)?;
-    vault.write_identity("admin", &identity)?;
+    vault.cache_identity("admin", &identity)?;
     Ok(identity)
 }

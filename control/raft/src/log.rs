@@ -13,8 +13,8 @@ mod writer;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, Membership, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use sampan_store::wal::{self, LogId, Record, Wal};
-use sampan_store::{Background, DurableLog, Machine, StorageError};
+use sampan_store::{Background, Command, DurableLog, Machine, StorageError};
 use tokio::sync::oneshot;
 
-use crate::types::{Entry, Member, MemberId, RaftLogId, TypeConfig, Vote, from_wal, to_wal};
+use crate::types::{Entry, Member, MemberId, Proposal, RaftLogId, TypeConfig, Vote, from_wal, to_wal};
 use inline::Inline;
 use memory::Memory;
 use writer::{Done, Job, Writer};
@@ -55,6 +55,10 @@ struct Shared {
     alone: AtomicBool,
     /// Whether the log's device is full.
     full: AtomicBool,
+    /// See [`Wal::headroom`]; the largest number if the log keeps no reserve.
+    headroom: AtomicUsize,
+    /// See [`Log::allow_in_memory`].
+    reproducible: Mutex<Vec<Weak<Command>>>,
     /// Set when the writer is to stop: it then no longer waits for space on the device.
     ending: AtomicBool,
     way: Way,
@@ -84,6 +88,8 @@ impl Log {
             memory: Mutex::new(memory),
             alone: AtomicBool::new(false),
             full: AtomicBool::new(false),
+            headroom: AtomicUsize::new(usize::MAX),
+            reproducible: Mutex::default(),
             ending: AtomicBool::new(false),
             way,
             thread: Mutex::default(),
@@ -121,6 +127,18 @@ impl Log {
     /// Whether the log's device is full.
     pub fn is_full(&self) -> bool {
         self.shared.full.load(Ordering::SeqCst)
+    }
+
+    /// How many bytes can be appended without more space of the device, as of the last write or flush.
+    pub(crate) fn headroom(&self) -> usize {
+        self.shared.headroom.load(Ordering::SeqCst)
+    }
+
+    /// Lets a proposal take effect without being written, should the device of this sole member be read-only.
+    pub(crate) fn allow_in_memory(&self, proposal: &Proposal) {
+        let mut allowed = self.shared.reproducible.lock();
+        allowed.retain(|command| command.strong_count() > 0);
+        allowed.push(Arc::downgrade(&proposal.0));
     }
 
     /// The newest membership in the log, with its entry.
@@ -242,7 +260,7 @@ impl Shared {
 
 /// Lets the state machine make the log durable.
 struct Durability {
-    log: std::sync::Weak<Shared>,
+    log: Weak<Shared>,
 }
 
 impl DurableLog for Durability {

@@ -91,7 +91,7 @@ impl StateMachine {
         // Where the tables' device is full the entry must be applied all the same; new ones are
         // refused before they come here.
         match self.machine.room().await {
-            Ok(()) | Err(StorageError::NoSpace) => {}
+            Ok(()) | Err(StorageError::NoSpace | StorageError::ReadOnly) => {}
             Err(error) => return Err(io::Error::other(error)),
         }
         let command = match payload {
@@ -102,10 +102,15 @@ impl StateMachine {
                 self.log.set_membership(self.id, &members);
                 return Ok(applied);
             }
-            // Only what a full device did not take is blank.
+            // Only what a full or read-only device did not take is blank.
             EntryPayload::Normal(Proposal(command)) if *command == Command::Blank => {
                 self.apply_command(id, &command)?;
-                return Ok(Reply::Refused(StorageError::NoSpace));
+                let is_read_only = self.machine.is_read_only();
+                return Ok(Reply::Refused(if is_read_only {
+                    StorageError::ReadOnly
+                } else {
+                    StorageError::NoSpace
+                }));
             }
             EntryPayload::Normal(Proposal(command)) => command,
         };

@@ -92,6 +92,10 @@ async fn here(core: &Core, admin: &Admin) -> Result<Option<Vec<MemberStatus>>, T
         return Err(Trouble::NotLeader);
     }
     if !matches!(admin, Admin::MemberStatuses | Admin::TransferLeadership(_)) {
+        if core.machine.is_read_only() {
+            let why = sampan_store::StorageError::ReadOnly.to_string();
+            return Err(MembershipError::Unavailable { why }.into());
+        }
         settle(core).await?;
     }
     match admin {

@@ -7,6 +7,7 @@
 mod keeper;
 mod leadership;
 mod open;
+mod room;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use sampan_store::wal::LogId;
 use sampan_store::{
     Answer, Background, ClusterId, Command, Machine, RangeRequest, RangeResponse, Revision, Stats, Storage,
-    StorageError, Txn, TxnResponse, WatchRequest, WatchStream,
+    StorageError, Txn, TxnResponse, Urgency, WatchRequest, WatchStream,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -94,6 +95,7 @@ pub(crate) struct Core {
     pub(crate) volatile_turns: VolatileTurns,
     /// Itself, for tasks that go on without their callers.
     pub(crate) me: Weak<Core>,
+    unsaved: room::Unsaved,
     closing: AtomicBool,
     /// Cancelled when this member stops serving, other members included.
     pub(crate) ended: CancellationToken,
@@ -149,9 +151,13 @@ impl Core {
     /// effect.
     pub(crate) async fn propose(&self, txn: Txn, sent: &AtomicBool) -> Result<TxnResponse, LocalError> {
         self.check_open()?;
+        let urgency = self.machine.config().urgency.map_or(Urgency::Ordinary, |classify| classify(&txn));
         let prepared = self.machine.prepare(txn)?;
         self.until_leading().await?;
         if prepared.volatile {
+            if self.machine.is_read_only() {
+                self.room_in_memory(0)?;
+            }
             volatile_sync::known(self).await;
             sent.store(true, Ordering::Relaxed);
             return volatile_batch::run(self, prepared.txn).await;
@@ -159,9 +165,18 @@ impl Core {
         if let Some(answer) = self.unchanged(&prepared.txn).await? {
             return Ok(self.machine.response(answer)?);
         }
-        self.room().await?;
+        let proposal = Proposal::new(Command::Txn { floor: 0, txn: prepared.txn });
+        let is_reproducible = sampan_store::is_reproducible();
+        if is_reproducible && self.machine.is_read_only() {
+            self.room_in_memory(proposal.0.weight())?;
+        } else {
+            self.room(urgency).await?;
+        }
+        if is_reproducible {
+            self.log.allow_in_memory(&proposal);
+        }
         sent.store(true, Ordering::Relaxed);
-        match self.write(Command::Txn { floor: 0, txn: prepared.txn }).await? {
+        match self.submit(proposal).await? {
             Reply::Txn(answer) => Ok(self.machine.response(answer)?),
             other => Err(unexpected(&other)),
         }
@@ -184,14 +199,6 @@ impl Core {
         Ok(self.applied_index(index, Instant::now() + forward::REQUEST_WITHIN).await?)
     }
 
-    /// Refuses writes where there is no space for more.
-    async fn room(&self) -> Result<(), LocalError> {
-        if self.log.is_full() && !self.log.is_alone() {
-            return Err(StorageError::NoSpace.into());
-        }
-        Ok(self.machine.room().await?)
-    }
-
     /// Reserves revisions, so that those of unsynced entries are not used again after a crash.
     pub(crate) async fn reserve(&self) -> Result<(), LocalError> {
         let status = self.machine.status();
@@ -206,18 +213,23 @@ impl Core {
         self.check_open()?;
         self.machine.check_compaction(revision.0)?;
         self.until_leading().await?;
-        self.room().await?;
+        self.room(Urgency::Ordinary).await?;
         self.write(Command::Compact { revision: revision.0 }).await.map(drop)
     }
 
     /// Puts a command through the log, and waits until it is applied here. A command that the group's
     /// level does not allow yet is refused, except the one that raises the level.
     pub(crate) async fn write(&self, command: Command) -> Result<Reply, LocalError> {
+        self.submit(Proposal::new(command)).await
+    }
+
+    async fn submit(&self, proposal: Proposal) -> Result<Reply, LocalError> {
+        let command = &*proposal.0;
         if command.level() > self.level() && !matches!(command, Command::Level { .. }) {
             let why = format!("the cluster's level does not support the command \"{}\" yet", command.name());
             return Err(StorageError::Unavailable { why }.into());
         }
-        self.outcome(self.raft.client_write(Proposal::new(command)).await)
+        self.outcome(self.raft.client_write(proposal).await)
     }
 
     fn outcome(&self, written: Written) -> Result<Reply, LocalError> {
@@ -308,6 +320,11 @@ impl RaftStore {
     /// The leader.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.core.leadership.subscribe()
+    }
+
+    /// Whether this member has found its device read-only. That lasts until it is opened again.
+    pub fn is_read_only(&self) -> bool {
+        self.core.machine.is_read_only()
     }
 
     /// Figures for metrics.

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -68,6 +68,7 @@ pub struct Disk {
 struct Counters {
     written: AtomicU64,
     syncs: AtomicU64,
+    met_read_only: AtomicBool,
 }
 
 impl std::fmt::Debug for Disk {
@@ -92,7 +93,13 @@ impl Disk {
         self.counters.syncs.load(Ordering::Relaxed)
     }
 
-    /// Opens a file to read and write, readable by its owner only; `create` makes a missing one.
+    /// Whether a file could be opened only for reading.
+    pub(crate) fn met_read_only(&self) -> bool {
+        self.counters.met_read_only.load(Ordering::Relaxed)
+    }
+
+    /// Opens a file to read and write, readable by its owner only; `create` makes a missing one. On a read-only device
+    /// an existing file is opened for reading.
     pub(crate) fn open(&self, path: &Path, create: Create) -> io::Result<DiskFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(0o600);
@@ -102,14 +109,29 @@ impl Disk {
                 options.create(true).truncate(true);
             }
         }
-        Ok(DiskFile { file: options.open(path)?, path: RwLock::new(path.to_owned()), disk: self.clone() })
+        let (file, is_writable) = match options.open(path) {
+            Err(error) if is_read_only(&error) && create == Create::No => (File::open(path)?, false),
+            opened => (opened?, true),
+        };
+        if !is_writable {
+            self.counters.met_read_only.store(true, Ordering::Relaxed);
+        }
+        Ok(DiskFile { file, is_writable, path: RwLock::new(path.to_owned()), disk: self.clone() })
     }
 
     /// Opens a file whose last writer may have been killed at any moment, and makes its content durable:
     /// a write that was never synced cannot be relied on, since a power cut can still undo it.
     pub(crate) fn open_left(&self, path: &Path) -> io::Result<DiskFile> {
-        let file = self.open(path, Create::No)?;
-        file.sync_data()?;
+        let mut file = self.open(path, Create::No)?;
+        match file.sync_data() {
+            Err(error) if is_read_only(&error) => {
+                file.is_writable = false;
+                self.counters.met_read_only.store(true, Ordering::Relaxed);
+            }
+            // File systems that are always read-only have no sync.
+            Err(_) if !file.is_writable => {}
+            synced => synced?,
+        }
         // After a sync that failed the page cache may show what the device does not have, and
         // never will: what is read from here on is read from the device.
         if let Err(error) = system::drop_page_cache(&file.file) {
@@ -145,11 +167,16 @@ pub(crate) enum Create {
 #[derive(Debug)]
 pub(crate) struct DiskFile {
     file: File,
+    is_writable: bool,
     path: RwLock<PathBuf>,
     disk: Disk,
 }
 
 impl DiskFile {
+    pub(crate) fn is_writable(&self) -> bool {
+        self.is_writable
+    }
+
     pub(crate) fn len(&self) -> io::Result<u64> {
         self.file.metadata().map(|metadata| metadata.len())
     }
@@ -205,4 +232,14 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 /// Whether an error says that the device is full.
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether an error says that the device is read-only.
+pub(crate) fn is_read_only(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::ReadOnlyFilesystem
+}
+
+/// For the steps of an opening that only tidy up: a read-only device needs none of them.
+pub(crate) fn unless_read_only(step: io::Result<()>) -> io::Result<()> {
+    step.or_else(|error| if is_read_only(&error) { Ok(()) } else { Err(error) })
 }

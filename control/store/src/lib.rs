@@ -33,6 +33,7 @@ mod system;
 mod tables;
 mod txn;
 mod types;
+mod urgency;
 mod volatile;
 pub mod wal;
 mod watch;
@@ -54,4 +55,5 @@ pub use types::{
     Compare, KeyValue, LeaseId, Op, OpResult, Operand, RangeRequest, RangeResponse, Refusal, Relation,
     Revision, Txn, TxnResponse, WatchBatch, WatchEvent, WatchRequest, prefix_end,
 };
+pub use urgency::{Classifier, Urgency, is_reproducible, reproducible};
 pub use volatile::CopyOf;

@@ -30,6 +30,10 @@ pub enum StorageError {
     /// No space is left where the store lives; reads go on.
     #[error("no space left on the store's device")]
     NoSpace,
+    /// The store's device has become read-only; reads go on. Only the transaction that was being written at that
+    /// moment may be found after a restart.
+    #[error("the server's disk is read-only: nothing can be changed until it is repaired or replaced")]
+    ReadOnly,
     /// The transaction is larger than the store takes.
     #[error("transaction of {size} bytes exceeds the limit of {limit}")]
     TooLarge {

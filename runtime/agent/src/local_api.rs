@@ -88,8 +88,13 @@ impl LocalApi {
         let pki = Arc::new(pki.map_err(|error| failed(error.into()))?);
         let kubeconfig = directory.join("kubeconfig.yaml");
         let text = pki.admin_kubeconfig(&format!("https://{address}"));
-        file::replace_private(&kubeconfig, text.as_bytes())
-            .map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?;
+        match file::replace_private(&kubeconfig, text.as_bytes()) {
+            // A full or read-only disk must not keep the node's pods from starting.
+            Err(error) if kubeconfig.exists() => {
+                tracing::warn!(%error, "failed to rewrite the local API's kubeconfig")
+            }
+            written => written.map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?,
+        }
         let server = sampan_util::spawn(async move {
             if let Err(error) = serve(listener, &mirror, router, pki, shutdown).await {
                 tracing::error!(error = &*error as &dyn std::error::Error, "the node's local API failed");

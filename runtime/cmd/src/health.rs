@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use sampan_agent::LinkState;
 use sampan_backup::{Existing, Location, SaveOptions};
+use sampan_kubelet::disk::DiskState;
 use sampan_kubelet::manager::{PodReadiness, Readiness};
 use sampan_manifests::Applier;
 use sampan_network::LocalPods;
@@ -171,6 +172,7 @@ async fn status(settings: &NodeSettings) -> Status {
     if !settings.supervisor.is_ready() {
         status.problems.push("it is starting, waiting for other machines, or stopping".to_owned());
     }
+    describe_disk(settings, node.as_ref().and_then(Readiness::disk_users), &mut status);
     if let Some(store) = store.as_ref().and_then(Weak::upgrade) {
         match tokio::time::timeout(QUORUM_TIMEOUT, store.current_revision()).await {
             Ok(Ok(_)) => {}
@@ -189,6 +191,28 @@ async fn status(settings: &NodeSettings) -> Status {
         status.releases = unready_releases(&api).await;
     }
     status
+}
+
+/// Adds what is wrong with the disk. `users` names who fills it, under disk pressure.
+fn describe_disk(settings: &NodeSettings, users: Option<String>, status: &mut Status) {
+    let directory = &settings.data_dir;
+    let users = users.map(|users| format!("; {users}"));
+    match (crate::disk::state(directory), users) {
+        (DiskState::ReadOnly, _) => {
+            status.problems.push(sampan_kubelet::node::conditions::read_only_message(directory))
+        }
+        (DiskState::Full, users) => {
+            status.problems.push(format!(
+                "the disk of {} is full{}",
+                directory.display(),
+                users.unwrap_or_default()
+            ));
+        }
+        (DiskState::Writable, Some(users)) => {
+            status.warnings.push(format!("the node has disk pressure{users}"))
+        }
+        (DiskState::Writable, None) => {}
+    }
 }
 
 async fn unready_releases(api: &Applier) -> Vec<control::Release> {

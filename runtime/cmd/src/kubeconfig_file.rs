@@ -21,9 +21,9 @@ pub(crate) fn write(settings: &Settings, url: &str, text: &str) -> Result<(), Co
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).doing(cannot)?;
     }
-    replace(path, text, settings.kubeconfig_mode).doing(cannot)?;
+    refresh(path, text, settings.kubeconfig_mode).doing(cannot)?;
     let note = settings.node.data_dir.join(SERVER_FILE);
-    replace(&note, url, 0o600).doing(|| format!("{} cannot be written", note.display()))
+    refresh(&note, url, 0o600).doing(|| format!("{} cannot be written", note.display()))
 }
 
 /// Rewrites the kubeconfig whenever the administrator's certificate is renewed, or replaced after its revocation.
@@ -36,11 +36,27 @@ pub(crate) fn keep_current(settings: &Settings, url: &str, pki: &sampan_pki::Pki
     });
 }
 
+/// The same as [`replace`] for a file that an earlier start has written: on a full or read-only disk it stays as it is.
+pub(crate) fn refresh(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
+    use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    match replace(path, text, mode) {
+        Err(error)
+            if matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem) && path.exists() =>
+        {
+            tracing::warn!(path = %path.display(), %error, "failed to update a file; it may be out of date");
+            Ok(())
+        }
+        replaced => replaced,
+    }
+}
+
 /// Replaces a file atomically, unless it has the same text already.
 pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     let permissions = std::fs::Permissions::from_mode(mode);
     if bounded::read_small_string(path).is_ok_and(|held| held == text) {
-        return std::fs::set_permissions(path, permissions);
+        // Even setting the same permissions fails on a read-only disk.
+        let is_same = std::fs::metadata(path)?.permissions().mode() & 0o7777 == mode;
+        return if is_same { Ok(()) } else { std::fs::set_permissions(path, permissions) };
     }
     sampan_util::file::replace(path, text.as_bytes(), mode)
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use sampan_agent::NodeRouter;
 use sampan_client::{ApiLink, SharedInformers};
 use sampan_ingress::Counts;
+use sampan_kubelet::disk::Overflow;
 use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::policy::guard;
 use sampan_network::{Cidrs, FarPods, PodNetwork, Policies, RangeConfig, ServiceRange, SetUp, upkeep};
@@ -92,7 +93,8 @@ pub(crate) async fn start(
         policies.clone(),
     ));
     resolver::serve(components, &cluster, &dns, names);
-    let (runtime, images, releases) = containers(settings, &network, cluster.clone(), reached)?;
+    let overflow = Arc::new(Overflow::new(&settings.data_dir.join("kubelet")));
+    let (runtime, images, releases) = containers(settings, &network, cluster.clone(), reached, &overflow)?;
     let (counts, handlers) = (Counts::default(), Arc::new(services::Handlers(runtime.clone())));
     let around = services::Surroundings {
         node: &settings.name,
@@ -133,6 +135,7 @@ pub(crate) async fn start(
     );
     configure(&mut config, settings, reached);
     config.dns = dns;
+    config.overflow = Some(overflow);
     config.max_pods = max_pods;
     config.static_pods = Some(static_pods::follow(components, &settings.pods.manifests));
     config.api_service = place.service_cidr.at(1).next().map(|ip| (ip.to_string(), place.api_port));
@@ -239,6 +242,13 @@ fn configure(config: &mut sampan_kubelet::Config, settings: &NodeSettings, reach
     config.eviction = settings.pods.eviction.clone();
     config.reserved = settings.pods.reserved;
     config.image_dir = settings.data_dir.join("images");
+    let others = [
+        ("the database", "db"),
+        ("snapshots", "snapshots"),
+        ("releases", "runtime/bundles"),
+        ("sampan's log", "logs"),
+    ];
+    config.other_directories = others.map(|(name, path)| (name, settings.data_dir.join(path))).into();
 }
 
 /// Enforces network policies for Linux pods as well.
@@ -302,6 +312,7 @@ fn containers(
     pods: &PodNetwork,
     network: Arc<ClusterNetwork>,
     reached: &NodeRouter,
+    overflow: &Arc<Overflow>,
 ) -> Result<(WasmRuntime, Arc<ImageStore>, NodeParts), CommandError> {
     let engines =
         Engines::new().doing(|| "WebAssembly cannot run here; 'sampan check' tells more".to_owned())?;
@@ -314,6 +325,12 @@ fn containers(
     let images = Arc::new(images.with_registry(settings.registries.client()).with_cluster(servers.clone()));
     let mut config = sampan_wasm::RuntimeConfig::new(settings.data_dir.join("runtime"));
     config.network = network;
+    let shared = Arc::clone(overflow);
+    config.overflow = overflow.root().map(|root| sampan_wasm::Overflow {
+        directory: root.join("runtime"),
+        logs: root.join("logs"),
+        is_in_use: Arc::new(move || shared.is_in_use()),
+    });
     config.budget = pod_settings::budget(&settings.pods.reserved, &settings.pods.eviction);
     if !sampan_wasm::has_counting_allocator() {
         tracing::warn!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sampan_raft::{OpenError, Peers, RaftConfig, RaftStore, Start};
-use sampan_store::{DurableConfig, Level, Machine, Revision, StorageError};
+use sampan_store::{Compare, DurableConfig, Level, Machine, Op, Revision, StorageError, Txn, Urgency};
 use sampan_upgrade::Directory;
 use sampan_util::bounded;
 use tokio::io::AsyncRead;
@@ -29,6 +29,46 @@ const VOLATILE: [&str; 3] = [
 /// Keys whose values are encrypted on the disk.
 const SEALED: [&str; 2] = ["/registry/core/secrets/", sampan_join::SEALED_PREFIX];
 
+/// Keys whose changes tell what runs.
+const STATUSES: [&str; 4] = [
+    "/registry/core/nodes/",
+    "/registry/core/pods/",
+    "/registry/core/endpoints/",
+    "/registry/discovery.k8s.io/endpointslices/",
+];
+/// A volume's directory is removed only after the volume has been marked as released.
+const VOLUMES: &str = "/registry/core/persistentvolumes/";
+
+/// What a transaction may use of a full disk's last space.
+fn urgency(txn: &Txn) -> Urgency {
+    const DELETED: &[u8] = b"\"deletionTimestamp\":";
+    let creates =
+        txn.compares.iter().any(|it| matches!(it, Compare::ModRevision { revision: Revision(0), .. }));
+    let Some(Op::Put { key, value }) = txn.success.iter().find(|op| matches!(op, Op::Put { .. })) else {
+        let deletes = |op: &Op| matches!(op, Op::Delete { .. } | Op::Revoke { .. });
+        return if !txn.success.is_empty() && txn.success.iter().all(deletes) {
+            Urgency::Cleanup
+        } else {
+            Urgency::Ordinary
+        };
+    };
+    if txn.success.iter().any(|op| matches!(op, Op::Delete { .. })) {
+        Urgency::Cleanup
+    } else if key.starts_with(b"/sampan/") {
+        // A server's start may have to record its address.
+        Urgency::Status
+    } else if creates {
+        Urgency::Ordinary
+    } else if key.starts_with(VOLUMES.as_bytes()) || value.windows(DELETED.len()).any(|part| part == DELETED)
+    {
+        Urgency::Cleanup
+    } else if STATUSES.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+        Urgency::Status
+    } else {
+        Urgency::Ordinary
+    }
+}
+
 /// The configuration of a data directory's store.
 pub(crate) fn config(data_dir: &Path) -> DurableConfig {
     let prefixes =
@@ -36,6 +76,7 @@ pub(crate) fn config(data_dir: &Path) -> DurableConfig {
     let mut config = DurableConfig::new(data_dir.join("db"));
     config.volatile_prefixes = prefixes(&VOLATILE);
     config.sealed_prefixes = prefixes(&SEALED);
+    config.urgency = Some(urgency);
     config.keys = cluster_keys::sealing_keys(data_dir);
     config
 }
@@ -182,6 +223,26 @@ pub(crate) fn explain(error: OpenError, data_dir: &Path) -> CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deletions_get_the_last_space_and_statuses_some_of_it() {
+        let put = |key: &'static str, revision, value: &'static str| Txn {
+            compares: vec![Compare::ModRevision { key: key.into(), revision: Revision(revision) }],
+            success: vec![Op::Put { key: key.into(), value: value.into() }],
+            failure: Vec::new(),
+        };
+        let delete = Op::Delete { key: "/registry/core/configmaps/a/b".into(), end: None };
+        for (txn, expected) in [
+            (put("/registry/core/pods/a/b", 0, "{}"), Urgency::Ordinary),
+            (put("/registry/core/configmaps/a/b", 7, "{}"), Urgency::Ordinary),
+            (put("/registry/core/pods/a/b", 7, "{}"), Urgency::Status),
+            (put("/registry/apps/deployments/a/b", 7, r#"{"deletionTimestamp":"2026"}"#), Urgency::Cleanup),
+            (put("/registry/core/persistentvolumes/b", 7, "{}"), Urgency::Cleanup),
+            (Txn { compares: Vec::new(), success: vec![delete], failure: Vec::new() }, Urgency::Cleanup),
+        ] {
+            assert_eq!(urgency(&txn), expected, "{txn:?}");
+        }
+    }
 
     #[test]
     fn a_version_is_too_old_for_a_database_of_a_newer_level() {

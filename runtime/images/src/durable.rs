@@ -23,6 +23,18 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes `path` an empty private directory. An existing one is kept: a full disk might not let it be created again.
+///
+/// # Errors
+/// Those of the file system.
+pub fn empty_directory(path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|found| !found.is_dir()) {
+        remove(path)?;
+    }
+    names(path)?.into_iter().try_for_each(|name| remove(&path.join(name)))?;
+    private_directory(path)
+}
+
 /// Syncs a directory, so that new and removed names survive a power failure.
 ///
 /// # Errors

@@ -125,9 +125,7 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
                 Err(error) => return Err(io("locking")(error.into())),
             }
         }
-        durable::remove(tmp)
-            .and_then(|()| durable::private_directory(tmp))
-            .map_err(LibraryError::io("clearing", tmp))?;
+        durable::empty_directory(tmp).map_err(LibraryError::io("clearing", tmp))?;
         Ok(Lock(file))
     }
 }

@@ -120,6 +120,10 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The folder for claims' folders; they outlive pods and the agent.
     pub storage_dir: PathBuf,
+    /// Where containers' files go while the disk of `data_dir` is full or read-only.
+    pub overflow: Option<Arc<crate::disk::Overflow>>,
+    /// Further directories that may fill that disk, each with its name in reports.
+    pub other_directories: Vec<(&'static str, PathBuf)>,
     /// Where containers' logs are kept.
     pub log_storage: LogStorage,
     /// Whether traffic to the servers costs money: the node then has the label `sampan.dev/link=metered`.
@@ -219,6 +223,8 @@ impl Config {
             node_taints: Vec::new(),
             image_dir: data_dir.clone(),
             storage_dir: data_dir.join("storage"),
+            overflow: None,
+            other_directories: Vec::new(),
             log_storage: LogStorage::default(),
             data_dir,
             client,

@@ -135,8 +135,9 @@ pub async fn remove_unused(context: &Context) -> u64 {
         observed.split_off_linux();
     }
     let plan = plan(&observed, &HashMap::new(), u64::MAX, Duration::ZERO, Instant::now());
-    remove(context, &plan.remove).await;
-    u64::MAX - plan.missing
+    let removed = remove(context, &plan.remove).await;
+    // On a full disk a removal may fail; the caller must then go on to evict.
+    observed.images.iter().filter(|image| removed.contains(&image.id)).map(|image| image.size_bytes).sum()
 }
 
 /// Lists images and containers; `None` if the runtime returns an error.
@@ -209,17 +210,23 @@ fn plan(
     plan
 }
 
-async fn remove(context: &Context, images: &[String]) {
+/// Returns those that were removed.
+async fn remove(context: &Context, images: &[String]) -> Vec<String> {
+    let mut gone = Vec::new();
     for id in images {
         let removed = match (id.strip_prefix(VOLUME), context.config.images.volumes()) {
             (Some(id), Some(volumes)) => volumes.remove(id).await,
             _ => context.config.images.remove(id).await,
         };
         match removed {
-            Ok(()) => tracing::info!(image = id, "removed an unused image: the disk is full"),
+            Ok(()) => {
+                tracing::info!(image = id, "removed an unused image: the disk is full");
+                gone.push(id.clone());
+            }
             Err(error) => tracing::warn!(image = id, %error, "failed to remove unused image"),
         }
     }
+    gone
 }
 
 #[cfg(test)]

@@ -70,7 +70,8 @@ impl Kubelet {
     /// Creates the agent: lists the runtime's containers of an earlier run, but changes nothing yet.
     /// Must be called inside a tokio runtime.
     pub async fn new(config: Config) -> Result<Self, KubeletError> {
-        let paths = Paths::new(&config.data_dir).with_logs(config.log_storage);
+        let paths =
+            Paths::new(&config.data_dir).with_logs(config.log_storage).with_overflow(config.overflow.clone());
         for path in [paths.pods(), paths.logs()] {
             // In a tmpfs, no private data directory keeps other users from the logs.
             sampan_util::file::make_private_dir(&path)

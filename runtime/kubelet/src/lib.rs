@@ -11,6 +11,7 @@ mod claim_usage;
 pub mod config;
 pub mod context;
 pub mod devices;
+pub mod disk;
 pub mod env;
 pub mod eviction;
 pub mod image_collection;

@@ -16,7 +16,7 @@ impl Leftovers {
     /// Finds the directories. Must be called before the first pod is added, so that a new pod's
     /// directories are never taken for old ones.
     pub fn find(paths: &Paths) -> Self {
-        let pods = std::iter::once(paths.pods()).chain(paths.memory_pods());
+        let pods = paths.all_pods().chain(paths.memory_pods());
         let by_uid = pods.flat_map(|root| entries(&root));
         let logs = paths
             .all_logs()

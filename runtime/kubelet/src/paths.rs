@@ -2,11 +2,13 @@
 //!
 //! `DATA/pods/UID/` holds volumes and termination messages, `DATA/logs/NS_NAME_UID/` logs.
 //! Data that must not reach the disk (secrets, tokens, `medium: Memory`) is in a tmpfs if the
-//! machine has one with enough space; so are the logs, with [`LogStorage::Memory`].
+//! machine has one with enough space; so are the logs, with [`LogStorage::Memory`]. What the disk cannot take
+//! is in the [`Overflow`] directory, under the same relative path.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{Mode, OFlags};
@@ -14,6 +16,7 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use crate::config::LogStorage;
+use crate::disk::{DiskState, Overflow};
 use crate::pod::spec;
 use crate::volumes::empty_dir;
 
@@ -26,13 +29,14 @@ pub struct Paths {
     data: PathBuf,
     memory: Option<PathBuf>,
     logs: PathBuf,
+    overflow: Option<Arc<Overflow>>,
 }
 
 impl Paths {
     /// Directories under `data`, and in a tmpfs if the machine has one.
     pub fn new(data: &Path) -> Self {
         let memory = find_tmpfs().map(|root| root.join(memory_name(data)));
-        Self { data: data.to_owned(), memory, logs: data.join("logs") }
+        Self { data: data.to_owned(), memory, logs: data.join("logs"), overflow: None }
     }
 
     /// The same with logs in the given place.
@@ -50,10 +54,45 @@ impl Paths {
         self
     }
 
+    /// The same with a place for what the disk cannot take.
+    #[must_use]
+    pub fn with_overflow(self, overflow: Option<Arc<Overflow>>) -> Self {
+        Self { overflow, ..self }
+    }
+
+    /// The counterpart of a path on the disk in the overflow directory.
+    fn overflowed(&self, on_disk: &Path) -> Option<PathBuf> {
+        Some(self.overflow.as_ref()?.root()?.join(on_disk.strip_prefix(&self.data).ok()?))
+    }
+
+    /// Where a file or directory is, or is to be created. Running containers may use what the disk has, so that keeps
+    /// its place, unless the node has started on a disk in one of the states `abandon`.
+    fn locate(&self, on_disk: PathBuf, abandon: &[DiskState]) -> PathBuf {
+        let (Some(overflow), Some(in_memory)) = (&self.overflow, self.overflowed(&on_disk)) else {
+            return on_disk;
+        };
+        let exists = |path: &Path| path.symlink_metadata().is_ok();
+        let stays = || exists(&on_disk) && !abandon.contains(&overflow.disk_at_start());
+        if exists(&in_memory) || !stays() && overflow.is_in_use() { in_memory } else { on_disk }
+    }
+
+    /// All places of pods' directories, except those of volumes that are meant to be in memory.
+    pub fn all_pods(&self) -> impl Iterator<Item = PathBuf> {
+        std::iter::once(self.pods()).chain(self.overflowed(&self.pods()))
+    }
+
+    /// The log directory for a pod's next sandbox.
+    pub fn new_pod_logs(&self, pod: &Pod) -> PathBuf {
+        let usual = self.pod_logs(pod);
+        self.overflowed(&usual)
+            .filter(|_| self.overflow.as_ref().is_some_and(|it| it.is_in_use()))
+            .unwrap_or(usual)
+    }
+
     /// Directories under `data` only.
     #[cfg(test)]
     pub(crate) fn on_disk_only(data: &Path) -> Self {
-        Self { data: data.to_owned(), memory: None, logs: data.join("logs") }
+        Self { data: data.to_owned(), memory: None, logs: data.join("logs"), overflow: None }
     }
 
     /// All pods' directories.
@@ -73,7 +112,8 @@ impl Paths {
 
     /// All places of logs: an earlier run may have had another [`LogStorage`].
     pub fn all_logs(&self) -> impl Iterator<Item = PathBuf> {
-        std::iter::once(&self.data).chain(&self.memory).map(|root| root.join("logs"))
+        let usual = std::iter::once(&self.data).chain(&self.memory).map(|root| root.join("logs"));
+        usual.chain(self.overflowed(&self.data.join("logs")))
     }
 
     /// The records of the persistent volumes that this node has mounted.
@@ -103,7 +143,12 @@ impl Paths {
 
     /// A volume's directory.
     pub fn volume(&self, uid: &str, plugin: &str, volume: &str) -> PathBuf {
-        plugin_volumes(&self.pod(uid), plugin).join(volume)
+        // The node can write the other kinds of volumes again, and must be able to when their content changes.
+        let abandon: &[DiskState] = match plugin {
+            empty_dir::PLUGIN => &[DiskState::ReadOnly],
+            _ => &[DiskState::ReadOnly, DiskState::Full],
+        };
+        self.locate(plugin_volumes(&self.pod(uid), plugin).join(volume), abandon)
     }
 
     /// A volume's directory in memory, if there is a tmpfs with enough space or the directory exists already.
@@ -116,7 +161,7 @@ impl Paths {
 
     /// The directory for copies of `subPath` mounts, as they were when their containers started.
     pub fn subpaths(&self, uid: &str) -> PathBuf {
-        self.pod(uid).join("volume-subpaths")
+        self.locate(self.pod(uid).join("volume-subpaths"), &[DiskState::ReadOnly, DiskState::Full])
     }
 
     /// The copy of one `subPath` mount of a container.
@@ -131,14 +176,18 @@ impl Paths {
         if earlier.is_symlink() || earlier.exists() {
             earlier
         } else {
-            self.pod(uid).join(format!("message.{container}.{attempt}"))
+            self.locate(self.pod(uid).join(format!("message.{container}.{attempt}")), &[DiskState::ReadOnly])
         }
     }
 
     /// Removes a pod's directories, including its volumes in memory.
     pub fn remove_pod(&self, uid: &str) -> std::io::Result<()> {
-        remove_tree(&self.pod(uid))?;
-        self.remove_memory_volumes(uid)
+        self.remove_memory_volumes(uid).and(self.remove_both(&self.pod(uid)))
+    }
+
+    /// Removes a directory of the disk and its counterpart in the overflow directory, even if one of them fails.
+    fn remove_both(&self, on_disk: &Path) -> std::io::Result<()> {
+        remove_tree(on_disk).and(self.overflowed(on_disk).as_deref().map_or(Ok(()), remove_tree))
     }
 
     fn remove_memory_volumes(&self, uid: &str) -> std::io::Result<()> {
@@ -152,16 +201,21 @@ impl Paths {
         for pod in self.memory_pods().and_then(|pods| std::fs::read_dir(pods).ok()).into_iter().flatten() {
             empty_dir::unmount_all(&pod?.path())?;
         }
-        self.memory.as_deref().map_or(Ok(()), remove_tree)
+        for root in crate::system::tmpfs_roots() {
+            let directory = root.join(memory_name(&self.data));
+            Overflow::unmount(&directory)?;
+            remove_tree(&directory)?;
+        }
+        Ok(())
     }
 
     /// Removes a pod's volumes and the copies of its `subPath` mounts. The content of hostPath volumes
     /// is elsewhere and is kept.
     pub fn remove_volumes(&self, uid: &str) -> std::io::Result<()> {
         let pod = self.pod(uid);
-        remove_tree(&pod.join("volumes"))?;
-        remove_tree(&pod.join("volume-subpaths"))?;
-        self.remove_memory_volumes(uid)
+        let removed =
+            self.remove_both(&pod.join("volumes")).and(self.remove_both(&pod.join("volume-subpaths")));
+        removed.and(self.remove_memory_volumes(uid))
     }
 }
 
@@ -184,7 +238,7 @@ pub fn memory_directories(data: &Path) -> [PathBuf; 2] {
 }
 
 /// The node's name in the tmpfs, different for each data directory.
-fn memory_name(data: &Path) -> String {
+pub(crate) fn memory_name(data: &Path) -> String {
     let absolute = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let digest = Sha256::digest(absolute.as_os_str().as_encoded_bytes());
     let hex = sampan_util::hex::encode(digest.split_at(6).0);
@@ -195,7 +249,7 @@ fn find_tmpfs() -> Option<PathBuf> {
     crate::system::tmpfs_roots().into_iter().find(|path| is_writable(path) && room(path) >= MIN_TMPFS_SPACE)
 }
 
-fn is_writable(path: &Path) -> bool {
+pub(crate) fn is_writable(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK).is_ok()
 }
 

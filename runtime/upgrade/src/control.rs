@@ -1,9 +1,11 @@
 //! The control socket of a running server or agent, in its data directory: one request and one response for each
-//! connection, each a line of JSON. Whoever may read the data directory may use it.
+//! connection, each a line of JSON. Whoever may read the data directory may use it. If the disk is full or
+//! read-only, the socket is in a private directory in memory instead.
 //!
 //! Responses come from the memory of the process that runs now, never from what an earlier one has stored.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -49,6 +51,8 @@ pub struct Status {
     pub version: String,
     /// Why it is not healthy.
     pub problems: Vec<String>,
+    /// What deserves attention although it is healthy.
+    pub warnings: Vec<String>,
     /// Whether it is an agent without a connection to a server.
     pub offline: bool,
     /// The pods of its node that are meant to run.
@@ -100,11 +104,30 @@ fn address(directory: &Path) -> io::Result<(PathBuf, Option<Alias>)> {
     Ok((alias.path.join(SOCKET), Some(alias)))
 }
 
+/// The directory in memory for the socket, and the user who must own it: the one of the data directory.
+fn in_memory(directory: &Directory) -> io::Result<(PathBuf, u32)> {
+    let data = std::fs::metadata(directory.data_dir())?;
+    let tmpfs = Path::new(if data.uid() == 0 { "/run" } else { "/dev/shm" });
+    Ok((tmpfs.join(format!("sampan-control-{:x}-{:x}", data.dev(), data.ino())), data.uid()))
+}
+
+/// That directory, if it exists and no other user can have put a socket there.
+fn trusted_in_memory(directory: &Directory) -> Option<PathBuf> {
+    let (path, owner) = in_memory(directory).ok()?;
+    let found = path.symlink_metadata().ok()?;
+    (found.is_dir() && found.uid() == owner && found.mode() & 0o077 == 0).then_some(path)
+}
+
+/// The directory with the socket. A process that listens on the disk has removed the one in memory.
+fn place(directory: &Directory) -> PathBuf {
+    trusted_in_memory(directory).unwrap_or_else(|| directory.path().to_owned())
+}
+
 /// Whether a process listens on the socket, even one that hangs.
 #[must_use]
 pub fn is_running(directory: &Directory) -> bool {
     use rustix::net::{SocketAddrUnix, connect};
-    let connected = address(directory.path()).and_then(|(path, _alias)| {
+    let connected = address(&place(directory)).and_then(|(path, _alias)| {
         let socket = system::nonblocking_socket()?;
         Ok(connect(&socket, &SocketAddrUnix::new(path)?)?)
     });
@@ -120,15 +143,23 @@ pub fn listen(directory: &Directory) -> io::Result<UnixListener> {
     if is_running(directory) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
-    sampan_util::file::make_private_dir(directory.path())?;
     remove(directory);
-    let (path, _alias) = address(directory.path())?;
-    UnixListener::bind(path)
+    let bind = |place: &Path| {
+        let (path, _alias) = address(place)?;
+        UnixListener::bind(path)
+    };
+    sampan_util::file::make_private_dir(directory.path()).and_then(|()| bind(directory.path())).or_else(
+        |error| {
+            sampan_util::file::make_private_dir(&in_memory(directory)?.0)?;
+            bind(&trusted_in_memory(directory).ok_or(error)?)
+        },
+    )
 }
 
 /// Removes the socket's file.
 pub fn remove(directory: &Directory) {
     drop(std::fs::remove_file(directory.path().join(SOCKET)));
+    drop(trusted_in_memory(directory).map(std::fs::remove_dir_all));
 }
 
 /// Sends a request to the service.
@@ -137,7 +168,7 @@ pub fn remove(directory: &Directory) {
 /// When it does not run, does not respond in time, or refuses.
 pub async fn call(directory: &Directory, request: Request) -> io::Result<Status> {
     let exchange = async {
-        let (path, _alias) = address(directory.path())?;
+        let (path, _alias) = address(&place(directory))?;
         let mut stream = UnixStream::connect(path).await?;
         write(&mut stream, &request).await?;
         read::<Response>(&mut stream).await?.map_err(io::Error::other)

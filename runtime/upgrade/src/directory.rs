@@ -160,7 +160,10 @@ impl Directory {
             Lock::Stage => "stage.lock",
             Lock::Trial => "trial.lock",
         };
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(self.path.join(name))?;
+        let path = self.path.join(name);
+        // On a read-only disk, a start must still find the upgraded binary.
+        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
+        let file = file.or_else(|error| File::open(&path).or(Err(error)))?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Locked(file))),
             Err(TryLockError::WouldBlock) => Ok(None),

@@ -58,5 +58,6 @@ pub use logs::Rotation;
 pub use net::{HostNetwork, PodConnectivity, ResolveError, Transport};
 pub use node::NodeFacts;
 pub use program::image_warnings;
+pub use record::Overflow;
 pub use runtime::{ArtifactSource, RuntimeConfig, WasmRuntime};
 pub use self_test::{SelfTestError, self_test};

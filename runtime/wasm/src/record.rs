@@ -5,6 +5,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use sampan_cri::{
@@ -172,10 +173,28 @@ impl ContainerRecord {
     }
 }
 
+/// A directory in memory for the records and files of containers that start while the disk is full or read-only.
+#[derive(Clone)]
+pub struct Overflow {
+    /// The directory, which need not exist.
+    pub directory: PathBuf,
+    /// The directory for their logs, which are kept short there, with a subdirectory for each pod.
+    pub logs: PathBuf,
+    /// Whether new files belong there now. May block.
+    pub is_in_use: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl std::fmt::Debug for Overflow {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Overflow").field("directory", &self.directory).finish_non_exhaustive()
+    }
+}
+
 /// The directory of all records and of containers' private files.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     directory: PathBuf,
+    overflow: Option<Overflow>,
 }
 
 impl Records {
@@ -183,25 +202,47 @@ impl Records {
     ///
     /// # Errors
     /// When it cannot be created.
-    pub(crate) fn open(directory: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(directory: PathBuf, overflow: Option<Overflow>) -> io::Result<Self> {
         for name in ["sandboxes", "containers", "files"] {
             fs::create_dir_all(directory.join(name))?;
         }
-        Ok(Self { directory })
+        Ok(Self { directory, overflow })
     }
 
-    /// The private directory of a container; it is created when it is needed.
+    /// The private directory of a container; on the disk, it is created when it is needed.
     #[must_use]
     pub(crate) fn files_of(&self, id: &ContainerId) -> PathBuf {
-        self.directory.join("files").join(&id.0)
+        let in_memory = self.overflow.as_ref().map(|overflow| overflow.directory.join(files_path(id)));
+        in_memory.filter(|path| path.exists()).unwrap_or_else(|| self.directory.join(files_path(id)))
     }
 
-    fn sandbox_path(&self, id: &SandboxId) -> PathBuf {
-        self.directory.join("sandboxes").join(format!("{}.json", id.0))
+    /// The log directory for a new container of a pod that has this one.
+    pub(crate) fn log_directory(&self, of_pod: &Path) -> PathBuf {
+        let overflow = self.overflow.as_ref().filter(|overflow| (overflow.is_in_use)());
+        overflow
+            .zip(of_pod.file_name())
+            .map_or_else(|| of_pod.to_owned(), |(overflow, name)| overflow.logs.join(name))
     }
 
-    fn container_path(&self, id: &ContainerId) -> PathBuf {
-        self.directory.join("containers").join(format!("{}.json", id.0))
+    /// The places that a relative path may have, the disk first.
+    fn places(&self, path: &Path) -> impl Iterator<Item = PathBuf> {
+        let overflow = self.overflow.iter().map(|overflow| &overflow.directory);
+        std::iter::once(&self.directory).chain(overflow).map(move |directory| directory.join(path))
+    }
+
+    fn overflow_in_use(&self) -> Option<&Path> {
+        self.overflow.as_ref().filter(|overflow| (overflow.is_in_use)()).map(|overflow| &*overflow.directory)
+    }
+
+    /// Writes a record to the disk, or else to memory. One in memory is the newer of the two.
+    fn save<T: Serialize>(&self, path: &Path, record: &T) -> io::Result<()> {
+        let Err(error) = save(&self.directory.join(path), record) else {
+            self.places(path).skip(1).for_each(|older| drop(fs::remove_file(older)));
+            return Ok(());
+        };
+        let path = self.overflow_in_use().ok_or(error)?.join(path);
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        save(&path, record)
     }
 
     /// Writes a sandbox's record.
@@ -209,25 +250,30 @@ impl Records {
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn save_sandbox(&self, record: &SandboxRecord) -> io::Result<()> {
-        save(&self.sandbox_path(&record.id), record)
+        self.save(&sandbox_path(&record.id), record)
     }
 
-    /// Writes a container's record.
+    /// Writes a container's record. For a new container, that also decides the place of its files.
     ///
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn save_container(&self, record: &ContainerRecord) -> io::Result<()> {
-        save(&self.container_path(&record.id), record)
+        if record.exit.is_none()
+            && let Some(overflow) = self.overflow_in_use()
+        {
+            fs::create_dir_all(overflow.join(files_path(&record.id)))?;
+        }
+        self.save(&container_path(&record.id), record)
     }
 
     /// Removes a sandbox's record.
     pub(crate) fn remove_sandbox(&self, id: &SandboxId) {
-        let _ = fs::remove_file(self.sandbox_path(id));
+        self.places(&sandbox_path(id)).for_each(|path| drop(fs::remove_file(path)));
     }
 
     /// Removes a container's record and its private files.
     pub(crate) fn remove_container(&self, id: &ContainerId) {
-        let _ = fs::remove_file(self.container_path(id));
+        self.places(&container_path(id)).for_each(|path| drop(fs::remove_file(path)));
         self.remove_files(id);
     }
 
@@ -235,24 +281,44 @@ impl Records {
     pub(crate) fn remove_files(&self, id: &ContainerId) {
         let files = self.files_of(id);
         if let Err(error) = fs::remove_dir_all(&files)
-            && error.kind() != io::ErrorKind::NotFound
+            && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem)
         {
             tracing::warn!(path = %files.display(), %error, "a container's files could not be removed");
         }
     }
 
-    /// Loads all records.
+    /// Loads all records. Of two with the same ID, the later one is the newer.
     ///
     /// # Errors
     /// When the directories cannot be read.
     pub(crate) fn load(&self) -> io::Result<(Vec<SandboxRecord>, Vec<ContainerRecord>)> {
-        Ok((load(&self.directory.join("sandboxes"))?, load(&self.directory.join("containers"))?))
+        Ok((self.load_all("sandboxes")?, self.load_all("containers")?))
     }
+
+    fn load_all<T: DeserializeOwned>(&self, name: &str) -> io::Result<Vec<T>> {
+        let mut records = Vec::new();
+        for directory in self.places(Path::new(name)).filter(|directory| directory.exists()) {
+            records.extend(load(&directory)?);
+        }
+        Ok(records)
+    }
+}
+
+fn files_path(id: &ContainerId) -> PathBuf {
+    Path::new("files").join(&id.0)
+}
+
+fn sandbox_path(id: &SandboxId) -> PathBuf {
+    Path::new("sandboxes").join(format!("{}.json", id.0))
+}
+
+fn container_path(id: &ContainerId) -> PathBuf {
+    Path::new("containers").join(format!("{}.json", id.0))
 }
 
 fn save<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     let partial = path.with_extension("tmp");
-    fs::write(&partial, serde_json::to_vec(record)?)?;
+    fs::write(&partial, serde_json::to_vec(record)?).inspect_err(|_| drop(fs::remove_file(&partial)))?;
     fs::rename(partial, path)
 }
 

@@ -82,6 +82,8 @@ pub trait ArtifactSource: Send + Sync + 'static {
 pub struct RuntimeConfig {
     /// Where records and containers' private files are kept.
     pub directory: PathBuf,
+    /// Where they go while the disk takes no new files.
+    pub overflow: Option<crate::Overflow>,
     /// When logs are rotated.
     pub rotation: Rotation,
     /// How long the lines of a container that logs steadily may stay in memory before they are written to its file.
@@ -106,6 +108,7 @@ impl RuntimeConfig {
     pub fn new(directory: PathBuf) -> Self {
         Self {
             directory,
+            overflow: None,
             rotation: Rotation::default(),
             log_flush_interval: Duration::ZERO,
             handlers: HandlerSettings::default(),
@@ -179,8 +182,8 @@ impl WasmRuntime {
         engines: Engines,
         artifacts: Arc<dyn ArtifactSource>,
     ) -> Result<Self, RuntimeError> {
-        let records =
-            Records::open(config.directory.clone()).map_err(io_error("opening the runtime's directory"))?;
+        let records = Records::open(config.directory.clone(), config.overflow.clone())
+            .map_err(io_error("opening the runtime's directory"))?;
         let (sandboxes, containers) = records.load().map_err(io_error("reading the runtime's records"))?;
         let network = config.network.clone();
         let earlier = sandboxes.into_iter().map(|record| {

@@ -24,11 +24,18 @@ use crate::state::ServerState;
 pub struct LocalService {
     state: Arc<ServerState>,
     user: Arc<UserInfo>,
+    is_reproducible: fn(&str) -> bool,
 }
 
 impl LocalService {
     pub(crate) fn new(state: Arc<ServerState>, user: UserInfo) -> Self {
-        Self { state, user: Arc::new(user) }
+        Self { state, user: Arc::new(user), is_reproducible: |_| false }
+    }
+
+    /// Names the paths whose writes the holder makes again at each start; see [`sampan_store::reproducible`].
+    #[must_use]
+    pub fn with_reproducible(self, paths: fn(&str) -> bool) -> Self {
+        Self { is_reproducible: paths, ..self }
     }
 }
 
@@ -57,6 +64,9 @@ where
                 Ok(served.unwrap_or_else(|error| respond::status(&Status::internal(error.to_string()))))
             });
         }
-        Box::pin(async move { Ok(filters::handle(state, caller, request).await) })
+        let is_reproducible = (self.is_reproducible)(request.uri().path());
+        let response: Self::Future =
+            Box::pin(async move { Ok(filters::handle(state, caller, request).await) });
+        if is_reproducible { Box::pin(sampan_store::reproducible(response)) } else { response }
     }
 }

@@ -132,7 +132,9 @@ fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, Status> {
 /// The store's error as an API server answers it.
 pub(crate) fn unavailable(error: StorageError) -> Status {
     match error {
-        StorageError::NoSpace => Status::failure(507, "InsufficientStorage", error.to_string()),
+        StorageError::NoSpace | StorageError::ReadOnly => {
+            Status::failure(507, "InsufficientStorage", error.to_string())
+        }
         error => Status::unavailable(error.to_string()),
     }
 }

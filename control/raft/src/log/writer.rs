@@ -4,6 +4,9 @@
 //! next write that matters. Where its device is full, it takes the entries back that could not be
 //! written: they become blank ones, which cost nothing, and their proposers get an error.
 //! A member of many cannot: others may have them already. It waits for space.
+//!
+//! On a read-only device a member that is alone goes on in memory, and takes back every entry that a client would take
+//! for stored. A member of many fails, so that it neither acknowledges nor votes.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -18,7 +21,7 @@ use sampan_store::{Background, Command, Machine};
 use tokio::sync::oneshot;
 
 use super::{Shared, codec, no_space};
-use crate::types::{Entry, RaftLogId, TypeConfig, to_wal};
+use crate::types::{Entry, Proposal, RaftLogId, TypeConfig, to_wal};
 
 /// A write is closed at this size, so that its first writer does not wait for too many others.
 const BATCH_BYTES: usize = 1 << 20;
@@ -103,6 +106,10 @@ struct Batch {
     records: Vec<Record>,
     dones: Vec<Done>,
     must_sync: bool,
+    /// Those who wait until all earlier entries are durable.
+    flushes: Vec<Done>,
+    /// The entries that must not take effect unless they are written.
+    durable: Vec<RaftLogId>,
     purge: Option<LogId>,
     then: Option<Then>,
 }
@@ -153,22 +160,40 @@ impl Writer {
                 return answer(batch, &Err(error));
             }
         };
-        let Batch { records, dones, must_sync, purge, then } = batch;
-        if let Some(upto) = purge {
+        let Batch { records, dones, must_sync, flushes, durable, purge, then } = batch;
+        if let Some(upto) = purge.filter(|_| !self.is_read_only()) {
             // Before the write: it may need the segments that this frees.
             self.wal.recycle(upto);
         }
         self.put_off.extend(records);
-        let result = if self.failed {
+        let mut result = if self.failed {
             Err(super::ended())
+        } else if self.is_read_only() {
+            Err(io::ErrorKind::ReadOnlyFilesystem.into())
         } else if must_sync || self.put_off.len() > PUT_OFF {
             self.write(&shared, then == Some(Then::End))
         } else {
             Ok(())
         };
         self.note(&shared);
-        let batch = Batch { dones, then, ..Batch::default() };
-        answer(batch, &result)
+        answer(Batch { flushes, ..Batch::default() }, &result);
+        if let Err(error) = &result
+            && !self.failed
+            && self.is_read_only()
+        {
+            if shared.alone.load(Ordering::SeqCst) {
+                self.put_off = Vec::new();
+                durable.into_iter().for_each(|id| shared.memory.lock().take_back(id));
+                result = Ok(());
+            } else {
+                self.fail(error);
+            }
+        }
+        answer(Batch { dones, then, ..Batch::default() }, &result)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.machine.upgrade().is_some_and(|machine| machine.is_read_only())
     }
 
     fn gather(&self, shared: &Shared, jobs: Vec<Job>) -> Result<Batch, (Batch, io::Error)> {
@@ -180,6 +205,7 @@ impl Writer {
                 Job::Append { entries, done } => {
                     for entry in &entries {
                         batch.must_sync |= !alone || !codec::is_volatile(entry);
+                        batch.durable.extend(must_be_durable(shared, entry).then_some(entry.log_id));
                         match codec::stored_payload_of(entry) {
                             Ok(payload) => {
                                 batch.records.push(Record::Entry { id: to_wal(Some(entry.log_id)), payload })
@@ -199,7 +225,7 @@ impl Writer {
                     batch.purge = batch.purge.max(Some(upto));
                 }
                 Job::Flush { done } => {
-                    batch.dones.push(done);
+                    batch.flushes.push(done);
                     batch.must_sync |= !self.put_off.is_empty() || !batch.records.is_empty();
                 }
                 Job::Stop { flush } => {
@@ -242,7 +268,9 @@ impl Writer {
                     }
                 }
                 Err(error) => {
-                    self.fail(&error);
+                    if !self.machine.upgrade().is_some_and(|machine| machine.failed_as_read_only(&error)) {
+                        self.fail(&error);
+                    }
                     return Err(error);
                 }
             }
@@ -300,10 +328,11 @@ impl Writer {
     }
 
     fn note_full(&self, shared: &Shared, full: bool) {
-        if shared.full.swap(full, Ordering::SeqCst) != full
-            && let Some(machine) = self.machine.upgrade()
-        {
-            machine.note_log_full(full);
+        shared.full.store(full, Ordering::SeqCst);
+        if let Some(machine) = self.machine.upgrade() {
+            machine.note_log_full(
+                full || shared.headroom.load(Ordering::SeqCst) < machine.config().segment_bytes,
+            );
         }
     }
 
@@ -314,12 +343,30 @@ impl Writer {
         }
     }
 
-    /// Reports to the machine how much log waits for a checkpoint.
-    fn note(&self, shared: &Shared) {
+    /// Renews the reserve, and reports to the machine how much log waits for a checkpoint.
+    fn note(&mut self, shared: &Shared) {
         let Some(machine) = self.machine.upgrade() else { return };
+        if machine.config().urgency.is_some() && !self.failed && !machine.is_read_only() {
+            if let Err(error) = self.wal.keep_reserve() {
+                tracing::debug!(%error, "failed to renew the reserve of the store's log");
+            }
+            shared.headroom.store(self.wal.headroom(), Ordering::SeqCst);
+            self.note_full(shared, shared.full.load(Ordering::SeqCst));
+        }
         let tail = if shared.alone.load(Ordering::SeqCst) { 0 } else { crate::store::TAIL_BYTES };
         machine.note_log(self.wal.bytes_in_use().saturating_sub(tail as u64));
     }
+}
+
+/// Whether an entry changes what clients take for stored. An allowance to stay in memory is used up.
+fn must_be_durable(shared: &Shared, entry: &Entry) -> bool {
+    let EntryPayload::Normal(Proposal(command)) = &entry.payload else { return false };
+    let mut allowed = shared.reproducible.lock();
+    if let Some(at) = allowed.iter().position(|one| one.as_ptr() == Arc::as_ptr(command)) {
+        allowed.swap_remove(at);
+        return false;
+    }
+    matches!(**command, Command::Txn { .. } | Command::Compact { .. } | Command::Level { .. })
 }
 
 /// At most what a record takes.
@@ -333,7 +380,7 @@ fn size(record: &Record) -> usize {
 }
 
 fn answer(batch: Batch, result: &io::Result<()>) -> Then {
-    for done in batch.dones {
+    for done in batch.flushes.into_iter().chain(batch.dones) {
         done.answer(match result {
             Ok(()) => Ok(()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),

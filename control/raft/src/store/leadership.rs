@@ -108,7 +108,12 @@ async fn begin(core: &Arc<Core>, term: u64) -> Result<(), Duration> {
         },
     };
     let skip = !core.machine.config().volatile_prefixes.is_empty();
-    let (full, pause) = match core.write(Command::BeginLeadership { cluster, skip }).await {
+    let begun = async {
+        core.skip_unsaved_revisions().await?;
+        // The log may have named the cluster meanwhile; then this ID is ignored.
+        core.write(Command::BeginLeadership { cluster, skip }).await
+    };
+    let (full, pause) = match begun.await {
         Ok(_) => {
             let still = {
                 let metrics = core.raft.server_metrics();

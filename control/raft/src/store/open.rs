@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use openraft::{EntryPayload, Membership};
 use parking_lot::Mutex;
 use sampan_store::wal::{self, LogId};
-use sampan_store::{Command, Level, Machine, Opened};
+use sampan_store::{Command, DurableConfig, Level, Machine, Opened};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +56,22 @@ impl RaftStore {
     ) -> Result<Arc<Self>, OpenError> {
         let opened = Machine::open(config.store.clone()).await?;
         Self::open_over(config, opened, start, peers).await
+    }
+
+    /// The members that a data directory names. The member itself is not started.
+    ///
+    /// # Errors
+    /// As [`RaftStore::open`].
+    pub async fn stored_members(config: DurableConfig) -> Result<Vec<Member>, OpenError> {
+        let dir = config.dir.display().to_string();
+        let Opened { machine, wal, entries } = Machine::open(config).await?;
+        let machine = Arc::new(machine);
+        let members = Log::open(wal, entries, &machine).and_then(|log| {
+            let _guard = Guard { log: Some(log.clone()), machine: Arc::clone(&machine) };
+            newest_membership(&log, &machine)
+        });
+        let members = members.map_err(|error| OpenError::Log { dir, why: error.to_string() })?;
+        Ok(members.nodes().map(|(_, member)| member.clone()).collect())
     }
 
     /// Opens a member with the state of a snapshot in the place of what its directory holds,
@@ -128,6 +144,7 @@ impl RaftStore {
                 progress,
                 volatile_turns: VolatileTurns::default(),
                 me: Weak::clone(me),
+                unsaved: super::room::Unsaved::default(),
                 closing: AtomicBool::new(false),
                 ended: CancellationToken::new(),
             });
@@ -251,10 +268,7 @@ async fn take_place(
     let dir = || config.store.dir.display().to_string();
     let unusable = |error: std::io::Error| OpenError::Log { dir: dir(), why: error.to_string() };
     let status = machine.status();
-    let members = match log.membership() {
-        Some((_, members)) => members,
-        None => membership_from(&status.membership).map_err(unusable)?,
-    };
+    let members = newest_membership(log, machine).map_err(unusable)?;
     let id = config.member.id;
     let joining = machine.joining().map_err(unusable)? == Some(id);
     // A restore leaves a state without members. Only a member that waits to be added gets its state from a leader.
@@ -281,6 +295,13 @@ async fn take_place(
             tracing::info!(member = %config.member, "this member now forms a new single-member cluster");
             Ok(alone)
         }
+    }
+}
+
+fn newest_membership(log: &Log, machine: &Machine) -> std::io::Result<Members> {
+    match log.membership() {
+        Some((_, members)) => Ok(members),
+        None => membership_from(&machine.status().membership),
     }
 }
 

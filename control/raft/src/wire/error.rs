@@ -114,6 +114,7 @@ impl From<StorageError> for WireError {
             StorageError::Compacted { requested, oldest } => Self::Compacted { requested, oldest },
             StorageError::Future { requested, current } => Self::Future { requested, current },
             StorageError::NoSpace => Self::NoSpace,
+            StorageError::ReadOnly => Self::Unavailable { why: error.to_string() },
             StorageError::TooLarge { size, limit } => {
                 Self::TooLarge { size: size as u64, limit: limit as u64 }
             }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use sampan_raft::RaftStore;
-use sampan_store::{DiskFaults, DiskOp, DurableConfig, StorageError};
+use sampan_store::{DiskFaults, DiskOp, DurableConfig, Op, StorageError, Urgency};
 
 use crate::support::{all, get, noise, open, put, small, try_put};
 
@@ -19,6 +19,8 @@ struct Device {
     /// Every so many writes fail; 0 is never.
     fail_one_in: AtomicU64,
     count: AtomicU64,
+    /// No log segment can be added.
+    no_new_files: AtomicBool,
 }
 
 impl DiskFaults for Device {
@@ -29,6 +31,9 @@ impl DiskFaults for Device {
         } else {
             &self.log_full
         };
+        if self.no_new_files.load(Ordering::SeqCst) && path.extension().is_some_and(|end| end == "new") {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let one_in = self.fail_one_in.load(Ordering::SeqCst);
         let now = one_in > 0 && self.count.fetch_add(1, Ordering::SeqCst) % one_in == one_in - 1;
         // A write that was taken can always be made durable.
@@ -82,6 +87,42 @@ async fn a_full_log_refuses_writes_and_takes_them_again_later() {
     let store = open(&config).await;
     let found: Vec<_> = all(&store).await.into_iter().map(|kv| kv.value).collect();
     assert_eq!(found, ["1", "1", "2"], "what was refused never comes back");
+}
+
+#[tokio::test]
+async fn the_reserve_of_the_log_is_for_statuses_and_then_for_cleanups_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let device = Arc::new(Device::default());
+    let mut config = config(dir.path(), &device);
+    config.urgency = Some(|txn| match txn.success.first() {
+        Some(Op::Put { key, .. }) if key.starts_with(b"/cleanup") => Urgency::Cleanup,
+        Some(Op::Put { key, .. }) if key.starts_with(b"/status") => Urgency::Status,
+        _ => Urgency::Ordinary,
+    });
+    // No checkpoint frees a segment.
+    config.checkpoint_bytes = 1 << 20;
+    let mut store = open(&config).await;
+    device.no_new_files.store(true, Ordering::SeqCst);
+    device.tables_full.store(true, Ordering::SeqCst);
+    let mut acknowledged = 0;
+    for kind in ["ordinary", "status", "cleanup"] {
+        let before = acknowledged;
+        let refusal = loop {
+            match try_put(&store, &format!("/{kind}/{acknowledged}"), noise(acknowledged, 1_000)).await {
+                Ok(_) => acknowledged += 1,
+                Err(error) => break error,
+            }
+        };
+        assert!(matches!(refusal, StorageError::NoSpace), "{refusal:?}");
+        assert!(acknowledged - before > 20, "{kind}: {}", acknowledged - before);
+        if kind != "cleanup" {
+            drop(store);
+            store = open(&config).await;
+        }
+    }
+    device.no_new_files.store(false, Ordering::SeqCst);
+    put(&store, "/ordinary/again", "1").await;
+    assert_eq!(all(&store).await.len() as u64, acknowledged + 1);
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ mod format;
 mod full_disk;
 mod leases;
 mod model;
+mod read_only;
 mod sealing;
 mod single;
 mod support;

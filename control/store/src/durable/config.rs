@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::disk::DiskFaults;
 use crate::level::Level;
 use crate::storage::StorageError;
+use crate::urgency::Classifier;
 
 /// Where the work behind the writes is done: checkpoints, the log's syncs, reads of the tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,6 +72,8 @@ pub struct DurableConfig {
     /// If set, the tables are verified whole when they are opened, however large they are, and this is called whenever
     /// they are found damaged later. It must not use the store.
     pub on_damage: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// If set, the log keeps a segment in reserve, which on a full device only urgent transactions may use.
+    pub urgency: Option<Classifier>,
     /// For tests: where the disk fails.
     pub faults: Option<Arc<dyn DiskFaults>>,
 }
@@ -108,6 +111,7 @@ impl DurableConfig {
             level: Level::NEWEST,
             background: Background::Threads,
             on_damage: None,
+            urgency: None,
             faults: None,
         }
     }

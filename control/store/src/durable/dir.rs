@@ -5,7 +5,7 @@
 //! The lock on `lock` is held as long as the store is open.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use sampan_util::bounded;
 use sampan_util::file;
 
 use super::error::OpenError;
-use crate::disk::sync_dir;
+use crate::disk::{is_read_only, sync_dir, unless_read_only};
 use crate::level::Level;
 
 // The format of 0.1.0 is 1: its log knows one node only, its tables no cluster. From 2 on it
@@ -65,7 +65,7 @@ impl DataDir {
         let lock = lock(path)?;
         // A program that ended in between may have renamed files in here without making that
         // durable: a power cut must not bring the old ones back under a log that goes on.
-        sync_dir(path).map_err(unusable)?;
+        unless_read_only(sync_dir(path)).map_err(unusable)?;
         // Another process may have made the store before this one got the lock.
         let format = is_ours(path, newest)?.unwrap_or(0);
         let (fresh, format) = (format == 0, Mutex::new(format));
@@ -80,6 +80,14 @@ impl DataDir {
         if let Err(error) = lock.unlock() {
             tracing::debug!(%error, "failed to unlock the data directory; closing the lock file releases the lock");
         }
+    }
+
+    /// Whether its file system refuses writes. After an error, ext4 does so without saying it in the mount's flags.
+    pub(super) fn is_read_only(&self) -> bool {
+        OpenOptions::new()
+            .write(true)
+            .open(self.path.join(LOCK_FILE))
+            .is_err_and(|error| is_read_only(&error))
     }
 
     /// Whether the store is still to be made.
@@ -230,12 +238,12 @@ fn lock(path: &Path) -> Result<File, OpenError> {
         .truncate(false)
         .mode(0o600)
         .open(&file)
+        .or_else(|error| if is_read_only(&error) { File::open(&file).or(Err(error)) } else { Err(error) })
         .map_err(unusable)?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            let mut text = String::new();
-            let process = lock.read_to_string(&mut text).ok().and_then(|_| text.trim().parse().ok());
+            let process = bounded::read_small_string(&file).ok().and_then(|text| text.trim().parse().ok());
             return Err(OpenError::Locked { path: path.to_owned(), process });
         }
         Err(TryLockError::Error(error)) => return Err(unusable(error)),

@@ -32,7 +32,7 @@ impl LastGood {
     /// A failure leaves the old snapshot in place and the store running.
     pub(super) fn write_if_due(&mut self, shared: &Shared) {
         let changed = shared.core.state.read().position.changed;
-        if !self.is_due(changed, SystemTime::now()) {
+        if shared.is_read_only() || !self.is_due(changed, SystemTime::now()) {
             return;
         }
         if let Err(error) = self.write(shared) {
@@ -42,6 +42,9 @@ impl LastGood {
 
     /// Writes it whether or not it is due.
     pub(super) fn write(&mut self, shared: &Shared) -> Result<(), StorageError> {
+        if shared.is_read_only() {
+            return Err(StorageError::ReadOnly);
+        }
         self.changed = Some(write(shared)?);
         self.written = Some(SystemTime::now());
         Ok(())

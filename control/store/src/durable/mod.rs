@@ -189,8 +189,12 @@ impl Machine {
         StoreStatus::of(&self.shared.core.state.read().position)
     }
 
-    /// Where the tables stand, durably: a restart needs the log's entries after this only.
+    /// Where the tables stand, durably: a restart needs the log's entries after this only. On a read-only
+    /// device it is the applied state: the files stay as they are, so the log in memory need keep nothing for them.
     pub fn checkpointed(&self) -> StoreStatus {
+        if self.is_read_only() {
+            return self.status();
+        }
         StoreStatus::of(&self.shared.progress().position)
     }
 
@@ -363,7 +367,7 @@ impl Machine {
         let state = self.shared.core.state.read();
         let (position, keep) = (&state.position, self.shared.config.compaction.keep_revisions);
         let revision = sampled.min(position.revision.saturating_sub(keep));
-        if revision > position.compacted && position.changed > position.compacted {
+        if revision > position.compacted && position.changed > position.compacted && !self.is_read_only() {
             Forget::All { revision }
         } else if revision > state.known.oldest {
             Forget::Volatile { revision }
@@ -407,6 +411,16 @@ impl Machine {
             }
             self.shared.update(|progress| progress.log_full = full);
         }
+    }
+
+    /// Whether the device was found read-only. That lasts until the machine is opened again.
+    pub fn is_read_only(&self) -> bool {
+        self.shared.is_read_only()
+    }
+
+    /// Whether a write of the log failed because the device is read-only, which is then noted.
+    pub fn failed_as_read_only(&self, error: &std::io::Error) -> bool {
+        self.shared.failed_as_read_only(error)
     }
 
     /// The machine cannot go on: writes are refused from now on, watches end.

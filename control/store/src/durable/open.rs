@@ -12,7 +12,7 @@ use super::keyfile::{self, Wanted};
 use super::shared::Shared;
 use super::{Machine, Opened, checkpointer};
 use crate::codec::Codec;
-use crate::disk::Disk;
+use crate::disk::{Disk, unless_read_only};
 use crate::machine::{Core, State};
 use crate::storage::StorageError;
 use crate::tables::{Alarm, Tables};
@@ -46,13 +46,17 @@ pub(super) fn open_in(dir: DataDir, config: DurableConfig) -> Result<Opened, Ope
     let lost = position.applied.index.max(wal.state().last.index.min(1));
     let core = core(&dir, &config, codec, &tables, lost)?;
     // Only now is anything written, and a program of an older format would not understand it.
-    dir.mark(position.level).map_err(|error| OpenError::io(dir.path(), error))?;
+    unless_read_only(dir.mark(position.level)).map_err(|error| OpenError::io(dir.path(), error))?;
     for leftover in [dir.restored(), dir.received()] {
         // What a restore or a transfer that did not come to its end left.
         let _ = std::fs::remove_file(leftover);
     }
     let replayed = wal.state().last;
+    let is_read_only = disks.0.met_read_only() || disks.1.met_read_only();
     let machine = start(Shared::new(Arc::new(core), dir, config, disks, tables), replayed)?;
+    if is_read_only {
+        machine.shared.turn_read_only();
+    }
     Ok(Opened { machine, wal, entries: recovered.entries })
 }
 

@@ -1,7 +1,7 @@
 //! What the machine's handle, its checkpoint thread and its readers share, and the steps that
 //! bring the overlay into the tables.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::checkpointer::Job;
 use super::config::{Background, DurableConfig};
 use super::dir::DataDir;
 use super::last_good::LastGood;
-use crate::disk::{Disk, is_no_space};
+use crate::disk::{Disk, is_no_space, is_read_only};
 use crate::machine::{Core, Frozen, Position};
 use crate::storage::StorageError;
 use crate::tables::Tables;
@@ -50,6 +50,8 @@ pub(super) struct Shared {
     pub(super) last_good: Mutex<LastGood>,
     /// To the checkpoint thread, where there is one.
     pub(super) jobs: Mutex<Option<Sender<Job>>>,
+    /// Once set it stays, and nothing is written any more: the state may then hold what the log does not.
+    read_only: AtomicBool,
     progress: Mutex<Progress>,
     progressed: Condvar,
     /// The same for tasks, which wait without a thread.
@@ -118,6 +120,7 @@ impl Shared {
             log: OnceLock::new(),
             last_good: Mutex::new(last_good),
             jobs: Mutex::default(),
+            read_only: AtomicBool::new(false),
             progress: Mutex::new(progress),
             progressed: Condvar::new(),
             moved: watch::channel(()).0,
@@ -133,6 +136,26 @@ impl Shared {
         change(&mut self.progress.lock());
         self.progressed.notify_all();
         self.moved.send_replace(());
+    }
+
+    pub(super) fn is_read_only(&self) -> bool {
+        self.read_only.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn turn_read_only(&self) {
+        if !self.read_only.swap(true, Ordering::SeqCst) {
+            tracing::error!(path = %self.dir.path().display(), "the database's disk is read-only; writes are refused");
+            self.update(|_| {});
+        }
+    }
+
+    /// Whether a write failed because the device is read-only, which is then noted. The write during which a file
+    /// system turns read-only gets the device's own error.
+    pub(super) fn failed_as_read_only(&self, error: &std::io::Error) -> bool {
+        if is_read_only(error) || self.dir.is_read_only() {
+            self.turn_read_only();
+        }
+        self.is_read_only()
     }
 
     /// Notes what was durably brought into the tables.
@@ -162,6 +185,9 @@ impl Shared {
         loop {
             if let Some(why) = self.progress.lock().failed.clone() {
                 return Err(StorageError::Unavailable { why });
+            }
+            if self.is_read_only() {
+                return Err(StorageError::ReadOnly);
             }
             if done(self) {
                 return Ok(());
@@ -209,6 +235,14 @@ impl Shared {
 
     /// Begins a checkpoint where the overlay is full. The writer calls this.
     pub(super) fn freeze_if_full(&self) {
+        if self.is_read_only() {
+            // No checkpoint comes, and the log must drop its entries all the same.
+            if self.passed.load(Ordering::Relaxed) >= self.config.checkpoint_bytes / 8 {
+                self.passed.store(0, Ordering::Relaxed);
+                self.update(|_| {});
+            }
+            return;
+        }
         let (overlay, frozen) = self.overlay();
         // The log drops entries only after a checkpoint, also those that leave nothing in the tables.
         let passed = self.passed.load(Ordering::Relaxed) >= self.config.checkpoint_bytes;
@@ -299,6 +333,9 @@ impl Shared {
     /// wait.
     fn settle(&self, step: impl Fn() -> Result<(), StorageError>) -> Result<Settled, StorageError> {
         loop {
+            if self.is_read_only() {
+                return Ok(Settled::No);
+            }
             match step() {
                 Ok(()) => {
                     if self.progress.lock().tables_full {
@@ -316,6 +353,7 @@ impl Shared {
                         return Ok(Settled::No);
                     }
                 }
+                Err(StorageError::Io(error)) if self.failed_as_read_only(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -326,7 +364,8 @@ impl Shared {
         let compacted = self.core.state.read().position.compacted;
         let mut tables = self.tables.lock();
         let Some(tables) = &mut *tables else { return };
-        if tables.unswept(compacted) < SWEEP as u64 || self.progress.lock().tables_full {
+        if tables.unswept(compacted) < SWEEP as u64 || self.progress.lock().tables_full || self.is_read_only()
+        {
             // The next checkpoint includes the sweep.
             return;
         }

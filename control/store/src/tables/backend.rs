@@ -5,7 +5,7 @@
 //! for ever.
 //!
 //! redb gives up on its file for good at the first write that fails, reads included. On a full
-//! device this backend therefore *parks* what cannot be written, reports success to redb,
+//! or read-only device this backend therefore *parks* what cannot be written, reports success to redb,
 //! and says so to the checkpointer ([`Backend::is_parked`]), which must not count the commit as
 //! durable before [`Backend::settle`] has brought the parked blocks to the device. Until then the
 //! file is what a crash in mid-commit would have left, which redb recovers from.
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use redb::StorageBackend;
 
-use crate::disk::{DiskFile, is_no_space};
+use crate::disk::{DiskFile, is_no_space, is_read_only};
 
 const BLOCK: u64 = 4096;
 /// Neighbouring blocks are written together up to about this size.
@@ -139,7 +139,7 @@ impl Backend {
         held.on_disk = on_disk;
         match written {
             Ok(()) => held.blocks.clear(),
-            Err(error) if is_no_space(&error) => held.why = Why::Parked,
+            Err(error) if is_no_space(&error) || is_read_only(&error) => held.why = Why::Parked,
             Err(error) => return Err(error),
         }
         Ok(())
@@ -153,7 +153,7 @@ impl Backend {
     ) -> io::Result<()> {
         if self.held.read().is_none() {
             match write(&self.file) {
-                Err(error) if is_no_space(&error) => {
+                Err(error) if is_no_space(&error) || is_read_only(&error) => {
                     let len = self.file.len()?;
                     self.held.write().get_or_insert(Held::new(Why::Parked, len));
                 }

@@ -113,15 +113,24 @@ impl Tables {
         } else if len <= VERIFY_BYTES {
             verify(path, disk, cache)?;
         }
-        let backend = Arc::new(Backend::new(file));
+        let is_writable = file.is_writable();
+        let backend = if is_writable { Ok(Backend::new(file)) } else { Backend::isolated(file) };
+        let backend = Arc::new(backend.map_err(TablesError::Io)?);
         let mut db = builder(cache).create_with_backend(Handle(Arc::clone(&backend))).map_err(open_failed)?;
         let mut meta = read_meta(&db)?;
+        if !is_writable {
+            return Ok(Self { db, backend, meta, alarm });
+        }
         let compacted = compact_if_sparse(&mut db, &backend, &mut meta);
         let mut tables = Self { db, backend, meta, alarm };
         if compacted {
             tables.write_meta().map_err(|error| TablesError::Io(io::Error::other(error)))?;
         }
-        tables.settle().map_err(TablesError::Io)?;
+        match tables.settle() {
+            // What redb wrote while it opened stays parked until a checkpoint finds space.
+            Err(error) if is_no_space(&error) => {}
+            settled => settled.map_err(TablesError::Io)?,
+        }
         Ok(tables)
     }
 

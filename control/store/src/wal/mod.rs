@@ -160,6 +160,16 @@ impl Wal {
         Ok(())
     }
 
+    /// How many bytes can be appended without any more space or inodes of the device.
+    pub fn headroom(&self) -> usize {
+        self.current.as_ref().map_or(0, Segment::room) + self.segments.spare_bytes()
+    }
+
+    /// Makes the next segment now, unless there is a spare one: it is the log's reserve for a full device.
+    pub fn keep_reserve(&mut self) -> io::Result<()> {
+        self.segments.keep_spare()
+    }
+
     /// Frees the segments whose entries are all in the tables.
     pub fn recycle(&mut self, applied: LogId) {
         while self.full.front().is_some_and(|full| full.last.index <= applied.index) {

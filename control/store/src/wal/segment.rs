@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Create, Disk, DiskFile, sync_dir};
+use crate::disk::{Create, Disk, DiskFile, sync_dir, unless_read_only};
 
 /// What a segment's head takes at most.
 pub(super) const HEAD_ROOM: usize = 160;
@@ -49,12 +49,12 @@ impl Segments {
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some("spare") => spares.push(path),
                 // The leftover of a program that ended while it made a segment.
-                Some("new") => std::fs::remove_file(&path)?,
+                Some("new") => unless_read_only(std::fs::remove_file(&path))?,
                 _ => {}
             }
         }
         // Names too may be of a program that ended before they were durable.
-        sync_dir(dir)?;
+        unless_read_only(sync_dir(dir))?;
         Ok(Self { dir: dir.to_owned(), size, disk: disk.clone(), spares })
     }
 
@@ -131,6 +131,31 @@ impl Segments {
         }
         sync_dir(&self.dir)?;
         self.resume(number, 0)
+    }
+
+    /// The bytes of the spare segments.
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.spares.len() * self.size
+    }
+
+    /// Makes a spare segment unless there is one.
+    pub(super) fn keep_spare(&mut self) -> io::Result<()> {
+        if !self.spares.is_empty() {
+            return Ok(());
+        }
+        // Each attempt that fails halfway would wear the device.
+        let device = rustix::fs::statvfs(&self.dir)?;
+        if device.f_blocks > 0 && device.f_bavail.saturating_mul(device.f_frsize) < self.size as u64 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        // No segment in use has the number 0.
+        let (new, spare) = (self.path(0).with_extension("new"), self.path(0).with_extension("spare"));
+        if let Err(error) = self.make(&new).and_then(|()| std::fs::rename(&new, &spare)) {
+            let _ = std::fs::remove_file(&new);
+            return Err(error);
+        }
+        self.spares.push(spare);
+        Ok(())
     }
 
     fn make(&self, path: &Path) -> io::Result<()> {

@@ -21,9 +21,9 @@ use crate::cluster_facts::ClusterFacts;
 use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::server;
-use crate::settings::AgentSettings;
+use crate::settings::{AgentSettings, NodeSettings};
 use crate::stop::Stop;
-use crate::{data_dir, kubeconfig_file, machine, node};
+use crate::{data_dir, disk, kubeconfig_file, machine, mounts, node, node_name};
 
 /// How long a component may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,6 +41,9 @@ pub(crate) fn run(settings: AgentSettings) -> Result<ExitCode, CommandError> {
 
 async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
+    if mounts::wait(&settings.node, &mut stop).await? == mounts::Waited::Stopped {
+        return Ok(ExitCode::SUCCESS);
+    }
     data_dir::prepare(&settings.node.data_dir)?;
     crate::diagnosis::start(&settings.node);
     let _control = crate::health::ControlSocket::start(&settings.node);
@@ -57,11 +60,41 @@ async fn serve(settings: &AgentSettings) -> Result<ExitCode, CommandError> {
         let mut named = Box::new(settings.clone());
         named.node.name.clone_from(&joined.name);
         crate::diagnosis::set_node(&named.node);
-        match run_as(&named, joined, &mut stop).await? {
+        let place = place(&joined)?;
+        match run_as(&named, joined, place, Role::Agent, &mut stop).await? {
             Ended::Stopped(code) => return Ok(code),
             Ended::Removed(why) => forget_removed(settings, &why)?,
         }
     }
+}
+
+/// Runs the node of a server whose disk is read-only as an agent of `joined.servers`.
+pub(crate) async fn stand_in(
+    node: &NodeSettings,
+    joined: Joined,
+    place: node::Place,
+    stop: &mut Stop,
+) -> Result<ExitCode, CommandError> {
+    let unique_name = node_name::unique(Some(&node.name), false);
+    let settings = Box::new(AgentSettings {
+        node: node.clone(),
+        join: None,
+        unique_name,
+        local_port: 0,
+        keep_alive: None,
+    });
+    match Box::pin(run_as(&settings, joined, place, Role::StandIn, stop)).await? {
+        Ended::Stopped(code) => Ok(code),
+        Ended::Removed(why) => Err(CommandError::new(why)),
+    }
+}
+
+/// What the machine is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Agent,
+    /// A server for the time that its disk is read-only. It has no local API, and leaves its certificates as they are.
+    StandIn,
 }
 
 /// Why an agent ended.
@@ -73,17 +106,24 @@ enum Ended {
 }
 
 /// Runs the node with the identity and settings that it received when it joined the cluster.
-async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Result<Ended, CommandError> {
-    let place = place(&joined)?;
+async fn run_as(
+    settings: &AgentSettings,
+    joined: Joined,
+    place: node::Place,
+    role: Role,
+    stop: &mut Stop,
+) -> Result<Ended, CommandError> {
     let machine = Machine::new(settings, &joined)?;
-    let agent = Agent::start(machine.config(settings, &joined))
-        .await
-        .doing(|| "the agent cannot start".to_owned())?;
+    let mut config = machine.config(settings, &joined);
+    config.local_port = (role == Role::Agent).then_some(settings.local_port);
+    let agent = Agent::start(config).await.doing(|| "the agent cannot start".to_owned())?;
     local_kubeconfig(settings, &agent)?;
     settings.node.health.set_link(agent.link());
     let mut components = Components::default();
     settings.node.supervisor.start_components(&mut components);
-    machine.renew(&mut components, joined, agent.link());
+    if role == Role::Agent {
+        machine.renew(&mut components, joined, agent.link());
+    }
     let api = node::Api::remote(&agent);
     let router = agent.router().clone();
     router.set_endpoint(machine.endpoint.clone());
@@ -98,6 +138,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
             tokio::select! {
                 () = stop.asked() => Ok(Ended::Stopped(ExitCode::SUCCESS)),
                 why = machine.removed(settings, agent.link()) => Ok(Ended::Removed(why)),
+                never = disk::follow(&settings.node.data_dir, || role == Role::StandIn, || false) => never,
                 name = components.failed() => {
                     tracing::error!(component = name, "component ended unexpectedly; stopping");
                     Ok(Ended::Stopped(ExitCode::FAILURE))
@@ -125,7 +166,7 @@ fn local_kubeconfig(settings: &AgentSettings, agent: &Agent) -> Result<(), Comma
     let path = settings.node.data_dir.join("kubeconfig.yaml");
     let cannot = || format!("the kubeconfig {} cannot be written", path.display());
     let text = bounded::read_small_string(made).doing(cannot)?;
-    kubeconfig_file::replace(&path, &text, 0o600).doing(cannot)?;
+    kubeconfig_file::refresh(&path, &text, 0o600).doing(cannot)?;
     tracing::info!(%address, kubeconfig = %path.display(), "serving the read-only API for this node's pods");
     Ok(())
 }
@@ -192,14 +233,12 @@ impl Machine {
     fn config(&self, settings: &AgentSettings, joined: &Joined) -> AgentConfig {
         let mut servers = server_urls::addresses(&self.given);
         servers.extend(addresses(joined).cloned());
-        let mut config = AgentConfig::new(
+        AgentConfig::new(
             &settings.node.name,
             settings.node.data_dir.join("agent"),
             self.endpoint.clone(),
             servers,
-        );
-        config.local_port = Some(settings.local_port);
-        config
+        )
     }
 
     /// Renews the machine's certificate: servers issue it after a proof of the machine's key.

@@ -65,9 +65,10 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// The exit code and its reason, followed by a line for each Release that is not ready.
+/// The exit code and its reason, followed by a line for each warning and each Release that is not ready.
 fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
     let (code, mut text) = worst_finding(status, args);
+    text.extend(status.warnings.iter().flat_map(|warning| ["\n", warning.as_str()]));
     text.extend(status.releases.iter().flat_map(|release| ["\n", release.summary.as_str()]));
     (code, text)
 }

@@ -79,7 +79,8 @@ impl ControlPlane {
         match &setup.machines {
             None => config.nodes = Some(Arc::new(local.clone())),
             Some(machines) => {
-                let service = joining(settings, setup, machines).await?;
+                // Each start records this server's addresses, which may be new although its disk is read-only.
+                let service = sampan_store::reproducible(joining(settings, setup, machines)).await?;
                 config.extension = Some(service.router());
                 config.revocations = Some(service.revocations());
                 config.handover = Some(Arc::new(OverTcp(machines.endpoint.clone())));
@@ -314,7 +315,13 @@ fn of_the_leader(
     leading: &watch::Receiver<bool>,
 ) {
     let client = |name| kube::Client::new(api.service(UserInfo::component(name)), "default");
-    let for_controllers = client("system:kube-controller-manager");
+    // On a read-only disk, Services must go on following the pods of this server's node.
+    let endpoints = |path: &str| {
+        path.starts_with("/apis/discovery.k8s.io/")
+            || path.starts_with("/api/v1/") && path.split('/').nth(5) == Some("endpoints")
+    };
+    let for_controllers = api.service(UserInfo::component("system:kube-controller-manager"));
+    let for_controllers = kube::Client::new(for_controllers.with_reproducible(endpoints), "default");
     let for_scheduler = client("system:kube-scheduler");
     let (root_ca, leading) = (root_ca(&setup.pki), leading.clone());
     let dns = sampan_network::dns::address(setup.facts.service_cidr);

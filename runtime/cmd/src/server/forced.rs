@@ -96,7 +96,8 @@ impl Forced {
         let unusable = || format!("{} cannot be written", self.file.display());
         match self.plan {
             Plan::Nothing => match std::fs::remove_file(&self.file) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).doing(unusable),
+                // A read-only disk refuses even to remove a file that it does not have.
+                Err(error) if self.file.exists() => Err(error).doing(unusable),
                 _ => Ok(()),
             },
             Plan::Force => {

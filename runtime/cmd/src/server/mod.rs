@@ -19,6 +19,7 @@ mod lost_keys;
 mod names;
 mod own_node;
 mod peers;
+mod read_only;
 mod revocations;
 mod setup;
 mod snapshots;
@@ -35,7 +36,7 @@ use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::settings::{Mode, Settings};
 use crate::stop::Stop;
-use crate::{bring_up, data_dir, kubeconfig_file, listen};
+use crate::{bring_up, data_dir, disk, kubeconfig_file, listen, mounts};
 use control_plane::ControlPlane;
 use own_node::OwnNode;
 use setup::ServerSetup;
@@ -65,6 +66,13 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 
 async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     let mut stop = settings.node.supervisor.stop_requests()?;
+    if settings.mode != Mode::Dev && mounts::wait(&settings.node, &mut stop).await? == mounts::Waited::Stopped
+    {
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(stand_in) = Box::pin(read_only::StandIn::find(settings)).await {
+        return Box::pin(stand_in.run(settings, &mut stop)).await;
+    }
     let listener = if listen::address_is_pending(settings) { None } else { Some(bind(settings).await?) };
     let port = match &listener {
         Some(listener) => listener.local_addr().doing(|| "the API's port".to_owned())?.port(),
@@ -86,6 +94,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     };
     let prepared = tokio::select! {
         setup = prepare => setup.map(Some),
+        never = disk::follow(&settings.node.data_dir, || false, || false) => never,
         () = stop.asked() => Ok(None),
         error = node.failed() => Err(error),
     };
@@ -101,7 +110,15 @@ async fn serve(settings: &Settings) -> Result<ExitCode, CommandError> {
     if let Some(machines) = &setup.machines {
         node.clock.set(&machines.clock);
     }
-    let outcome = serve_on(settings, &setup, node, (listener, port), &mut stop).await;
+    let needs_stand_in = || settings.agent && setup.store.members().len() > 1;
+    let outcome = tokio::select! {
+        outcome = serve_on(settings, &setup, node, (listener, port), &mut stop) => outcome,
+        never = disk::follow(&settings.node.data_dir, || setup.store.is_read_only(), needs_stand_in) => never,
+    };
+    // A component may have ended with the store before the disk was checked again. After a signal, this does nothing.
+    if setup.store.is_read_only() && needs_stand_in() && crate::standalone::installed().is_some() {
+        crate::standalone::restart();
+    }
     setup.close().await?;
     outcome
 }
@@ -214,6 +231,7 @@ async fn attach(
     port: u16,
 ) -> Result<(), CommandError> {
     let service = control_plane.api.service(UserInfo::node(&settings.node.name));
+    let service = service.with_reproducible(|path| path.ends_with("/status"));
     // The registry listens before the node starts pods that pull from it.
     let registry = crate::local_registry::start(components, settings, &control_plane.api);
     futures::future::try_join(registry, node.attach(setup.place(settings, port), service)).await?;

@@ -20,6 +20,8 @@ use crate::kubeconfig_file::replace;
 use crate::node::{self, Place};
 use crate::settings::{Mode, NodeSettings, Settings};
 
+/// The file in the data directory with the node's last address ranges.
+pub(super) const PLACE_FILE: &str = "agent/place.json";
 /// How long the node waits for the control plane before it starts pods from the mirror.
 const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The approximate size limit of the mirror's file, in bytes.
@@ -70,7 +72,7 @@ impl OwnNode {
             port,
             router: router.clone(),
             clock: clock.clone(),
-            place: directory.join("place.json"),
+            place: settings.node.data_dir.join(PLACE_FILE),
             told,
         };
         let mut components = Components::default();
@@ -230,7 +232,7 @@ fn remember(file: &Path, place: &Place) -> std::io::Result<()> {
     replace(file, &serde_json::to_string(&map)?, 0o600)
 }
 
-fn remembered(file: &Path, port: u16) -> Option<Place> {
+pub(super) fn remembered(file: &Path, port: u16) -> Option<Place> {
     let text = bounded::read_small(file).ok()?;
     let map: BTreeMap<String, String> = serde_json::from_slice(&text).ok()?;
     let facts = ClusterFacts::from_map(&map)?;

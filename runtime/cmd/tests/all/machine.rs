@@ -154,6 +154,11 @@ impl Machine {
         if !self.arguments.iter().any(|argument| argument == "--disable-agent") {
             self.directory.assign_loopback_ranges();
         }
+        self.spawn_again();
+    }
+
+    /// The same without writing to the data directory first.
+    pub(crate) fn spawn_again(&mut self) {
         let log = self.directory.path().join("stderr");
         let log = std::fs::File::options().create(true).append(true).open(log).unwrap();
         self.process = Some(self.command().stdout(Stdio::null()).stderr(log).spawn().unwrap());

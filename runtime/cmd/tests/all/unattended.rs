@@ -1,6 +1,8 @@
 //! Machines that nobody attends to come up: with stray files, another host name, an old kernel, a data directory that
 //! has moved or is mounted `noexec`, and without a network. Damaged files are in `damage`.
 
+mod disks;
+
 use std::path::Path;
 use std::process::Command;
 

@@ -67,8 +67,10 @@ pub async fn directories(context: &Context, uid: &str, logs: Option<std::path::P
         huge_pages::unmount_all(&paths.pod(&owned))?;
         let name = logs.as_deref().and_then(Path::file_name);
         let logs = paths.all_logs().filter_map(|root| Some(root.join(name?)));
-        let mut logs = logs.inspect(|logs| crate::unsent_logs::keep_pod(logs));
-        logs.try_for_each(|logs| paths::remove_tree(&logs)).and(paths.remove_pod(&owned))
+        let logs = logs.inspect(|logs| crate::unsent_logs::keep_pod(logs));
+        // On a read-only disk, what is in memory is removed all the same.
+        let removed: Vec<_> = logs.map(|logs| paths::remove_tree(&logs)).collect();
+        paths.remove_pod(&owned).and(removed.into_iter().collect::<std::io::Result<()>>())
     });
     if let Ok(Err(error)) = removed.await {
         tracing::warn!(uid, %error, "failed to remove pod directories");

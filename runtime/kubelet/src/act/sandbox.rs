@@ -62,7 +62,7 @@ async fn try_create(context: &Context, pod: &Pod, attempt: u32) -> Result<Sandbo
         hostname: if host_network { context.config.node_name.clone() } else { hostname },
         addresses: addresses.clone(),
         host_network,
-        log_directory: context.paths.pod_logs(pod),
+        log_directory: context.paths.new_pod_logs(pod),
         host_aliases: host_aliases(pod),
         dns: context.config.dns.of_pod(pod, address),
         linux,

@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_client::EventType;
 use tokio_util::sync::CancellationToken;
 
 use super::rank::{self, Candidate, ContainerUse};
 use super::state::{Measured, Shortage, State};
 use super::storage;
 use super::thresholds::Signal;
+use crate::disk::DiskState;
+use crate::disk::users::Users;
 use crate::image_collection;
 use crate::manager::{Manager, Slot};
-use crate::node::machine;
+use crate::node::{conditions, machine};
 use crate::pod::{resources, spec};
 
 /// How long to wait for the end of an evicted pod before the node is measured again.
@@ -25,12 +28,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct EvictionManager {
     manager: Arc<Manager>,
     state: State,
+    users: Users,
 }
 
 impl EvictionManager {
     /// An eviction manager without measurements.
     pub(crate) fn new(manager: Arc<Manager>) -> Self {
-        Self { manager, state: State::default() }
+        Self { manager, state: State::default(), users: Users::default() }
     }
 
     /// Measures the node and updates its pressure conditions.
@@ -45,18 +49,30 @@ impl EvictionManager {
         };
         let (pressures, shortage) = self.state.evaluate(&measured, &config.eviction, Timestamp::now());
         let before = std::mem::replace(&mut context.node.write().pressures, pressures);
-        if before != pressures {
+        let disk = config.overflow.as_ref().map(|overflow| overflow.disk()).unwrap_or_default();
+        let disk_before = std::mem::replace(&mut context.node.write().disk, disk);
+        if disk == DiskState::ReadOnly && disk_before != disk {
+            let message = conditions::read_only_message(&config.data_dir);
+            tracing::error!("{message}");
+            context.record_node_event(EventType::Warning, "FilesystemIsReadOnly", message);
+        }
+        if (before, disk_before) != (pressures, disk) {
             context.report.notify_one();
         }
-        shortage
+        // Nothing can be removed from a read-only disk.
+        shortage.filter(|shortage| disk != DiskState::ReadOnly || shortage.signal == Signal::MemoryAvailable)
     }
 
     /// Measures every `period` until `shutdown`, and frees resources that run short.
     pub(crate) async fn run(mut self, period: Duration, shutdown: CancellationToken) {
         loop {
             let work = async {
-                while let Some(shortage) = self.measure() {
-                    if !reclaim(&self.manager, &shortage).await {
+                loop {
+                    let shortage = self.measure();
+                    // Before an eviction, which would remove the evidence.
+                    self.users.update(&self.manager).await;
+                    let Some(shortage) = shortage else { break };
+                    if !reclaim(&self.manager, &shortage, self.users.largest_excess()).await {
                         break;
                     }
                 }
@@ -72,10 +88,13 @@ impl EvictionManager {
 }
 
 /// Frees disk space by removing unused images; if there are none, evicts the first pod in rank and waits for its
-/// end. Returns whether there was something to do.
-async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage) -> bool {
+/// end. Returns whether there was something to do. `claim_excess` is as for [`rank::least_gain`].
+async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage, claim_excess: u64) -> bool {
     let lacks_memory = shortage.signal == Signal::MemoryAvailable;
-    if !lacks_memory && image_collection::remove_unused(manager.context()).await > 0 {
+    if !lacks_memory
+        && knows_used_images(manager)
+        && image_collection::remove_unused(manager.context()).await > 0
+    {
         return true;
     }
     let mut candidates = Vec::new();
@@ -85,7 +104,7 @@ async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage) -> bool {
             candidates.push(candidate(manager, slot, shortage.signal).await);
         }
     }
-    let Some(chosen) = rank::first(candidates, rank::least_gain(shortage)) else {
+    let Some(chosen) = rank::first(candidates, rank::least_gain(shortage, claim_excess)) else {
         tracing::debug!(?shortage, "no pod can be evicted");
         return false;
     };
@@ -102,6 +121,20 @@ async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage) -> bool {
         tracing::warn!(pod = spec::format(&slot.pod()), "timed out waiting for an evicted pod to terminate");
     }
     true
+}
+
+/// Whether the runtime's containers tell which images are needed. After a start on a full disk, its records may have
+/// been lost with the machine's memory: then the pods that ran must get their containers first.
+fn knows_used_images(manager: &Manager) -> bool {
+    let overflow = manager.context().config.overflow.as_ref();
+    let has_containers = |slot: &Arc<Slot>| {
+        let pod = slot.pod();
+        slot.is_ending()
+            || spec::reported_phase(&pod) != "Running"
+            || spec::main_containers(&pod).all(|container| slot.record(&container.name, false).is_some())
+    };
+    overflow.is_none_or(|overflow| overflow.disk_at_start() == DiskState::Writable)
+        || manager.mirrors().is_some() && manager.all().iter().all(has_containers)
 }
 
 /// A pod's usage of the scarce resource.

@@ -43,14 +43,16 @@ impl<T> Candidate<T> {
 }
 
 /// The least that an eviction must free. Otherwise a disk that another program fills would cost all pods, and the
-/// node would admit no others in their place.
-pub(crate) fn least_gain(shortage: &Shortage) -> u64 {
+/// node would admit no others in their place. Nor does a pod pay for a claim that has outgrown its size by more than
+/// the pod uses: `claim_excess` is the most bytes by which one has.
+pub(crate) fn least_gain(shortage: &Shortage, claim_excess: u64) -> u64 {
     let most = match shortage.signal {
         Signal::MemoryAvailable | Signal::PidAvailable => 1,
         Signal::NodefsAvailable | Signal::ImagefsAvailable => 16 << 20,
         Signal::NodefsInodesFree | Signal::ImagefsInodesFree => 1000,
     };
-    (shortage.limit / 10).clamp(1, most)
+    let counts_bytes = matches!(shortage.signal, Signal::NodefsAvailable | Signal::ImagefsAvailable);
+    (shortage.limit / 10).clamp(1, most).max(if counts_bytes { claim_excess } else { 0 })
 }
 
 /// The pod to evict first, of those whose eviction frees at least `least_gain`.
@@ -100,6 +102,13 @@ mod tests {
     use std::time::Duration;
 
     #[test]
+    fn a_pod_must_use_more_than_a_claim_has_outgrown_its_size() {
+        let shortage = |signal| Shortage { signal, limit: 1000, free: 0, grace: std::time::Duration::ZERO };
+        assert_eq!(least_gain(&shortage(Signal::NodefsAvailable), 5000), 5000);
+        assert_eq!(least_gain(&shortage(Signal::MemoryAvailable), 5000), 1);
+    }
+
+    #[test]
     fn pods_above_their_request_go_first_then_low_priority_then_large_usage() {
         let pod = |name: &'static str, priority, used, requested| Candidate {
             pod: name,
@@ -131,7 +140,7 @@ mod tests {
         let evicted = |limit, logs: u64, volumes| {
             let containers = vec![ContainerUse { name: "c".into(), used: logs, requested: 0 }];
             let pod = Candidate { pod: (), priority: 0, beside: volumes, kept: logs, containers };
-            first(vec![pod], least_gain(&disk(limit))).is_some()
+            first(vec![pod], least_gain(&disk(limit), 0)).is_some()
         };
         assert!(!evicted(2 << 30, 50 << 20, 4096), "logs stay after an eviction");
         assert!(!evicted(2 << 30, 0, 1 << 20));

@@ -41,6 +41,12 @@ impl Readiness {
         *self.reported.borrow()
     }
 
+    /// Under disk pressure: a sentence that names the disk's largest users.
+    #[must_use]
+    pub fn disk_users(&self) -> Option<String> {
+        self.manager.upgrade()?.context().node.read().disk_users.clone()
+    }
+
     /// The pods that have neither completed nor been deleted; `None` until the node knows all its pods.
     #[must_use]
     pub fn pods(&self) -> Option<Vec<PodReadiness>> {

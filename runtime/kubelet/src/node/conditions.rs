@@ -1,6 +1,7 @@
 //! The node's conditions, from measurements. Pure.
 
 use std::borrow::Cow;
+use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::NodeCondition;
@@ -82,6 +83,27 @@ pub fn linux_runtime(checked: Result<(), String>) -> Finding {
         Err(why) => (true, "ContainerRuntimeDoesNotRespond", why.into()),
     };
     Finding { type_: "LinuxRuntimeUnavailable", holds, reason, message }
+}
+
+/// The condition for a read-only disk, with the type and reason of Kubernetes' node problem detector.
+pub fn read_only(directory: &Path) -> Finding {
+    let message = read_only_message(directory).into();
+    Finding { type_: "ReadonlyFilesystem", holds: true, reason: "FilesystemIsReadOnly", message }
+}
+
+/// What it means that the disk of a directory is read-only.
+pub fn read_only_message(directory: &Path) -> String {
+    format!(
+        "the disk of {} is read-only, as after an I/O error (see dmesg); pods go on, but nothing is stored",
+        directory.display()
+    )
+}
+
+/// Adds the disk's largest users to the message of `DiskPressure`.
+pub fn name_disk_users(findings: &mut [Finding], users: &str) {
+    for finding in findings.iter_mut().filter(|finding| finding.type_ == "DiskPressure" && finding.holds) {
+        finding.message = format!("{}; {users}", finding.message).into();
+    }
 }
 
 /// The condition `ClockSkew` for a difference to the servers' clocks.

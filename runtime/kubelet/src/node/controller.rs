@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::conditions::{self, Measured};
 use super::{describe, extended};
 use crate::context::Context;
+use crate::disk::DiskState;
 use crate::pod::resources;
 use crate::pod::status::whole_seconds;
 use crate::server::listener::Listener;
@@ -118,7 +119,17 @@ impl NodeController {
                 Some(_) => json!({ "metadata": metadata }),
                 None => json!({ "metadata": metadata, "spec": { "podCIDR": net, "podCIDRs": nets } }),
             };
-            let node = self.nodes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?;
+            let node = match self.nodes.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
+                // The server's disk is full or read-only. The node's pods must run all the same.
+                Err(kube::Error::Api(status)) if status.code == 507 => {
+                    tracing::warn!(
+                        why = status.message,
+                        "failed to update the node's labels and annotations"
+                    );
+                    return Ok(known);
+                }
+                patched => patched?,
+            };
             warn_about_refused_labels(&labels, &node);
             return Ok(node);
         }
@@ -159,7 +170,9 @@ impl NodeController {
             let status = self.status(&known, false).await;
             let mut wanted = to_json(&status);
             extended::report(&self.context, &mut wanted);
-            let due = written.is_none_or(|at| at.elapsed() >= report);
+            // A server that cannot store the status keeps each version of it in memory.
+            let repeats = self.context.node.read().disk == DiskState::Writable;
+            let due = written.is_none_or(|at| repeats && at.elapsed() >= report);
             if due || without_heartbeats(&held) != without_heartbeats(&wanted) {
                 match self.write(&wanted).await {
                     Ok(()) => {
@@ -238,6 +251,15 @@ impl NodeController {
             clock_skew: config.clock_skew.as_ref().map(|skew| skew()),
         };
         let mut findings = conditions::find(&measured);
+        let (disk, users) = {
+            let node = self.context.node.read();
+            (node.disk, node.disk_users.clone())
+        };
+        users.iter().for_each(|users| conditions::name_disk_users(&mut findings, users));
+        // The condition is there only while it holds: it would add to each status that a metered node sends.
+        if disk == DiskState::ReadOnly {
+            findings.insert(0, conditions::read_only(&config.data_dir));
+        }
         let (images, checked) = tokio::join!(config.images.list(), config.runtime.check());
         if config.images.has_linux() {
             findings.insert(

@@ -11,6 +11,7 @@ use super::resize::Refusal;
 use super::resources::{self, Amounts};
 use super::spec;
 use super::state::Verdict;
+use crate::disk::DiskState;
 use crate::pod::pressures::Pressures;
 
 /// The node's state, as far as admission needs it.
@@ -22,6 +23,10 @@ pub struct NodeView {
     pub uid: String,
     /// Its pressure conditions.
     pub pressures: Pressures,
+    /// The state of its disk.
+    pub disk: DiskState,
+    /// Under disk pressure: a sentence that names the disk's largest users.
+    pub disk_users: Option<String>,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Its taints.
@@ -52,7 +57,9 @@ pub fn admit(pod: &Pod, node: &NodeView, ledger: &Ledger) -> Result<(), Verdict>
             return Err(predicate("TaintToleration", "node(s) had taints that the pod didn't tolerate"));
         }
     }
-    if let Some(message) = node.pressures.refusal(pod) {
+    // On a full disk, the runtime's record of a pod that has run here may have been in memory only.
+    let disk = node.pressures.disk && spec::reported_phase(pod) != "Running";
+    if let Some(message) = (Pressures { disk, ..node.pressures }).refusal(pod) {
         return Err(reject("Evicted", &message));
     }
     // A static pod can run on no other node, so it is admitted even if the node is full.

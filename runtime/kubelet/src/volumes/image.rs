@@ -37,7 +37,8 @@ pub fn show(paths: &Paths, uid: &str, volume: &str, files: &Path) -> io::Result<
 /// The names of the images' directories that pods' volumes show.
 pub fn in_use(paths: &Paths) -> HashSet<String> {
     let inside = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let volumes = inside(paths.pods()).flat_map(|pod| inside(pod.join("volumes/kubernetes.io~image")));
+    let volumes =
+        paths.all_pods().flat_map(inside).flat_map(|pod| inside(pod.join("volumes/kubernetes.io~image")));
     let shown = volumes.filter_map(|link| fs::read_link(link).ok());
     shown.filter_map(|files| Some(files.file_name()?.to_string_lossy().into_owned())).collect()
 }

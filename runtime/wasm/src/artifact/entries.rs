@@ -82,8 +82,7 @@ impl Entries {
     /// # Errors
     /// Those of the file system.
     pub(super) fn clear(&self) -> io::Result<()> {
-        durable::remove(&self.tmp)?;
-        durable::private_directory(&self.tmp)?;
+        durable::empty_directory(&self.tmp)?;
         let Some(all) = self.directory.parent() else { return Ok(()) };
         for name in durable::names(all)? {
             if name != self.engine.as_str() {

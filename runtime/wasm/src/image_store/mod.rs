@@ -58,14 +58,23 @@ impl ImageStore {
     /// When a directory cannot be used.
     pub fn open(directory: &Path, engines: Engines, compiler: Compiler) -> Result<Self, OpenError> {
         let store = Self::beside(directory, engines, compiler)?;
-        store.library.clear_pulls()?;
-        store.cache.clear()?;
+        // On a full or read-only disk, the images that are there must run although nothing can be tidied up.
+        let tidied = |result: Result<(), OpenError>| {
+            if let Err(error) = result {
+                tracing::warn!(
+                    error = sampan_util::error::chain(&error),
+                    "failed to tidy up the image store"
+                );
+            }
+        };
+        tidied(store.library.clear_pulls().map_err(OpenError::from));
+        tidied(store.cache.clear().map_err(OpenError::from));
         let volumes = VolumeLibrary::open(store.library.clone())?;
         if let Err(error) = store.library.repair().and(volumes.repair()) {
             tracing::error!(error = error.full(), "failed to repair the image store");
         }
         match store.library.modules() {
-            Ok(modules) => store.cache.retain(&modules)?,
+            Ok(modules) => tidied(store.cache.retain(&modules).map_err(OpenError::from)),
             // Built-in images can run nevertheless; pods with other images get an error.
             Err(error) => tracing::error!(error = error.full(), "the list of images cannot be read"),
         }

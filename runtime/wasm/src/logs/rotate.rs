@@ -24,6 +24,11 @@ pub struct Rotation {
     pub max_files: usize,
 }
 
+impl Rotation {
+    /// For a log that is in memory because the disk is full or read-only.
+    pub(crate) const OVERFLOW: Self = Self { max_bytes: 64 << 10, max_files: 2 };
+}
+
 impl Default for Rotation {
     fn default() -> Self {
         Self { max_bytes: 10 << 20, max_files: 5 }

@@ -96,18 +96,26 @@ impl Inner {
         let program = self.program(&config).await?;
         let mounts = config.mounts.clone();
         let (read_only_root, pod) = (config.read_only_root, sandbox.config.clone());
-        let (planned, name_files) = self
+        let records = self.records.clone();
+        let (planned, name_files, log_directory) = self
             .blocking("inspecting a container's mounts", move || {
-                Ok((plan_mounts(&mounts, read_only_root), NameFiles::of(&pod)))
+                Ok((
+                    plan_mounts(&mounts, read_only_root),
+                    NameFiles::of(&pod),
+                    records.log_directory(&pod.log_directory),
+                ))
             })
             .await?;
         let plan = planned.map_err(|why| RuntimeError::Invalid { why })?;
 
         let id = ContainerId(random_id()?);
+        let mut sandbox = sandbox;
+        sandbox.config.log_directory = log_directory;
         let record = ContainerRecord::new(&id, &sandbox, &config, SystemTime::now());
+        let is_overflow = self.config.overflow.iter().any(|it| record.log_path().starts_with(&it.logs));
         let log = Log::new(
             record.log_path().to_owned(),
-            self.config.rotation,
+            if is_overflow { crate::logs::Rotation::OVERFLOW } else { self.config.rotation },
             self.config.log_flush_interval,
             self.threads.batch().clone(),
         );

@@ -35,6 +35,12 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         // changed.
         check(args.role, &args.options)?;
     }
+    let directories = machine.directories(&options);
+    options.mounts = machine.with_link_targets(&directories);
+    if let Some(data_dir) = directories.first().filter(|_| machine.is_this()) {
+        // A service of another user cannot record this itself.
+        crate::mounts::remember(data_dir);
+    }
     let program = machine.own_program()?;
     for step in plan::install(machine.init, program.as_deref(), &options, !args.no_start) {
         machine.take(&step)?;
@@ -158,10 +164,38 @@ impl Machine {
         if [plan::UNIT, plan::SCRIPT].iter().any(|service| self.read(service).contains("--config=")) {
             return None;
         }
-        let text = self.read(units::CONFIG_FILE);
+        self.configured_path(units::CONFIG_FILE, "data-dir")
+    }
+
+    /// The service's data directory, and the directory of claims if it has its own.
+    fn directories(&self, options: &ServiceOptions) -> Vec<PathBuf> {
+        const STORAGE: &str = "default-local-storage-path";
+        let file = options.value("config").unwrap_or(units::CONFIG_FILE);
+        let data_dir = self.configured_path(file, "data-dir").unwrap_or_else(|| options.data_dir.clone());
+        let storage =
+            options.value(STORAGE).map(PathBuf::from).or_else(|| self.configured_path(file, STORAGE));
+        std::iter::once(data_dir).chain(storage).collect()
+    }
+
+    /// The directories, and the places to which their symbolic links lead: systemd does not follow links.
+    fn with_link_targets(&self, directories: &[PathBuf]) -> Vec<PathBuf> {
+        let root = self.path(Path::new("/"));
+        let mut all: Vec<PathBuf> =
+            directories.iter().flat_map(|path| crate::mounts::route(&root, path)).collect();
+        all.extend_from_slice(directories);
+        // A line feed would end the unit's line; the service itself waits for such a path.
+        all.retain(|path| !path.to_string_lossy().contains(char::is_control));
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// An absolute path that an option has in a configuration file.
+    fn configured_path(&self, file: &str, option: &str) -> Option<PathBuf> {
+        let text = self.read(file);
         let options: serde_json::Value =
             serde_saphyr::from_str(&sampan_manifests::without_empty_documents(&text)).ok()?;
-        Some(PathBuf::from(options.get("data-dir")?.as_str()?)).filter(|path| path.is_absolute())
+        Some(PathBuf::from(options.get(option)?.as_str()?)).filter(|path| path.is_absolute())
     }
 
     /// The path of the running program on the target machine, if a package or `install` put it there.

@@ -31,6 +31,8 @@ pub(super) struct ServiceOptions {
     /// Environment variables; they may contain secrets.
     pub(super) variables: Vec<(&'static str, String)>,
     pub(super) data_dir: PathBuf,
+    /// The directories whose file systems must be mounted before the service starts.
+    pub(super) mounts: Vec<PathBuf>,
     /// How long the init system waits for the service to stop.
     pub(super) stop_timeout: Duration,
     /// The user that the service runs as; `None` for root.
@@ -49,7 +51,13 @@ impl ServiceOptions {
 
     /// The kubeconfig's path, if an argument names one.
     pub(super) fn kubeconfig(&self) -> Option<&str> {
-        self.arguments.iter().find_map(|argument| argument.strip_prefix("--write-kubeconfig="))
+        self.value("write-kubeconfig")
+    }
+
+    /// The value of an option, if an argument has it.
+    pub(super) fn value(&self, option: &str) -> Option<&str> {
+        let prefix = format!("--{option}=");
+        self.arguments.iter().find_map(|argument| argument.strip_prefix(&prefix))
     }
 }
 
@@ -73,6 +81,7 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
         arguments: vec![name.to_owned()],
         variables: Vec::new(),
         user: None,
+        mounts: Vec::new(),
         data_dir: PathBuf::from(DATA_DIR),
         stop_timeout: AFTER_PODS
             + matches.get_one::<Duration>("shutdown_grace_period").copied().unwrap_or_default(),

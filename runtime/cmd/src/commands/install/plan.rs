@@ -125,6 +125,7 @@ mod tests {
             variables: Vec::new(),
             data_dir: "/srv/sampan".into(),
             user: None,
+            mounts: Vec::new(),
             stop_timeout: Duration::from_secs(90),
         }
     }

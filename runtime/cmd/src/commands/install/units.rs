@@ -21,12 +21,15 @@ pub(super) fn systemd(program: &str, options: &ServiceOptions) -> String {
     let user = options.user.as_ref().map_or_else(String::new, |user| {
         format!("User={user}\nAmbientCapabilities={}\nNoNewPrivileges=yes\n", CAPABILITIES.join(" "))
     });
+    let mounts: Vec<String> = options.mounts.iter().map(|path| path_word(&path.to_string_lossy())).collect();
+    let mounts = mounts.join(" ");
     format!(
         "# Written by 'sampan install', which replaces it; changes of your own belong into
 # {CONFIG_FILE} or /etc/systemd/system/sampan.service.d/.
 [Unit]
 Description=WebAssembly edge orchestrator with the Kubernetes API
 After=network.target containerd.service crio.service
+RequiresMountsFor={mounts}
 StartLimitIntervalSec=0
 
 [Service]
@@ -67,6 +70,13 @@ fn quoted(word: &str) -> String {
     text + "\""
 }
 
+/// A path in a unit's list of paths, in which systemd replaces specifiers but no variables.
+fn path_word(path: &str) -> String {
+    let is_plain =
+        path.chars().all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character));
+    if is_plain { path.to_owned() } else { quoted(path).replace("$$", "$") }
+}
+
 /// The script for OpenRC.
 pub(super) fn openrc(program: &str, options: &ServiceOptions) -> String {
     // The arguments are parsed by a shell twice: when the script is read, and when the program is started. No
@@ -102,7 +112,7 @@ set +a
 depend() {{
   need localmount
   want containerd
-  after firewall
+  after firewall netmount
 }}
 ",
         options.stop_timeout.as_secs(),
@@ -139,6 +149,7 @@ mod tests {
             variables: vec![("SAMPAN_DATA_DIR", "/srv/my data".into())],
             data_dir: "/srv/my data".into(),
             user: None,
+            mounts: vec!["/srv/my data".into(), "/mnt/ssd".into(), "/$a/5%".into()],
             stop_timeout: Duration::from_secs(90),
         }
     }
@@ -152,6 +163,7 @@ mod tests {
             r#""/usr/local/bin/sampan" "server" "--node-label=a=b c" "--audit-log-path=/$$HOME/100%%\\\"""#
         );
         assert!(unit.contains("\nTimeoutStopSec=90\n"));
+        assert!(unit.contains("\nRequiresMountsFor=\"/srv/my data\" /mnt/ssd \"/$a/5%%\"\n"), "{unit}");
     }
 
     #[test]

@@ -1,0 +1,227 @@
+//! Waits for the file systems of the data directory and of claims, so that nothing is created below a mount point that
+//! is still empty.
+//!
+//! A mount is expected if `/etc/fstab` names it, or if an earlier start found the data directory on it. That is recorded
+//! in a file outside the data directory.
+
+mod table;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sampan_util::bounded;
+use sha2::{Digest as _, Sha256};
+
+use crate::components::Components;
+use crate::error::{CommandError, Doing};
+use crate::settings::NodeSettings;
+use crate::standalone;
+use crate::stop::Stop;
+pub(crate) use table::route;
+
+/// How often the mounts are read while one is missing.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The records of root, and those that `sampan install` writes for another user.
+const RECORDS: &str = "/etc/sampan/mounts";
+/// These mounts are never late, and what is on them is not meant to last.
+const TEMPORARY: [&str; 4] = ["/", "/tmp", "/run", "/dev/shm"];
+
+/// How a wait has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Waited {
+    /// Everything is mounted: the start goes on.
+    Mounted,
+    /// The process stops, perhaps to start again.
+    Stopped,
+}
+
+/// What the decision needs.
+#[derive(Clone, Debug, Default)]
+struct Observed {
+    /// The [`route`]s to the data directory and to the claims.
+    places: Vec<PathBuf>,
+    planned: Vec<table::Planned>,
+    mounted: Vec<PathBuf>,
+    /// The file of a record, and the mount point in it.
+    recorded: Option<(PathBuf, PathBuf)>,
+    /// Whether the data directory has a machine's keys or a database.
+    has_state: bool,
+}
+
+/// Waits until the expected mounts are there. If it had to, the service starts again: its settings and the journal of
+/// upgrades were read from the empty mount point.
+pub(crate) async fn wait(settings: &NodeSettings, stop: &mut Stop) -> Result<Waited, CommandError> {
+    let Some(mut why) = check(settings).await? else {
+        remember(&settings.data_dir);
+        return Ok(Waited::Mounted);
+    };
+    let mut components = Components::default();
+    settings.supervisor.start_components(&mut components);
+    let mounted = async {
+        loop {
+            tracing::warn!("{why}");
+            settings.supervisor.waiting(&why);
+            why = loop {
+                tokio::time::sleep(INTERVAL).await;
+                match check(settings).await? {
+                    None => return Ok::<_, CommandError>(()),
+                    Some(other) if other != why => break other,
+                    Some(_) => {}
+                }
+            };
+        }
+    };
+    let outcome = tokio::select! {
+        mounted = mounted => mounted.and_then(|()| start_again()),
+        () = stop.asked() => Ok(()),
+    };
+    components.stop().await;
+    outcome.map(|()| Waited::Stopped)
+}
+
+fn start_again() -> Result<(), CommandError> {
+    if standalone::installed().is_none() {
+        return Err(CommandError::new(
+            "the data directory was mounted after its settings were read; start again",
+        ));
+    }
+    tracing::info!("the mounts are there; starting");
+    standalone::restart();
+    Ok(())
+}
+
+/// Why the service must wait, if it must.
+async fn check(settings: &NodeSettings) -> Result<Option<String>, CommandError> {
+    let (data_dir, storage_dir) = (settings.data_dir.clone(), settings.storage_dir.clone());
+    // An automounter holds up whoever looks at its directory.
+    let observed = tokio::task::spawn_blocking(move || observe(&data_dir, &storage_dir)).await;
+    Ok(missing(&observed.doing(|| "failed to read the machine's mounts".to_owned())?, &settings.data_dir))
+}
+
+fn observe(data_dir: &Path, storage_dir: &Path) -> Observed {
+    // Looking into the directories also triggers an automounter, so it comes before the mounts are read.
+    let has_state = has_state(data_dir);
+    drop(std::fs::read_dir(storage_dir));
+    let mounted = mounted();
+    // Without the kernel's table nothing is known.
+    if mounted.is_empty() {
+        return Observed::default();
+    }
+    let root = Path::new("/");
+    let mut planned = table::planned(&bounded::read_small_string("/etc/fstab").unwrap_or_default());
+    for entry in &mut planned {
+        entry.point = route(root, &entry.point).pop().unwrap_or_default();
+    }
+    let directories = [data_dir, storage_dir].into_iter().filter_map(|path| std::path::absolute(path).ok());
+    let recorded = records(data_dir).find_map(|file| {
+        let point = PathBuf::from(bounded::read_small_string(&file).ok()?.strip_suffix('\n')?);
+        Some((file, point))
+    });
+    Observed {
+        places: directories.flat_map(|path| route(root, &path)).collect(),
+        planned,
+        mounted,
+        recorded,
+        has_state,
+    }
+}
+
+fn has_state(data_dir: &Path) -> bool {
+    ["tls/machine.key", "db/state.redb"].iter().any(|name| data_dir.join(name).exists())
+}
+
+fn mounted() -> Vec<PathBuf> {
+    table::mounted(&bounded::read_small_string("/proc/self/mountinfo").unwrap_or_default())
+}
+
+fn missing(observed: &Observed, data_dir: &Path) -> Option<String> {
+    let is_missing = |point: &PathBuf| {
+        !observed.mounted.contains(point) && observed.places.iter().any(|place| place.starts_with(point))
+    };
+    let mut planned = observed.planned.iter().filter(|entry| !(entry.is_manual && observed.has_state));
+    if let Some(entry) = planned.find(|entry| is_missing(&entry.point)) {
+        return Some(format!(
+            "waiting for {} to be mounted: /etc/fstab names it, and sampan keeps data there; to start without that disk, \
+             remove its line",
+            entry.point.display()
+        ));
+    }
+    // With a state, the data has been moved on purpose.
+    let (file, point) =
+        observed.recorded.as_ref().filter(|(_, point)| !observed.has_state && is_missing(point))?;
+    Some(format!(
+        "waiting for {} to be mounted: the data directory {} was on it; to begin anew without that disk, remove {}",
+        point.display(),
+        data_dir.display(),
+        file.display()
+    ))
+}
+
+/// The files that may have a data directory's record, this user's own first.
+fn records(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let home = std::env::var_os("HOME").filter(|_| !rustix::process::geteuid().is_root());
+    let own = home.map(|home| Path::new(&home).join(".local/state/sampan/mounts"));
+    let name = record_name(data_dir);
+    own.into_iter().chain([RECORDS.into()]).map(move |directory| directory.join(&name))
+}
+
+fn record_name(data_dir: &Path) -> String {
+    let plain: PathBuf = data_dir.components().collect();
+    sampan_util::hex::encode(Sha256::digest(plain.as_os_str().as_encoded_bytes()).split_at(8).0)
+}
+
+/// Records the mount that the data directory is on, or that it is on none of its own.
+pub(crate) fn remember(data_dir: &Path) {
+    let (Some(record), Some(place)) = (records(data_dir).next(), route(Path::new("/"), data_dir).pop())
+    else {
+        return;
+    };
+    let point = mounted().into_iter().filter(|point| place.starts_with(point)).max();
+    let Some(point) = point.filter(|point| !TEMPORARY.iter().any(|name| point == Path::new(name))) else {
+        // An empty directory may be a mount point whose disk is late.
+        if has_state(data_dir) {
+            drop(std::fs::remove_file(record));
+        }
+        return;
+    };
+    let written = (record.parent().map_or(Ok(()), std::fs::create_dir_all))
+        .and_then(|()| crate::kubeconfig_file::replace(&record, &format!("{}\n", point.display()), 0o644));
+    if let Err(error) = written {
+        tracing::info!(path = %record.display(), %error, "failed to record the mount of the data directory");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_waits_only_for_the_mounts_of_its_own_directories() {
+        let empty = Observed {
+            places: vec!["/var/lib/sampan".into(), "/mnt/ssd/sampan".into()],
+            mounted: vec!["/".into()],
+            ..Observed::default()
+        };
+        let fstab = |text: &str| Observed { planned: table::planned(text), ..empty.clone() };
+        let recorded =
+            |point: &str| Observed { recorded: Some(("/record".into(), point.into())), ..empty.clone() };
+        let mounted = |observed| Observed { mounted: vec!["/".into(), "/mnt/ssd".into()], ..observed };
+        let with_state = |observed| Observed { has_state: true, ..observed };
+        for (case, observed, waits) in [
+            ("a first start", empty.clone(), false),
+            ("a late disk", fstab("a /mnt/ssd ext4 nofail"), true),
+            ("the link's own disk", fstab("a /var ext4 defaults"), true),
+            ("data below the mount point", with_state(fstab("a /mnt/ssd ext4 nofail")), true),
+            ("it has come", mounted(fstab("a /mnt/ssd ext4 nofail")), false),
+            ("another disk", fstab("a /mnt/ss ext4 nofail"), false),
+            ("mounted by hand", fstab("a /mnt/ssd ext4 noauto"), true),
+            ("never mounted by hand", with_state(fstab("a /mnt/ssd ext4 noauto")), false),
+            ("it was on a disk", recorded("/mnt/ssd"), true),
+            ("that disk was emptied", mounted(recorded("/mnt/ssd")), false),
+            ("the data was moved", with_state(recorded("/mnt/ssd")), false),
+            ("the link was changed", recorded("/mnt/old"), false),
+        ] {
+            assert_eq!(missing(&observed, Path::new("/var/lib/sampan")).is_some(), waits, "{case}");
+        }
+    }
+}
