@@ -26,16 +26,23 @@ pub struct LocalService {
     state: Arc<ServerState>,
     user: Arc<UserInfo>,
     reader: Option<Reader>,
+    is_reproducible: fn(&str) -> bool,
 }
 
 impl LocalService {
     pub(crate) fn new(state: Arc<ServerState>, user: UserInfo) -> Self {
-        Self { state, user: Arc::new(user), reader: None }
+        Self { state, user: Arc::new(user), reader: None, is_reproducible: |_| false }
     }
 
     /// The service for a remote request's handler, which decodes the responses within that request's account.
     pub(crate) fn read_by(self, reader: Reader) -> Self {
         Self { reader: Some(reader), ..self }
+    }
+
+    /// Names the paths whose writes the holder makes again at each start; see [`sampan_store::reproducible`].
+    #[must_use]
+    pub fn with_reproducible(self, paths: fn(&str) -> bool) -> Self {
+        Self { is_reproducible: paths, ..self }
     }
 }
 
@@ -67,6 +74,9 @@ where
                 Ok(served.unwrap_or_else(|error| respond::status(&Status::internal(error.to_string()))))
             });
         }
-        Box::pin(async move { Ok(filters::handle(state, caller, None, request).await) })
+        let is_reproducible = (self.is_reproducible)(request.uri().path());
+        let response: Self::Future =
+            Box::pin(async move { Ok(filters::handle(state, caller, None, request).await) });
+        if is_reproducible { Box::pin(sampan_store::reproducible(response)) } else { response }
     }
 }
