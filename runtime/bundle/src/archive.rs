@@ -17,9 +17,10 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use sampan_images::Digest;
+use sampan_images::{Digest, TarEntries, TarReader};
+use sampan_util::bounded;
 use sha2::{Digest as _, Sha256};
-use tar::{Archive, Builder, Entries, Header};
+use tar::{Builder, Header};
 
 use crate::contents::{LIST, LONGEST_LIST, SIGNATURE, Signed};
 use crate::{BundleError, Contents, Entry, PrivateKey, PublicKey};
@@ -28,6 +29,8 @@ use crate::{BundleError, Contents, Entry, PrivateKey, PublicKey};
 pub(crate) const BLOCK: u64 = 512;
 /// A longer path takes an entry of its own.
 const LONGEST_PATH: u64 = 100;
+/// A signature has 64 bytes; this leaves room for other algorithms.
+const LONGEST_SIGNATURE: u64 = 64 << 10;
 
 /// Writes all files of a directory as a bundle, and returns `contents` with these files.
 pub fn write(
@@ -86,7 +89,7 @@ fn files_of(directory: &Path, root: &Path) -> io::Result<Vec<String>> {
 
 /// Verifies a whole bundle, which one of the keys must have signed, and stores nothing.
 pub fn read(from: &mut dyn Read, keys: &[PublicKey]) -> Result<Contents, BundleError> {
-    let mut archive = Archive::new(from);
+    let mut archive = TarReader::new(from);
     let mut entries = archive.entries()?;
     let (list, signature) = head(&mut entries)?;
     let contents = Signed::verify(list, signature, keys)?.contents;
@@ -95,18 +98,16 @@ pub fn read(from: &mut dyn Read, keys: &[PublicKey]) -> Result<Contents, BundleE
 }
 
 /// Reads the table of contents and its signature.
-pub(crate) fn head(entries: &mut Entries<'_, &mut dyn Read>) -> Result<(Vec<u8>, Vec<u8>), BundleError> {
-    let mut document = |name: &str| -> Result<Vec<u8>, BundleError> {
+pub(crate) fn head(entries: &mut TarEntries<'_, &mut dyn Read>) -> Result<(Vec<u8>, Vec<u8>), BundleError> {
+    let mut document = |name: &str, limit: u64| -> Result<Vec<u8>, BundleError> {
         let missing = || BundleError::Format(format!("{name} is missing"));
-        let mut entry = entries.next().ok_or_else(missing)?.map_err(|_| missing())?;
-        if entry.path_bytes().as_ref() != name.as_bytes() || entry.size() > LONGEST_LIST {
+        let entry = entries.next().ok_or_else(missing)?.map_err(|_| missing())?;
+        if entry.path_bytes().as_ref() != name.as_bytes() || entry.size() > limit {
             return Err(missing());
         }
-        let mut bytes = Vec::new();
-        entry.read_to_end(&mut bytes)?;
-        Ok(bytes)
+        Ok(bounded::read_to_end(entry, limit)?)
     };
-    Ok((document(LIST)?, document(SIGNATURE)?))
+    Ok((document(LIST, LONGEST_LIST)?, document(SIGNATURE, LONGEST_SIGNATURE)?))
 }
 
 /// The size of the table of contents and its signature, from the first block of a bundle.
@@ -142,7 +143,7 @@ pub(crate) fn offsets(signed: &Signed) -> BTreeMap<String, u64> {
 /// Checks the entries after the head, writes each to the file that `place` names, if any, and returns their positions.
 /// Callers must not use these files before this returns without an error.
 pub(crate) fn files(
-    entries: Entries<'_, &mut dyn Read>,
+    entries: TarEntries<'_, &mut dyn Read>,
     contents: &Contents,
     place: &mut dyn FnMut(&Entry) -> Option<PathBuf>,
 ) -> Result<BTreeMap<String, u64>, BundleError> {
@@ -217,7 +218,7 @@ mod tests {
         let bytes = bundle(&private, &paths);
         assert_eq!(bytes, bundle(&private, &paths));
         let mut from = bytes.as_slice();
-        let mut archive = Archive::new(&mut from as &mut dyn Read);
+        let mut archive = TarReader::new(&mut from as &mut dyn Read);
         let mut entries = archive.entries().unwrap();
         let (list, signature) = head(&mut entries).unwrap();
         let signed = Signed::verify(list, signature, &public).unwrap();

@@ -18,6 +18,8 @@ pub(crate) const SIGNATURE: &str = "signature";
 pub(crate) const LONGEST_LIST: u64 = 4 << 20;
 /// The file with the objects of a bundle, as one `List`.
 pub const MANIFESTS: &str = "manifests.json";
+/// The most bytes that sites accept in that file.
+pub const MAX_MANIFESTS: u64 = 16 << 20;
 /// The directory with its library of WebAssembly images.
 pub const IMAGES: &str = "images";
 /// The directory with the blobs of its Linux images, each named by the digits of its digest.

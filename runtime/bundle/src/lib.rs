@@ -19,7 +19,9 @@ mod variables;
 mod version;
 
 pub use archive::{read, write};
-pub use contents::{COMPILED, CompiledCode, Contents, Entry, IMAGES, LINUX, MANIFESTS, Substitution};
+pub use contents::{
+    COMPILED, CompiledCode, Contents, Entry, IMAGES, LINUX, MANIFESTS, MAX_MANIFESTS, Substitution,
+};
 pub use error::BundleError;
 pub use hooks::{DeletePolicy, Hook, HookEvent};
 pub use keys::{PrivateKey, PublicKey, generate};

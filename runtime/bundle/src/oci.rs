@@ -284,7 +284,7 @@ fn descriptor(media_type: &str, blob: BlobRequest, path: &str) -> Value {
 /// The table of a bundle's file, whose signature is not verified, and the positions of its files.
 fn scan(file: &Path) -> Result<(Signed, BTreeMap<String, u64>), BundleError> {
     let mut from = BufReader::new(File::open(file)?);
-    let mut tar = tar::Archive::new(&mut from as &mut dyn Read);
+    let mut tar = sampan_images::TarReader::new(&mut from as &mut dyn Read);
     let mut entries = tar.entries()?;
     let (list, signature) = archive::head(&mut entries)?;
     let contents = Contents::parse(&list)?;

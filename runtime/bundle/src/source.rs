@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use sampan_images::{Access, BlobRequest, Digest, Registry, Repository, TransferError, WebFile};
+use sampan_resources::{Budget, Consumer};
 use serde::{Deserialize, Serialize};
 
 use crate::contents::Signed;
@@ -157,9 +158,12 @@ async fn file_head(file: &WebFile) -> Result<(Vec<u8>, Vec<u8>), BundleError> {
     file.rewind();
     let mut bytes = file.read(0, archive::BLOCK).await?;
     let size = archive::head_size(&bytes)?;
+    // Nothing is verified yet, and the table is copied twice.
+    let lease = Budget::default().try_acquire(Consumer::Files, 3 * size);
+    let _lease = lease.map_err(std::io::Error::from)?;
     bytes.extend(file.read(archive::BLOCK, size - archive::BLOCK).await?);
     let mut from = bytes.as_slice();
-    let mut tar = tar::Archive::new(&mut from as &mut dyn Read);
+    let mut tar = sampan_images::TarReader::new(&mut from as &mut dyn Read);
     let mut entries = tar.entries()?;
     archive::head(&mut entries)
 }

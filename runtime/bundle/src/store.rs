@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sampan_images::{Digest, Library, durable};
+use sampan_util::bounded;
 use serde_json::Value;
 
 use crate::contents::{LIST, SIGNATURE, Signed};
@@ -72,7 +73,7 @@ impl Store {
     /// The bundle with this digest, if the store has it.
     pub fn get(&self, digest: &Digest) -> Result<Option<Bundle>, BundleError> {
         let directory = self.directory.join(BUNDLES).join(digest.hex());
-        let list = match fs::read(directory.join(LIST)) {
+        let list = match bounded::read_small(directory.join(LIST)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
@@ -100,7 +101,7 @@ impl Store {
     /// Adds the bundle in a file, which one of the keys must have signed. A refused file leaves nothing behind.
     pub fn add(&self, file: &Path, keys: &[PublicKey]) -> Result<Bundle, BundleError> {
         let mut from = BufReader::new(File::open(file)?);
-        let mut tar = tar::Archive::new(&mut from as &mut dyn Read);
+        let mut tar = sampan_images::TarReader::new(&mut from as &mut dyn Read);
         let mut entries = tar.entries()?;
         let (list, signature) = archive::head(&mut entries)?;
         let signed = Signed::verify(list, signature, keys)?;
@@ -156,7 +157,7 @@ impl Store {
         }
         let mut needed: BTreeSet<String> = BTreeSet::new();
         let mut need = |list: &Path| {
-            let contents = fs::read(list).ok().and_then(|list| Contents::parse(&list).ok());
+            let contents = bounded::read_small(list).ok().and_then(|list| Contents::parse(&list).ok());
             needed.extend(contents.iter().flat_map(|one| one.files.values()).map(|entry| entry.digest.hex()));
         };
         self.clear(TMP, &mut |_, _| false)?;
@@ -314,7 +315,8 @@ impl Bundle {
 
     /// Writes the bundle as a file again.
     pub fn export(&self, to: &mut dyn io::Write) -> Result<(), BundleError> {
-        let (list, signature) = (fs::read(self.path(LIST))?, fs::read(self.path(SIGNATURE))?);
+        let (list, signature) =
+            (bounded::read_small(self.path(LIST))?, bounded::read_small(self.path(SIGNATURE))?);
         archive::pack(&self.directory, &Signed { contents: self.contents.clone(), list, signature }, to)
     }
 
@@ -331,7 +333,7 @@ impl Bundle {
 
     /// Its objects in the order in which they are applied, with the site's variables if it has any.
     pub fn render(&self, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
-        let bytes = fs::read(self.path(MANIFESTS))?;
+        let bytes = bounded::read_file(self.path(MANIFESTS), crate::MAX_MANIFESTS)?;
         if self.contents.files.get(MANIFESTS).is_none_or(|entry| entry.digest != Digest::of(&bytes)) {
             return Err(BundleError::Changed(MANIFESTS.to_owned()));
         }

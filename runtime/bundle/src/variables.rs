@@ -75,7 +75,10 @@ impl Substitution {
 
 fn replace(mut objects: Vec<Value>, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
     let is_definition = |object: &&Value| text(object, "/kind") == "CustomResourceDefinition";
-    let definitions: Vec<Value> = objects.iter().filter(is_definition).cloned().collect();
+    // Definitions are large, so only those that have objects here are copied.
+    let kinds: BTreeSet<&str> = objects.iter().map(|object| text(object, "/kind")).collect();
+    let is_used = |definition: &&Value| kinds.contains(text(definition, "/spec/names/kind"));
+    let definitions: Vec<Value> = objects.iter().filter(is_definition).filter(is_used).cloned().collect();
     let mut expander = Expander::new(variables);
     for object in objects.iter_mut().filter(|object| !is_disabled(object)) {
         let what = format!("{} {}", text(object, "/kind"), text(object, "/metadata/name"));

@@ -5,10 +5,11 @@
 //! sizes of segments and regions are part of the wire format.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 
-use sampan_images::Digest;
+use sampan_images::{Digest, memory};
+use sampan_resources::{Budget, Consumer, Lease};
 use zstd::stream::read::Decoder;
 use zstd::stream::write::Encoder;
 use zstd::zstd_safe::CParameter;
@@ -30,10 +31,29 @@ pub(crate) enum Effort {
     Thorough,
 }
 
-impl Effort {
-    /// What this machine can afford now.
-    pub(crate) fn affordable() -> Self {
-        if has_memory(THOROUGH_FROM) { Self::Thorough } else { Self::Quick }
+/// The bytes of the compressor's tables.
+const QUICK_TABLES: u64 = 3 << 20;
+const THOROUGH_TABLES: u64 = 24 << 20;
+
+/// The most effort that this machine can afford for a file of `size` bytes and a base of that size, with its lease.
+pub(crate) fn lease_for_encoding(budget: &Budget, size: u64, base: Option<u64>) -> Option<(Effort, Lease)> {
+    let buffers = buffers(size, base);
+    let thorough =
+        has_memory(THOROUGH_FROM).then(|| budget.try_acquire(Consumer::Files, buffers + THOROUGH_TABLES));
+    match thorough {
+        Some(Ok(lease)) => Some((Effort::Thorough, lease)),
+        // The tables shrink with the input.
+        _ => memory::lease(budget, buffers + QUICK_TABLES.min(8 * buffers))
+            .ok()
+            .map(|lease| (Effort::Quick, lease)),
+    }
+}
+
+/// The bytes of the window and the prefix, at either end.
+fn buffers(size: u64, base: Option<u64>) -> u64 {
+    match base {
+        Some(base) => size.min(SEGMENT) + base.min(SEGMENT + 2 * MARGIN),
+        None => size.min(1 << WINDOW_LOG.1),
     }
 }
 
@@ -44,7 +64,7 @@ fn has_memory(bytes: u64) -> bool {
 
 /// Whether this machine has the memory for a difference from a base of this size, with as much again to spare.
 pub(crate) fn affords_difference(base: u64) -> bool {
-    has_memory(2 * (base.min(SEGMENT + 2 * MARGIN) + base.min(SEGMENT)))
+    has_memory(2 * buffers(base, Some(base)))
 }
 
 /// Reads a file at a position of its own, because several streams share open files.
@@ -111,7 +131,10 @@ pub(crate) fn encode(input: &File, base: Option<&File>, effort: Effort, output: 
     let (mut input, mut output, mut prefix) = (reader(input), BufWriter::new(output), Vec::new());
     for (offset, length) in segments(size) {
         read_prefix(base, offset, size, &mut prefix)?;
-        let mut encoder = Encoder::with_ref_prefix(Vec::new(), level, &prefix)?;
+        // The frame's length is filled in when it is known.
+        let start = output.stream_position()?;
+        output.write_all(&[0; 4])?;
+        let mut encoder = Encoder::with_ref_prefix(&mut output, level, &prefix)?;
         encoder.set_pledged_src_size(Some(length))?;
         encoder.window_log(if base.is_some() { WINDOW_LOG.0 } else { WINDOW_LOG.1 })?;
         encoder.long_distance_matching(base.is_some())?;
@@ -121,15 +144,17 @@ pub(crate) fn encode(input: &File, base: Option<&File>, effort: Effort, output: 
             encoder.set_parameter(CParameter::ChainLog(22))?;
         }
         io::copy(&mut (&mut input).take(length), &mut encoder)?;
-        let frame = encoder.finish()?;
-        output.write_all(&u32::try_from(frame.len()).map_err(io::Error::other)?.to_be_bytes())?;
-        output.write_all(&frame)?;
+        encoder.finish()?.flush()?;
+        let length = u32::try_from(output.stream_position()? - start - 4).map_err(io::Error::other)?;
+        output.get_ref().write_all_at(&length.to_be_bytes(), start)?;
     }
     output.flush()
 }
 
 /// Restores a file of `size` bytes into `output`, and writes no more than that. The caller checks its digest.
 pub(crate) fn decode(input: &File, base: Option<&File>, size: u64, mut output: &File) -> io::Result<()> {
+    let base_size = base.map(File::metadata).transpose()?.map(|base| base.len());
+    let _lease = memory::lease(&Budget::default(), buffers(size, base_size))?;
     let (mut input, mut prefix) = (reader(input), Vec::new());
     for (offset, length) in segments(size) {
         read_prefix(base, offset, size, &mut prefix)?;
@@ -190,5 +215,14 @@ mod tests {
         assert_eq!(region(0, 20 * MIB, 100), (0, 100));
         assert_eq!(region(8 * MIB, 20 * MIB, 20 * MIB), (6 * MIB, 8 * MIB));
         assert_eq!(region(16 * MIB, 17 * MIB, 17 * MIB), (9 * MIB, 8 * MIB));
+    }
+
+    #[test]
+    fn a_small_budget_affords_less_effort_and_smaller_differences() {
+        let budget = Budget::new(16 << 20, Default::default);
+        let effort = |size, base| lease_for_encoding(&budget, size, base).map(|(effort, _)| effort);
+        assert_eq!(effort(50 << 20, None), Some(Effort::Quick));
+        assert_eq!(effort(1 << 20, Some(1 << 20)), Some(Effort::Quick));
+        assert_eq!(effort(50 << 20, Some(50 << 20)), None);
     }
 }

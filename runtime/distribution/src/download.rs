@@ -127,8 +127,9 @@ impl Downloads {
         blocking(move || {
             let _lock = lock;
             let finished = finish(&path, &transfer, base.as_ref(), &output);
-            // A full disk is no reason to download it again.
-            if !finished.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+            // A lack of space or memory is no reason to download it again.
+            let shortages = [io::ErrorKind::StorageFull, io::ErrorKind::OutOfMemory];
+            if !finished.as_ref().is_err_and(|error| shortages.contains(&error.kind())) {
                 durable::remove(&path)?;
             }
             Ok(finished?)

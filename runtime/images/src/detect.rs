@@ -1,7 +1,8 @@
 //! Finds out from a module's bytes how it is run, before it is compiled.
 
 use wasmparser::{
-    ComponentExternalKind, Encoding, ExternalKind, Parser, Payload, TypeRef, Validator, WasmFeatures,
+    ComponentExternalKind, Encoding, ExternalKind, FuncValidatorAllocations, Parser, Payload, TypeRef,
+    ValidPayload, Validator, WasmFeatures,
 };
 
 use super::Flavor;
@@ -105,8 +106,23 @@ pub fn detect(bytes: &[u8]) -> Result<Flavor, Unrunnable> {
             why: "it has a shared memory".to_owned(),
         });
     }
-    Validator::new_with_features(FEATURES).validate_all(bytes).map_err(invalid)?;
+    validate(bytes).map_err(invalid)?;
     outline.flavor()
+}
+
+/// Validates each function when it is met; `Validator::validate_all` would first make a list of all.
+fn validate(bytes: &[u8]) -> wasmparser::Result<()> {
+    let (mut validator, mut parser) = (Validator::new_with_features(FEATURES), Parser::new(0));
+    let mut allocations = FuncValidatorAllocations::default();
+    parser.set_features(FEATURES);
+    for payload in parser.parse_all(bytes) {
+        if let ValidPayload::Func(function, body) = validator.payload(&payload?)? {
+            let mut function = function.into_validator(allocations);
+            function.validate(&body)?;
+            allocations = function.into_allocations();
+        }
+    }
+    Ok(())
 }
 
 /// How a module is run, without validating it.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use sampan_cri::ImageError;
+use sampan_resources::Refusal;
 
 use super::ReferenceError;
 use crate::Unrunnable;
@@ -25,7 +26,7 @@ pub enum LibraryError {
     /// An image was imported under a digest instead of a name.
     #[error("{0:?} names a digest; an import needs a name and a tag")]
     DigestGiven(String),
-    /// The file is not an image, or is damaged.
+    /// The file is not an image, is damaged, or needs more memory than the machine can spare.
     #[error("{}: {why}", .path.display())]
     Broken {
         /// The file.
@@ -96,6 +97,8 @@ pub(crate) enum ImportError {
     Broken(String),
     /// The image is valid, but not supported on this node.
     Unsupported(String),
+    /// The machine cannot spare the memory for reading the image, for now or for good.
+    Memory(&'static str, Refusal),
     /// Reading or writing failed.
     Io(&'static str, PathBuf, io::Error),
 }
@@ -115,12 +118,17 @@ impl ImportError {
         move |error| Self::Io(doing, path, error)
     }
 
+    /// There is no lease for an operation.
+    pub(crate) fn memory(doing: &'static str) -> impl FnOnce(Refusal) -> Self {
+        move |refusal| Self::Memory(doing, refusal)
+    }
+
     /// The error with the part of the image that it concerns.
     pub(crate) fn within(self, part: &str) -> Self {
         match self {
             Self::Broken(why) => Self::Broken(format!("{part}: {why}")),
             Self::Unsupported(why) => Self::Unsupported(format!("{part}: {why}")),
-            error @ Self::Io(..) => error,
+            error @ (Self::Memory(..) | Self::Io(..)) => error,
         }
     }
 
@@ -130,6 +138,10 @@ impl ImportError {
         match self {
             Self::Broken(why) => LibraryError::Broken { path: image, why },
             Self::Unsupported(why) => LibraryError::Unsupported { path: image, why },
+            // The kubelet repeats such a pull.
+            Self::Memory(doing, refusal) => {
+                LibraryError::Broken { path: image, why: format!("not enough memory for {doing}: {refusal}") }
+            }
             Self::Io(doing, path, source) => LibraryError::Io { doing, path, source },
         }
     }

@@ -17,6 +17,9 @@ use super::error::LibraryError;
 use super::index::{Index, VERSION};
 use crate::durable;
 
+/// The largest index, in bytes: enough for tens of thousands of images.
+const MAX_SIZE: u64 = 64 << 20;
+
 /// The inode, modification time and size of the file, which differ between any two versions of it.
 type Stamp = (u64, i64, i64, u64);
 
@@ -61,7 +64,8 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
         {
             return Ok(index.clone());
         }
-        let bytes = fs::read(path).map_err(LibraryError::io("reading", path))?;
+        let bytes =
+            sampan_util::bounded::read_file(path, MAX_SIZE).map_err(LibraryError::io("reading", path))?;
         let damaged = |why: String| LibraryError::Index { path: path.clone(), why };
         let index: Index<T> = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if index.version != VERSION {
@@ -133,7 +137,7 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
 }
 
 fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, LibraryError> {
-    match fs::read(path) {
+    match sampan_util::bounded::read_file(path, MAX_SIZE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some).map_err(LibraryError::io("reading", path)),
     }

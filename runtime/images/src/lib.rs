@@ -17,13 +17,16 @@ mod index;
 mod index_file;
 mod library;
 mod media_type;
+pub mod memory;
 mod module;
 mod probe;
 mod puller;
 mod reference;
 mod registry;
 pub mod single_flight;
+mod stripped;
 mod system;
+mod tar_reader;
 mod volume_store;
 mod volumes;
 
@@ -44,5 +47,7 @@ pub use registry::{
     Access, BlobRequest, Document, LinuxImage, LinuxPlatform, Payload, ReadRegistries, Registries, Registry,
     Repository, SignedImages, Timeouts, TransferError, WebFile,
 };
+pub use stripped::{DebugInfo, Stripped};
+pub use tar_reader::{Metered, TarEntries, TarEntry, TarReader};
 pub use volume_store::VolumeStore;
 pub use volumes::VolumeLibrary;

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sampan_cri::ImageInfo;
+use sampan_util::bounded::ByteSize;
 
 use super::Reference;
 use super::embedded::{self, Embedded};
@@ -69,6 +70,9 @@ impl StoredImage {
 
 /// The prefix of the directories of pulls in progress.
 const PULL: &str = "pull-";
+
+/// The largest entry of the index, in bytes: the node keeps all entries in memory.
+const MAX_RECORD: u64 = 1 << 20;
 
 /// The directory of incomplete blobs.
 const PARTS: &str = "parts";
@@ -290,12 +294,16 @@ impl Library {
         {
             return Err(ImportError::broken(format!("the image does not match digest {digest}")).of(file));
         }
+        let record = record(&found, origin);
+        if serde_json::to_vec(&record).is_ok_and(|entry| entry.len() as u64 > MAX_RECORD) {
+            let why = format!("its command, environment and routes have more than {}", ByteSize(MAX_RECORD));
+            return Err(ImportError::unsupported(why).of(file));
+        }
         for blob in found.blobs() {
             self.adopt(blob).map_err(|fault| fault.of(file))?;
         }
         let blobs_path = &self.blobs;
         durable::sync_directory(blobs_path).map_err(LibraryError::io("writing", blobs_path))?;
-        let record = record(&found, origin);
         let held = self.held(&record);
         let mut index = Index::clone(&*self.index()?);
         index.add(reference, record);

@@ -4,9 +4,11 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use sampan_util::bounded;
 
 use crate::Digest;
 use crate::application::{Application, Permissions};
+use crate::import::MODULE;
 
 /// How a module is run, by its exports; an HTTP handler takes precedence over a reactor, and that over a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
@@ -62,14 +64,14 @@ pub enum ModuleBytes {
 }
 
 impl ModuleBytes {
-    /// The bytes.
+    /// All bytes. A node reads only built-in modules like this; see [`crate::Stripped`].
     ///
     /// # Errors
     /// Those of the file system.
     pub fn read(&self) -> io::Result<Vec<u8>> {
         match self {
-            Self::Embedded(bytes) => zstd::decode_all(*bytes),
-            Self::File(path) => std::fs::read(path),
+            Self::Embedded(bytes) => bounded::read_to_end(zstd::Decoder::with_buffer(*bytes)?, MODULE),
+            Self::File(path) => bounded::read_file(path, MODULE),
             Self::Memory(bytes) => Ok(bytes.to_vec()),
         }
     }

@@ -16,18 +16,21 @@ use parking_lot::Mutex;
 use sampan_cri::PullCredentials;
 use sampan_images::single_flight::Stage;
 use sampan_images::{Digest, ImageKind, ImageRequest, Libraries, PullOrder, Reference, Registry, durable};
+use sampan_resources::{Budget, Consumer};
 use sampan_wasm::artifact::Compiler;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::cache::Cache;
 use self::parts::{Part, Parts};
 use crate::error::blocking;
-use crate::session::{ByteStream, Session};
+use crate::session::{BUFFER, ByteStream, Session};
 use crate::wire::{Request, Response};
 use crate::{Client, Error, Routes};
 
 /// The most streams and compilations of one node at a time. After a reconnection its old streams may still count.
 const PER_NODE: usize = 24;
+/// The bytes of the buffers of a part that is being sent: one for the file, and one in the stream.
+const PER_TRANSFER: u64 = 2 * BUFFER as u64;
 
 /// Decides what nodes may get. Everything is refused unless one of a server's grants allows it. A server with an
 /// import or a file sends it to any other server, so only the grants of the node's own server count.
@@ -174,6 +177,9 @@ impl Server {
             let Request::Select { part, base } = request else { return Err(Error::unexpected()) };
             let found = parts.get(&part).ok_or(Error::Denied)?;
             let (file, transfer) = session.working(&stage, caller.select(part, found, base).boxed()).await?;
+            // If many nodes download at once, they take turns.
+            let share = Budget::default().share(Consumer::Files);
+            let _lease = session.working(&stage, share.wait_for(PER_TRANSFER).map(Ok).boxed()).await?;
             session.send(&Response::Selected(transfer)).await?;
             next = session.serve_reads(&file).await;
         }

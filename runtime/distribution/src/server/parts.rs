@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use sampan_images::single_flight::SingleFlight;
 use sampan_images::{Digest, VolumeLibrary};
+use sampan_resources::Budget;
 use tokio::sync::Mutex;
 
 use super::cache::{Cache, Entry};
@@ -82,13 +83,17 @@ impl State {
         blocking(move || {
             let _turn = turn;
             let plain = open(&self.cache, &id, part)?;
-            let base = base.and_then(|(claim, path)| {
+            let lease = |base| codec::lease_for_encoding(&Budget::default(), plain.content.size, base);
+            let difference = base.and_then(|(claim, path)| {
                 let file = File::open(path).ok()?;
-                let affordable = codec::affords_difference(file.metadata().ok()?.len());
-                (affordable && codec::proof(&id, &file).ok()? == claim.proof).then_some((claim.proof, file))
+                let size = file.metadata().ok()?.len();
+                (codec::proof(&id, &file).ok()? == claim.proof).then_some(())?;
+                Some(((claim.proof, file), lease(Some(size))?))
             });
+            let (base, leased) = difference.unzip();
+            let (effort, _lease) = leased.or_else(|| lease(None)).unzip();
             let encoding = if base.is_some() { Encoding::Difference } else { Encoding::Compressed };
-            let (sent, encoding) = match compress(&self.cache, &plain, base) {
+            let (sent, encoding) = match compress(&self.cache, &plain, base, effort) {
                 Some(encoded) if encoded.content.size < plain.content.size => (encoded, encoding),
                 _ => (plain.clone(), Encoding::Plain),
             };
@@ -126,16 +131,22 @@ fn open(cache: &Cache, id: &Digest, part: Part) -> Result<Entry, Error> {
     }
 }
 
-/// The compressed part; `None` if it is too large, or the disk is full. Blocks.
-fn compress(cache: &Cache, plain: &Entry, base: Option<(Digest, File)>) -> Option<Entry> {
+/// The compressed part; `None` if it is too large, the disk is full, or it is not cached and no effort is affordable. Blocks.
+fn compress(
+    cache: &Cache,
+    plain: &Entry,
+    base: Option<(Digest, File)>,
+    effort: Option<Effort>,
+) -> Option<Entry> {
     let (proof, base) = base.unzip();
     let key = Digest::of(format!("encoded {} {proof:?}", plain.content.digest).as_bytes());
     if plain.content.size > MAX_ENCODED {
         return None;
     }
     cache.get(&key).or_else(|| {
+        let effort = effort?;
         let encoded = cache.draft().and_then(|draft| {
-            codec::encode(&plain.file, base.as_ref(), Effort::affordable(), draft.as_file())?;
+            codec::encode(&plain.file, base.as_ref(), effort, draft.as_file())?;
             cache.put(&key, draft)
         });
         encoded.inspect_err(|error| tracing::warn!(%error, "failed to compress a file for a node")).ok()

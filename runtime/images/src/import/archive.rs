@@ -5,22 +5,16 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use tar::{Archive, EntryType};
+use tar::EntryType;
 
 use super::super::error::ImportError;
-use super::limits::{self, Bounded};
 use super::source;
 
 /// Unpacks an archive into a new directory.
 pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), ImportError> {
     fs::create_dir_all(to).map_err(ImportError::io("creating", to))?;
-    let reader = source::decompressed(archive).map_err(ImportError::io("reading", archive))?;
-    let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
-    let entries = archive.entries().map_err(broken)?;
-    for (count, entry) in entries.enumerate() {
-        if count >= limits::FILES {
-            return Err(ImportError::broken("the archive holds too many files"));
-        }
+    let mut archive = source::archive(archive)?;
+    for entry in archive.entries().map_err(broken)? {
         let mut entry = entry.map_err(broken)?;
         let name = inside(&entry.path_bytes())?;
         if !is_regular(entry.header().entry_type()) || !is_wanted(&name) {
@@ -33,9 +27,7 @@ pub(super) fn unpack(archive: &Path, to: &Path) -> Result<(), ImportError> {
         let mut file = File::create(&path).map_err(ImportError::io("writing", &path))?;
         copy(&mut entry, &mut file, size, &path)?;
     }
-    // The checksum of a compressed archive is at its end, so the archive is read to its end.
-    io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(broken)?;
-    Ok(())
+    archive.finish().map(drop).map_err(broken)
 }
 
 /// Copies an entry; fails if the archive ends before the entry does.
@@ -56,7 +48,11 @@ fn copy(entry: &mut impl io::Read, file: &mut File, size: u64, path: &Path) -> R
 
 /// The error for a failed read of the archive.
 pub(super) fn broken(error: io::Error) -> ImportError {
-    ImportError::broken(format!("the archive is corrupt: {error}"))
+    ImportError::broken(match error.kind() {
+        io::ErrorKind::FileTooLarge => format!("the archive exceeds a limit: {error}"),
+        io::ErrorKind::OutOfMemory => format!("not enough memory for decompressing the archive: {error}"),
+        _ => format!("the archive is corrupt: {error}"),
+    })
 }
 
 /// Whether an entry is a file with content.

@@ -9,9 +9,12 @@ use std::path::{Component, Path, PathBuf};
 use tar::{Builder, EntryType, Header};
 
 use super::super::error::ImportError;
+use crate::memory::Allowance;
 
 /// The compression level: fast.
 const LEVEL: i32 = 1;
+/// The bytes that a directory takes in the set of those written, without its name.
+const PER_DIRECTORY: u64 = 64;
 
 /// The destination of an image's files. Callers add directories and files first and links last, and no
 /// path leads through a link.
@@ -44,6 +47,7 @@ pub(super) struct Bundle {
     path: PathBuf,
     archive: Builder<zstd::stream::write::Encoder<'static, File>>,
     directories: BTreeSet<PathBuf>,
+    memory: Allowance,
 }
 
 impl Bundle {
@@ -51,7 +55,12 @@ impl Bundle {
         let failed = || ImportError::io("writing", path);
         let file = File::create(path).map_err(failed())?;
         let encoder = zstd::stream::write::Encoder::new(file, LEVEL).map_err(failed())?;
-        Ok(Self { path: path.to_owned(), archive: Builder::new(encoder), directories: BTreeSet::new() })
+        Ok(Self {
+            path: path.to_owned(),
+            archive: Builder::new(encoder),
+            directories: BTreeSet::new(),
+            memory: Allowance::default(),
+        })
     }
 
     /// Completes the archive.
@@ -67,6 +76,8 @@ impl Files for Bundle {
         let all: Vec<_> = path.ancestors().filter(|path| !path.as_os_str().is_empty()).collect();
         for directory in all.into_iter().rev() {
             if self.directories.insert(directory.to_owned()) {
+                let size = PER_DIRECTORY + directory.as_os_str().len() as u64;
+                self.memory.add(size).map_err(ImportError::memory("the list of the image's directories"))?;
                 let mut header = header(EntryType::Directory, 0, 0o755);
                 let added = self.archive.append_data(&mut header, directory, io::empty());
                 added.map_err(ImportError::io("writing", &self.path))?;

@@ -2,9 +2,10 @@
 //! `wasm32-wasip1` does, is made a component here.
 
 use std::fs::{self, File};
-use std::io::Read as _;
 use std::path::Path;
 
+use sampan_resources::Budget;
+use sampan_util::bounded::ByteSize;
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME as PREVIEW_1, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
     WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
@@ -14,7 +15,7 @@ use wit_component::ComponentEncoder;
 
 use super::super::error::ImportError;
 use super::{Blob, ImportedComponent, limits};
-use crate::{Digest, Flavor, ImageConfig, Unrunnable, allows_reuse, detect};
+use crate::{DebugInfo, Digest, Flavor, ImageConfig, Stripped, Unrunnable, allows_reuse, detect, memory};
 
 /// The prefix of the custom sections in which a core module describes its imports and exports as a component.
 const TYPE_SECTION: &str = "component-type";
@@ -33,19 +34,25 @@ pub(super) struct Module {
 impl Module {
     /// Reads a module and finds out how it is run. A component that is made of it is written to `staging`.
     pub(super) fn read(path: &Path, staging: &Path) -> Result<Self, ImportError> {
-        let mut bytes = Vec::new();
-        let file = File::open(path).map_err(ImportError::io("reading", path))?;
-        file.take(limits::MODULE + 1).read_to_end(&mut bytes).map_err(ImportError::io("reading", path))?;
-        if bytes.len() as u64 > limits::MODULE {
+        Self::read_within(path, staging, &Budget::default())
+    }
+
+    fn read_within(path: &Path, staging: &Path, budget: &Budget) -> Result<Self, ImportError> {
+        let mut file = File::open(path).map_err(ImportError::io("reading", path))?;
+        let size = file.metadata().map_err(ImportError::io("reading", path))?.len();
+        if size > limits::MODULE {
             return Err(ImportError::unsupported(format!(
-                "the module is larger than {} MiB",
-                limits::MODULE >> 20
+                "the module is larger than {}",
+                ByteSize(limits::MODULE)
             )));
         }
-        let (source, allows_reuse) = (Digest::of(&bytes), allows_reuse(&bytes));
-        let (flavor, component) = runnable(&bytes)?;
+        let plan = Stripped::plan(&mut file, DebugInfo::Cut).map_err(ImportError::io("reading", path))?;
+        let _lease = memory::lease(budget, plan.size()).map_err(ImportError::memory("reading the module"))?;
+        let (bytes, source) = plan.read(file).map_err(ImportError::io("reading", path))?;
+        let allows_reuse = allows_reuse(&bytes);
+        let (flavor, component) = runnable(&bytes, budget)?;
         let blob = match component {
-            None => Blob { digest: source, size: bytes.len() as u64, path: path.to_owned() },
+            None => Blob { digest: source, size, path: path.to_owned() },
             Some(component) => {
                 let digest = Digest::of(&component);
                 let path = staging.join(format!("{}.wasm", digest.hex()));
@@ -64,16 +71,41 @@ impl Module {
 }
 
 /// How a module is run, and the component that runs in its place if it needs one.
-fn runnable(bytes: &[u8]) -> Result<(Flavor, Option<Vec<u8>>), ImportError> {
+fn runnable(bytes: &[u8], budget: &Budget) -> Result<(Flavor, Option<Vec<u8>>), ImportError> {
+    let validation = memory_for_validation(bytes);
+    let lease = memory::lease(budget, validation).map_err(ImportError::memory("validating the module"))?;
     let as_it_is = detect(bytes);
+    drop(lease);
     let is_valid =
         matches!(as_it_is, Ok(_) | Err(Unrunnable::NoStart { .. } | Unrunnable::ForeignHandler { .. }));
     if !is_valid || !needs_component(bytes) {
         return Ok((as_it_is?, None));
     }
+    // The encoder copies the module twice, and validates it and the adapter.
+    let _lease = memory::lease(budget, 3 * bytes.len() as u64 + validation + (1 << 20))
+        .map_err(ImportError::memory("making a component of the module"))?;
     let made = componentize(bytes).and_then(|component| Ok((detect(&component)?, Some(component))));
     // A module with `_start` runs as a command, and the node reports what it lacks.
     made.or_else(|cause| as_it_is.map(|flavor| (flavor, None)).map_err(|_| cause))
+}
+
+/// The most bytes that the validator takes: it keeps all types, imports and exports, and the stacks of one function.
+fn memory_for_validation(bytes: &[u8]) -> u64 {
+    let (mut declarations, mut largest_function) = (0, 0);
+    for payload in Parser::new(0).parse_all(bytes).map_while(Result::ok) {
+        match payload {
+            Payload::CodeSectionEntry(body) => {
+                largest_function = largest_function.max(body.as_bytes().len() as u64)
+            }
+            Payload::CodeSectionStart { .. }
+            | Payload::DataSection(_)
+            | Payload::CustomSection(_)
+            | Payload::ModuleSection { .. }
+            | Payload::ComponentSection { .. } => {}
+            other => declarations += other.as_section().map_or(0, |(_, range)| range.len() as u64),
+        }
+    }
+    32 * declarations + 16 * largest_function
 }
 
 /// Whether this is a core module with a component type. A command that uses nothing but preview 1 stays as it is, because
@@ -140,7 +172,7 @@ mod tests {
     }
 
     fn outcome(module: &[u8]) -> Result<(Flavor, bool), String> {
-        let outcome = runnable(module).map_err(|error| format!("{error:?}"))?;
+        let outcome = runnable(module, &Budget::default()).map_err(|error| format!("{error:?}"))?;
         Ok((outcome.0, outcome.1.is_some()))
     }
 
@@ -173,5 +205,24 @@ mod tests {
             let error = outcome(&module).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
+    }
+
+    #[test]
+    fn a_module_needs_memory_for_its_data_but_not_for_its_debug_information() {
+        let (directory, budget) = (tempfile::tempdir().unwrap(), Budget::new(1 << 20, Default::default));
+        let read = |item: &str| {
+            let (path, text) = (directory.path().join("a.wasm"), "x".repeat(2 << 20));
+            let file = wat::parse_str(format!(r#"(module {START} ({item} "{text}"))"#)).unwrap();
+            fs::write(&path, &file).unwrap();
+            let module = Module::read_within(&path, directory.path(), &budget)
+                .map_err(|error| error.of(Path::new("a")))?;
+            assert_eq!((module.blob.digest, module.blob.size), (Digest::of(&file), file.len() as u64));
+            Ok::<_, crate::LibraryError>(module.flavor)
+        };
+        assert_eq!(read(r#"@custom ".debug_info""#).unwrap(), Flavor::CoreP1);
+        assert_eq!(
+            read("data").unwrap_err().to_string(),
+            "a: not enough memory for reading the module: this needs 2.0 MiB of memory, and the machine can spare 341.3 KiB"
+        );
     }
 }

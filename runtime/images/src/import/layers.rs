@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-use tar::{Archive, EntryType};
+use tar::EntryType;
 
 use super::super::error::ImportError;
 use super::archive::{broken, inside, is_regular};
 use super::bundle::{self, Bundle};
-use super::limits::{self, Bounded};
 use super::oci::Config;
-use super::{Content, layout, source};
-use crate::Hashing;
+use super::{Content, layout, limits, source};
+use crate::memory::Allowance;
 
 /// The name's prefix that marks a removed file.
 const WHITEOUT: &str = ".wh.";
@@ -22,6 +22,8 @@ const WHITEOUT: &str = ".wh.";
 const OPAQUE: &str = ".wh..wh..opq";
 /// How many links are followed.
 const LINKS: usize = 8;
+/// The bytes that an entry takes among the changes of its layer and in the combined files, without its names.
+const PER_ENTRY: u64 = 192;
 
 /// Refuses images for other platforms before their layers are read, unless their program is a module:
 /// common tools build images for WebAssembly that say `linux`.
@@ -100,6 +102,7 @@ struct Chosen {
 struct Files {
     nodes: BTreeMap<PathBuf, Node>,
     directories: BTreeSet<PathBuf>,
+    memory: Allowance,
 }
 
 impl Files {
@@ -126,23 +129,23 @@ impl Files {
 
     /// Applies the next layer; returns the digest of its unpacked archive.
     fn apply(&mut self, layer: &Path, number: usize) -> Result<String, ImportError> {
-        let reader = source::decompressed(layer).map_err(ImportError::io("reading", layer))?;
-        let mut reader = Hashing::new(Bounded::new(reader, limits::UNPACKED));
-        let mut archive = Archive::new(&mut reader);
+        let mut archive = source::hashed_layer(layer)?;
         let mut added = Vec::new();
-        for (count, entry) in archive.entries().map_err(broken)?.enumerate() {
-            if count >= limits::FILES {
-                return Err(ImportError::broken("a layer holds too many files"));
-            }
+        for entry in archive.entries().map_err(broken)? {
             let entry = entry.map_err(broken)?;
             let path = inside(&entry.path_bytes())?;
             let link = entry.link_name_bytes().map(|name| name.into_owned());
+            // A link's target is stored with the link's directory before it.
+            let names = path.capacity() + link.as_ref().map_or(0, |link| 2 * (path.capacity() + link.len()));
+            self.memory
+                .add(PER_ENTRY + names as u64)
+                .map_err(ImportError::memory("the list of the image's files"))?;
             if let Some(change) = change(path, entry.header().entry_type(), link, number)? {
                 added.push(change);
             }
         }
         // Bytes after the archive's end belong to the layer's digest too.
-        io::copy(&mut reader, &mut io::sink()).map_err(broken)?;
+        let reader = archive.finish().map_err(broken)?;
         self.change(added);
         Ok(reader.finish().to_string())
     }
@@ -152,13 +155,11 @@ impl Files {
         for change in &changes {
             match change {
                 Change::Remove(path) => {
-                    self.nodes.retain(|known, _| !known.starts_with(path));
-                    self.directories.retain(|known| !known.starts_with(path));
+                    self.empty(path);
+                    self.nodes.remove(path);
+                    self.directories.remove(path);
                 }
-                Change::Empty(path) => {
-                    self.nodes.retain(|known, _| !known.starts_with(path) || known == path);
-                    self.directories.retain(|known| !known.starts_with(path) || known == path);
-                }
+                Change::Empty(path) => self.empty(path),
                 Change::Add(..) | Change::Directory(_) => {}
             }
         }
@@ -172,6 +173,20 @@ impl Files {
                 }
                 Change::Remove(_) | Change::Empty(_) => {}
             }
+        }
+    }
+
+    /// Removes everything below a directory. Paths are sorted by their components, so that follows the directory.
+    fn empty(&mut self, directory: &Path) {
+        let after = (Bound::Excluded(directory), Bound::Unbounded);
+        let is_below = |path: &&PathBuf| path.starts_with(directory);
+        while let Some(path) =
+            self.nodes.range::<Path, _>(after).map(|(path, _)| path).next().filter(is_below).cloned()
+        {
+            self.nodes.remove(&path);
+        }
+        while let Some(path) = self.directories.range::<Path, _>(after).next().filter(is_below).cloned() {
+            self.directories.remove(&path);
         }
     }
 
@@ -197,8 +212,7 @@ impl Files {
             to.directory(&self.real(directory))?;
         }
         for (number, layer) in layers.iter().enumerate() {
-            let reader = source::decompressed(layer).map_err(ImportError::io("reading", layer))?;
-            let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
+            let mut archive = source::archive(layer)?;
             for entry in archive.entries().map_err(broken)? {
                 let entry = entry.map_err(broken)?;
                 let path = inside(&entry.path_bytes())?;
@@ -321,8 +335,7 @@ fn symlink(target: &Path) -> Node {
 
 /// Unpacks one file from a layer; if the layer has it several times, the last one.
 fn extract(layer: &Path, chosen: &Chosen, to: &Path) -> Result<(), ImportError> {
-    let reader = source::decompressed(layer).map_err(ImportError::io("reading", layer))?;
-    let mut archive = Archive::new(Bounded::new(reader, limits::UNPACKED));
+    let mut archive = source::archive(layer)?;
     let mut done = false;
     for entry in archive.entries().map_err(broken)? {
         let entry = entry.map_err(broken)?;
@@ -444,7 +457,7 @@ mod tests {
             (text("a").as_deref(), text("b").as_deref(), text("c")),
             (Some("new"), Some("kept"), None)
         );
-        let mut archive = Archive::new(source::decompressed(&bundle).unwrap());
+        let mut archive = source::archive(&bundle).unwrap();
         let links: Vec<_> = archive
             .entries()
             .unwrap()
@@ -465,5 +478,21 @@ mod tests {
             matches!(files(out).choose(Some("a"), ""), Err(ImportError::Broken(why)) if why.contains("not in the image"))
         );
         assert!(change("a".into(), EntryType::Link, Some(b"../x".to_vec()), 0).is_err());
+    }
+
+    #[test]
+    fn a_layer_with_more_names_than_the_memory_holds_is_refused() {
+        let layer = tempfile::NamedTempFile::new().unwrap();
+        let mut archive = tar::Builder::new(io::BufWriter::new(layer.as_file()));
+        for number in 0..1000 {
+            let (mut header, name) = (tar::Header::new_gnu(), format!("{number:03000}"));
+            header.set_size(0);
+            archive.append_data(&mut header, name, io::empty()).unwrap();
+        }
+        drop(archive);
+        let apply =
+            |budget| Files { memory: Allowance::of(budget), ..Files::default() }.apply(layer.path(), 0);
+        assert!(apply(32 << 20).is_ok());
+        assert!(matches!(apply(4 << 20), Err(ImportError::Memory(..))));
     }
 }

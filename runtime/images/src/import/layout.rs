@@ -3,19 +3,22 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use sampan_resources::{Budget, Lease};
+use sampan_util::bounded::{self, ByteSize};
 use serde::de::DeserializeOwned;
 
 use super::super::error::ImportError;
 use super::super::{Reference, media_type};
 use super::oci::{Config, Descriptor, ImageIndex, Manifest, Platform};
 use super::{Blob, Content, ImportedImage, layers, limits, spin};
-use crate::{Digest, ImageConfig};
+use crate::{Digest, ImageConfig, memory};
 
 /// The document at the root of a layout.
 pub(super) const INDEX: &str = "index.json";
+/// Longer annotations are no names of images.
+const MAX_NAME: usize = 512;
 /// The annotation in an index with an image's name.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// containerd's annotation with the full name.
@@ -76,14 +79,25 @@ impl Layout {
     }
 }
 
+/// Reads a document, with a lease that covers parsing it.
+pub(super) fn read_document(path: &Path, name: &str) -> Result<(Vec<u8>, Lease), ImportError> {
+    /// Parsed documents take up to so many times their text.
+    const EXPANSION: u64 = 12;
+    let size = std::fs::metadata(path).map_err(ImportError::io("reading", path))?.len();
+    if size > limits::DOCUMENT {
+        let limit = ByteSize(limits::DOCUMENT);
+        return Err(ImportError::broken(format!(
+            "{name} is larger than {limit}, the size limit for documents"
+        )));
+    }
+    let lease = memory::lease(&Budget::default(), size * EXPANSION)
+        .map_err(ImportError::memory("the image's documents"))?;
+    Ok((bounded::read_file(path, limits::DOCUMENT).map_err(ImportError::io("reading", path))?, lease))
+}
+
 /// Reads a JSON document, if it is not too large.
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T, ImportError> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(ImportError::io("reading", path))?;
-    file.take(limits::DOCUMENT + 1).read_to_end(&mut bytes).map_err(ImportError::io("reading", path))?;
-    if bytes.len() as u64 > limits::DOCUMENT {
-        return Err(ImportError::broken(format!("{name} exceeds the size limit for JSON documents")));
-    }
+    let (bytes, _lease) = read_document(path, name)?;
     serde_json::from_slice(&bytes).map_err(|error| ImportError::broken(format!("{name}: {error}")))
 }
 
@@ -104,7 +118,7 @@ pub(super) fn chosen(
     wanted: &Reference,
 ) -> Result<Candidate, ImportError> {
     let mut candidates = Vec::new();
-    collect(layout, index, &Candidate::default(), 0, &mut candidates)?;
+    collect(layout, index, &Candidate::default(), 0, &mut 0, &mut candidates)?;
     choose(candidates, wanted)
 }
 
@@ -117,7 +131,7 @@ pub(super) fn chosen_files(
     wanted: &Reference,
 ) -> Result<Candidate, ImportError> {
     let mut candidates = Vec::new();
-    collect(layout, index, &Candidate::default(), 0, &mut candidates)?;
+    collect(layout, index, &Candidate::default(), 0, &mut 0, &mut candidates)?;
     if candidates.iter().any(|candidate| candidate.is_named(wanted)) {
         candidates.retain(|candidate| candidate.is_named(wanted));
     }
@@ -184,25 +198,35 @@ fn collect(
     index: &ImageIndex,
     above: &Candidate,
     depth: usize,
+    visited: &mut usize,
     into: &mut Vec<Candidate>,
 ) -> Result<(), ImportError> {
     if depth > limits::DEPTH {
         return Err(ImportError::broken("image indexes are nested too deeply"));
     }
+    // Indexes that name each other many times would multiply.
+    *visited += index.manifests.len();
+    if *visited > limits::INDEX_ENTRIES {
+        return Err(ImportError::broken(format!(
+            "the image's indexes have more than {} entries",
+            limits::INDEX_ENTRIES
+        )));
+    }
     for descriptor in &index.manifests {
         if descriptor.annotations.contains_key(ATTACHED) {
             continue;
         }
-        let mut here = above.clone();
+        let mut here =
+            Candidate { names: above.names.clone(), indexes: above.indexes.clone(), ..Candidate::default() };
         let annotated = [REF_NAME, CONTAINERD_NAME].iter().filter_map(|key| descriptor.annotations.get(*key));
-        here.names.extend(annotated.cloned());
+        here.names.extend(annotated.filter(|name| name.len() <= MAX_NAME).cloned());
         here.descriptor = descriptor.clone();
         match media_type::document(&descriptor.media_type) {
             media_type::Document::Manifest => into.push(here),
             media_type::Document::Index => {
                 let (blob, inner) = layout.document::<ImageIndex>(descriptor)?;
                 here.indexes.insert(blob.digest);
-                collect(layout, &inner, &here, depth + 1, into)?;
+                collect(layout, &inner, &here, depth + 1, visited, into)?;
             }
             media_type::Document::Other => {
                 tracing::debug!(

@@ -15,6 +15,7 @@ mod saved;
 mod source;
 mod spin;
 mod tree;
+mod zstd_frames;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -22,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use self::component::Module;
 pub(crate) use self::files::unpack;
-pub(crate) use self::limits::DOCUMENT;
+pub(crate) use self::limits::{DOCUMENT, MODULE};
 pub(crate) use self::missing::{missing, missing_files, missing_for_platform};
 pub(crate) use self::oci::Descriptor;
 pub use self::spin::{SPIN_TEMPLATE, SPIN_VARIABLE, SpinBuild, SpinImage, SpinManifest};

@@ -4,8 +4,13 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
+use sampan_util::bounded;
+
 use super::super::error::ImportError;
-use super::layout;
+use super::zstd_frames::Frames;
+use super::{layout, limits};
+use crate::memory::Allowance;
+use crate::{Hashing, TarReader};
 
 /// The type of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,9 +58,7 @@ pub(super) fn is_image(path: &Path) -> bool {
 }
 
 fn head(path: &Path) -> io::Result<Vec<u8>> {
-    let mut head = Vec::new();
-    File::open(path)?.take(HEAD).read_to_end(&mut head)?;
-    Ok(head)
+    bounded::read_to_end(File::open(path)?.take(HEAD), HEAD)
 }
 
 fn sort(head: &[u8]) -> Kind {
@@ -71,15 +74,27 @@ fn compression(head: &[u8]) -> Compression {
     }
 }
 
+/// Opens an archive within the limits for images.
+pub(super) fn archive(path: &Path) -> Result<TarReader<Box<dyn Read>>, ImportError> {
+    let reader = decompressed(path).map_err(ImportError::io("reading", path))?;
+    Ok(TarReader::with_limits(reader, limits::FILES, limits::UNPACKED))
+}
+
+/// Opens a layer, and computes the digest of its unpacked archive.
+pub(super) fn hashed_layer(path: &Path) -> Result<TarReader<Hashing<Box<dyn Read>>>, ImportError> {
+    let reader = decompressed(path).map_err(ImportError::io("reading", path))?;
+    Ok(TarReader::with_limits(Hashing::new(reader), limits::FILES, limits::UNPACKED))
+}
+
 /// Opens a file and decompresses it. The first bytes show the compression, which is more reliable than
 /// the media type.
-pub(super) fn decompressed(path: &Path) -> io::Result<Box<dyn Read>> {
+fn decompressed(path: &Path) -> io::Result<Box<dyn Read>> {
     let head = head(path)?;
     let file = io::BufReader::new(File::open(path)?);
     Ok(match compression(&head) {
         Compression::None => Box::new(file),
         Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-        Compression::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file)?),
+        Compression::Zstd => Box::new(Frames::new(file, Allowance::default())?),
     })
 }
 

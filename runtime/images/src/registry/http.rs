@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, LOCATION, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -210,10 +210,9 @@ impl tower::Service<Uri> for Dial {
 
 /// Reads a whole response, which must not be larger than a document may be.
 pub(super) async fn body(response: Response<Incoming>, timeouts: Timeouts) -> Result<Bytes, Failure> {
-    let limit = usize::try_from(import::DOCUMENT).unwrap_or(usize::MAX);
-    let whole = Limited::new(response.into_body(), limit).collect();
+    let whole = sampan_util::bounded::collect(response.into_body(), import::DOCUMENT);
     match tokio::time::timeout(timeouts.answer, whole).await {
-        Ok(Ok(whole)) => Ok(whole.to_bytes()),
+        Ok(Ok(whole)) => Ok(whole),
         Ok(Err(error)) => Err(Failure::Unreachable(format!("the response is incomplete: {error}"))),
         Err(_) => Err(Failure::Unreachable("timed out reading the response".to_owned())),
     }

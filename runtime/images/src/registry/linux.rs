@@ -94,8 +94,8 @@ fn nearest<'a, T>(items: &'a [T], wanted: &str, platform: fn(&T) -> String) -> O
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, TransferError> {
     let file = File::open(path).map_err(|error| refused(format!("{}: {error}", path.display())))?;
-    let mut bytes = Vec::new();
-    file.take(import::DOCUMENT).read_to_end(&mut bytes).map_err(disk)?;
+    let bytes = sampan_util::bounded::read_to_end(file, import::DOCUMENT)
+        .map_err(|error| refused(format!("{}: {error}", path.display())))?;
     serde_json::from_slice(&bytes).map_err(|error| refused(format!("invalid document in the image: {error}")))
 }
 

@@ -143,6 +143,9 @@ impl From<ImportError> for Failure {
         match fault {
             ImportError::Broken(why) => Self::Refused(why),
             ImportError::Unsupported(why) => Self::Unsupported(why),
+            ImportError::Memory(doing, refusal) => {
+                Self::Disk(format!("not enough memory for {doing}: {refusal}"))
+            }
             ImportError::Io(doing, path, error) => Self::Disk(format!("{doing} {}: {error}", path.display())),
         }
     }

@@ -6,11 +6,11 @@ use std::io::{self, BufReader, BufWriter, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use tar::{Archive, Builder, EntryType, Header};
+use tar::{Builder, EntryType, Header};
 
 use super::{Files, VolumeLibrary};
 use crate::index::Record;
-use crate::{Digest, ImageDescription, LibraryError, MissingPart, Reference, durable};
+use crate::{Digest, ImageDescription, LibraryError, MissingPart, Reference, TarReader, durable};
 
 impl VolumeLibrary {
     /// Writes the files of the image with this ID to a tar archive.
@@ -100,7 +100,5 @@ fn append(archive: &mut Builder<BufWriter<File>>, root: &Path, directory: &Path)
 fn unpack(archive: &Path, root: &Path) -> io::Result<()> {
     fs::create_dir(root)?;
     fs::set_permissions(root, fs::Permissions::from_mode(0o755))?;
-    let mut archive = Archive::new(BufReader::new(File::open(archive)?));
-    archive.set_preserve_mtime(false);
-    archive.unpack(root)
+    TarReader::new(BufReader::new(File::open(archive)?)).without_times().unpack(root)
 }

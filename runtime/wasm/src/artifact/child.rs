@@ -8,10 +8,14 @@
 //! `footprint`.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Read as _, Write as _};
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use sampan_images::{DebugInfo, Stripped};
+use sampan_util::bounded;
 use wasmtime::Engine;
 
 use super::{Digest, Target};
@@ -25,6 +29,10 @@ pub(super) const TARGET: &str = "SAMPAN_COMPILE_TARGET";
 pub(super) const REFUSED: u8 = 65;
 /// Exit code: the arguments are wrong, or the system failed.
 const FAILED: u8 = 70;
+/// Debug information is left out if it is larger than this part of the memory: the compiler copies it several times.
+const DEBUG_SHARE: u64 = 16;
+/// The largest module that comes through a pipe, in bytes.
+const MAX_PIPED: u64 = 512 << 20;
 
 /// How a module is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,10 +101,9 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
     let target = std::env::var(TARGET).ok().map(|text| serde_json::from_str::<Target>(&text)).transpose();
     let target = target.map_err(|error| Failure::Failed(format!("invalid target: {error}")))?;
     apply_limits(memory).map_err(failed("setting the compiler's resource limits"))?;
-    let mut module = Vec::new();
-    io::stdin().lock().read_to_end(&mut module).map_err(failed("reading the module"))?;
+    let (module, found) = read_module(mode, memory).map_err(failed("reading the module"))?;
     // A different digest also shows that the node stopped before it had sent the whole module.
-    if Digest::of(&module) != digest {
+    if found != digest {
         return Err(Failure::Failed(format!("the module does not match digest {digest}")));
     }
     // The estimate is rough, so a module that might fit is tried.
@@ -114,6 +121,25 @@ fn run(arguments: &[OsString]) -> Result<(), Failure> {
     count::begin(&module);
     let code = compile(&module, mode.tier(), target.as_ref()).map_err(Failure::Refused)?;
     std::fs::write(Path::new(output), code).map_err(failed("writing the compiled code"))
+}
+
+/// The module on standard input and its digest. Ends the process if that alone would take more than `memory` bytes.
+fn read_module(mode: Mode, memory: u64) -> io::Result<(Vec<u8>, Digest)> {
+    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    if !input.metadata()?.is_file() {
+        // The node pipes only modules that it has in its own memory.
+        let module = bounded::read_to_end(input, MAX_PIPED)?;
+        let digest = Digest::of(&module);
+        return Ok((module, digest));
+    }
+    let whole = Stripped::plan(&mut input, DebugInfo::Keep)?;
+    let lean = Stripped::plan(&mut input, DebugInfo::Cut)?;
+    let debug_info = whole.size().saturating_sub(lean.size());
+    let plan = if mode != Mode::Paged && debug_info <= memory / DEBUG_SHARE { whole } else { lean };
+    if plan.size() > memory {
+        footprint::give_up(footprint::estimate_without_code(plan.size()));
+    }
+    plan.read(input)
 }
 
 fn parsed<T: std::str::FromStr>(argument: &OsStr) -> Result<T, Failure> {

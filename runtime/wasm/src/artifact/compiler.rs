@@ -283,8 +283,7 @@ async fn supervise(child: &mut Child, bytes: &[u8], stage: &Stage) -> io::Result
     let listen = async {
         let mut message = Vec::new();
         if let Some(mut errors) = errors {
-            let mut first = (&mut errors).take(MESSAGE);
-            first.read_to_end(&mut message).await?;
+            message = sampan_util::bounded::read_to_end_async((&mut errors).take(MESSAGE), MESSAGE).await?;
             // The remaining output is read too, so that the compiler does not block on writing it.
             tokio::io::copy(&mut errors, &mut tokio::io::sink()).await?;
         }

@@ -42,7 +42,12 @@ pub(super) fn estimate(module: &[u8]) -> u64 {
         _ => 0,
     };
     let code: u64 = Parser::new(0).parse_all(module).map_while(Result::ok).map(section).sum();
-    (8 << 20) + 2 * module.len() as u64 + code
+    estimate_without_code(module.len() as u64) + code
+}
+
+/// The part of the [`estimate`] that follows from the module's size alone.
+pub(super) fn estimate_without_code(size: u64) -> u64 {
+    (8 << 20) + 2 * size
 }
 
 /// Moves the heap's future allocations into a temporary file in `directory`, so that the kernel can page them out on a

@@ -94,7 +94,7 @@ fn unpack(archive: &Path, plan: &Plan, own: &Path) -> io::Result<()> {
     fs::create_dir_all(&making)?;
     let reader = zstd::stream::read::Decoder::new(fs::File::open(archive)?)?;
     // `unpack` does not write through links that lead out of the directory.
-    tar::Archive::new(reader).unpack(&making)?;
+    sampan_images::TarReader::new(reader).unpack(&making)?;
     for group in &plan.files {
         let Some(directory) = directory_in(&making, &group.parent) else { continue };
         for name in group.files.iter().filter_map(|file| file.guest.rsplit('/').next()) {

@@ -7,13 +7,11 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use tar::Archive;
 
 use super::super::archive::{broken, inside, is_regular};
 use super::super::bundle::{Bundle, Files as _};
 use super::super::component::Module;
-use super::super::limits::{self, Bounded};
-use super::super::{Blob, ImportedComponent, blob_of, source};
+use super::super::{Blob, ImportedComponent, blob_of, limits, source};
 use super::locked::{Asset, Component, ContentRef};
 use crate::error::ImportError;
 use crate::{Digest, Hashing, ImageConfig};
@@ -53,13 +51,9 @@ impl<'a> Contents<'a> {
 
     /// Adds those files of an archive whose digests are wanted; their names in the archive do not matter.
     pub(super) fn add_archive(&mut self, path: &Path, wanted: &BTreeSet<Digest>) -> Result<(), ImportError> {
-        let reader = source::decompressed(path).map_err(ImportError::io("reading", path))?;
-        let mut archive = Archive::new(Bounded::new(reader, self.unpacked_left));
+        let mut archive = source::archive(path)?;
         let unnamed = self.staging.join("entry");
-        for (count, entry) in archive.entries().map_err(broken)?.enumerate() {
-            if count >= limits::FILES {
-                return Err(ImportError::broken("a layer holds too many files"));
-            }
+        for entry in archive.entries().map_err(broken)? {
             let mut entry = entry.map_err(broken)?;
             // A sparse file is larger than its bytes in the archive.
             self.unpacked_left = self.unpacked_left.checked_sub(entry.size()).ok_or_else(too_large)?;

@@ -3,11 +3,10 @@
 //! The image's ID is the digest of the locked application, which names all content by digests and has no local path.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::Read as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::super::{Blob, ImportedImage, blob_of, limits};
+use super::super::{Blob, ImportedImage, blob_of};
 use super::assets;
 use super::content::Contents;
 use super::locked::Asset;
@@ -66,16 +65,7 @@ impl SpinManifest {
     }
 
     pub(in crate::import) fn open(file: &Path) -> Result<Self, ImportError> {
-        let mut bytes = Vec::new();
-        let opened = File::open(file).map_err(ImportError::io("reading", file))?;
-        opened
-            .take(limits::DOCUMENT + 1)
-            .read_to_end(&mut bytes)
-            .map_err(ImportError::io("reading", file))?;
-        if bytes.len() as u64 > limits::DOCUMENT {
-            let limit = limits::DOCUMENT >> 20;
-            return Err(ImportError::broken(format!("the manifest is larger than {limit} MiB")));
-        }
+        let (bytes, _lease) = crate::import::layout::read_document(file, "the manifest")?;
         let parsed = schema::parse(&sampan_util::text::decode(&bytes).map_err(ImportError::Broken)?)?;
         let directory =
             file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
