@@ -26,8 +26,7 @@ pub(crate) fn tail(files: &[PathBuf], size: u64) -> io::Result<Vec<u8>> {
         let wanted = size.saturating_sub(text.len() as u64);
         let start = file.metadata()?.len().saturating_sub(wanted);
         file.seek(SeekFrom::Start(start))?;
-        let mut older = Vec::new();
-        file.take(wanted).read_to_end(&mut older)?;
+        let mut older = sampan_util::bounded::read_to_end(file.take(wanted), wanted)?;
         older.append(&mut text);
         text = older;
         if start > 0 {

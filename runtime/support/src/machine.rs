@@ -26,9 +26,7 @@ const SERVICE_LOG: &str = "/var/log/sampan.log";
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    File::open(path)?.take(MAX_FILE).read_to_end(&mut content)?;
-    Ok(content)
+    sampan_util::bounded::read_to_end(File::open(path)?.take(MAX_FILE), MAX_FILE)
 }
 
 /// Learns the secrets in flags, variables and configuration files, and returns the settings without them.

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt as _, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sampan_agent::{Mirror, MirrorConfig};
 use sampan_api::scheme::Resource;
@@ -24,7 +23,7 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many objects are read at a time. One may have more than a megabyte.
 const PAGE: usize = 20;
-const MAX_RESPONSE: usize = 32 << 20;
+const MAX_RESPONSE: u64 = 32 << 20;
 /// The largest database that is copied, and the space that the copy must leave free.
 const MAX_DATABASE: u64 = 1 << 30;
 const SPARE_SPACE: u64 = 32 << 20;
@@ -65,7 +64,7 @@ impl Api<'_> {
             let (head, body) = self.client.send(request).await?.into_parts();
             Ok::<_, Failure>((
                 head.status,
-                Limited::new(body, MAX_RESPONSE).collect().await?.to_bytes().to_vec(),
+                Vec::from(sampan_util::bounded::collect(body, MAX_RESPONSE).await?),
             ))
         };
         self.runtime.block_on(async { tokio::time::timeout(API_TIMEOUT, Box::pin(exchange)).await }).map_err(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, DATE, HOST, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use sampan_http::BodyError;
 use sampan_http::client::Http1;
 use sampan_http::connect::{Connector, Scheme};
@@ -24,7 +24,7 @@ const TCP_COST: u64 = 500;
 const TLS_COST: u64 = 7_000;
 const REQUEST_COST: u64 = 1_000;
 /// How much of a response is read.
-const MAX_RESPONSE: usize = 4096;
+const MAX_RESPONSE: u64 = 4096;
 /// A connection that was idle for longer is not used again: a NAT may have forgotten it.
 const MAX_IDLE: Duration = Duration::from_secs(90);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
@@ -154,11 +154,10 @@ impl Sender {
         *cost += self.request_cost(body.len());
         let (head, body) = connection.requests.send_request(self.request(body)?).await?.into_parts();
         // The status counts even if the body is too long or breaks off.
-        let Ok(body) = Limited::new(body, MAX_RESPONSE).collect().await else {
-            *cost += MAX_RESPONSE as u64;
+        let Ok(body) = sampan_util::bounded::collect(body, MAX_RESPONSE).await else {
+            *cost += MAX_RESPONSE;
             return Ok((head, Bytes::new()));
         };
-        let body = body.to_bytes();
         *cost += (body.len() as u64).saturating_sub(REQUEST_COST / 10);
         connection.used = Instant::now();
         self.connection = Some(connection);

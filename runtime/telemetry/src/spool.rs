@@ -5,15 +5,18 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
+use sampan_util::bounded;
 
 /// A file takes whole blocks of this size.
 const BLOCK: u64 = 4096;
+/// A segment ends with the batch that takes it beyond 64 KiB; one with more bytes than this is damaged.
+const MAX_SEGMENT: u64 = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Spool {
@@ -82,17 +85,17 @@ impl Spool {
 
     /// The batches of the oldest segment, up to the first damaged one.
     pub(crate) fn oldest(&self) -> Option<Vec<u8>> {
-        let packed = fs::read(self.path(self.segments.front()?.0))
+        let packed = bounded::read_file(self.path(self.segments.front()?.0), MAX_SEGMENT)
             .inspect_err(|error| tracing::warn!(%error, "failed to read a segment of the OTLP spool"))
             .unwrap_or_default();
         let (mut rest, mut batches) = (packed.as_slice(), Vec::new());
         while !rest.is_empty() {
-            let intact = batches.len();
-            let result = GzDecoder::new(&mut rest).read_to_end(&mut batches);
-            if let Err(error) = result {
-                tracing::debug!(%error, "the end of a segment of the OTLP spool is damaged");
-                batches.truncate(intact);
-                break;
+            match bounded::read_to_end(GzDecoder::new(&mut rest), MAX_SEGMENT - batches.len() as u64) {
+                Ok(batch) => batches.extend(batch),
+                Err(error) => {
+                    tracing::debug!(%error, "the end of a segment of the OTLP spool is damaged");
+                    break;
+                }
             }
         }
         Some(batches)

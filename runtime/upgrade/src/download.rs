@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_RANGE, HOST, LOCATION, RANGE, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use sampan_http::connect::{Connector, Origin};
 use sampan_http::tls::{self, Authorities};
@@ -48,8 +48,8 @@ pub async fn fetch_signature(url: &str) -> Result<String, UpgradeError> {
         if response.status() != StatusCode::OK {
             return Err(Cause::from(format!("the server responded with {}", response.status())));
         }
-        let body = Limited::new(response.into_body(), usize::try_from(Signed::MAX_FILE)?);
-        Ok(signature_text(&timeout(STALL, body.collect()).await??.to_bytes()))
+        let body = sampan_util::bounded::collect(response.into_body(), Signed::MAX_FILE);
+        Ok(signature_text(&timeout(STALL, body).await??))
     };
     Box::pin(fetch).await.map_err(|error| failed(url, &error))
 }

@@ -16,9 +16,8 @@ pub(crate) fn check(binary: &Path) -> Result<(), UpgradeError> {
 }
 
 fn header(path: &Path) -> io::Result<Vec<u8>> {
-    let mut header = Vec::new();
-    File::open(path)?.take(20).read_to_end(&mut header)?;
-    Ok(header)
+    const LENGTH: u64 = 20;
+    sampan_util::bounded::read_to_end(File::open(path)?.take(LENGTH), LENGTH)
 }
 
 fn compare(new: &[u8], own: &[u8]) -> Result<(), String> {

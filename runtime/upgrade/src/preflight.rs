@@ -96,7 +96,9 @@ async fn spawn(command: &mut Command) -> io::Result<Child> {
 async fn read(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut kept = Vec::new();
     if let Some(mut pipe) = pipe {
-        drop((&mut pipe).take(MAX_OUTPUT).read_to_end(&mut kept).await);
+        kept = sampan_util::bounded::read_to_end_async((&mut pipe).take(MAX_OUTPUT), MAX_OUTPUT)
+            .await
+            .unwrap_or_default();
         drop(tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await);
     }
     String::from_utf8_lossy(&kept).into_owned()

@@ -1,7 +1,6 @@
 //! The job with which a server puts a binary from a URL or a file into its store.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -68,10 +67,10 @@ fn unreadable(path: &Path, error: &io::Error) -> JobError {
 }
 
 fn read_signature(path: &str) -> Result<String, JobError> {
-    let (path, mut text) = (Path::new(path), Vec::new());
+    let path = Path::new(path);
     length(path)?;
-    let read = File::open(path).and_then(|file| file.take(Signed::MAX_FILE).read_to_end(&mut text));
-    read.map_err(|error| unreadable(path, &error))?;
+    let text =
+        sampan_util::bounded::read_file(path, Signed::MAX_FILE).map_err(|error| unreadable(path, &error))?;
     Ok(sampan_upgrade::signature_text(&text))
 }
 
