@@ -1,6 +1,5 @@
 //! Reads the objects of `--filename`, in the order of the arguments and of the files' names.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use sampan_api::selector::LabelSelector;
@@ -17,8 +16,7 @@ pub(crate) fn read(session: &Session, args: &FileArgs) -> Result<Vec<Manifest>, 
     for path in &args.filename {
         let name = path.to_string_lossy();
         if name == "-" {
-            let mut bytes = Vec::new();
-            let result = std::io::stdin().read_to_end(&mut bytes).map(|_| bytes);
+            let result = sampan_manifests::read_stream(std::io::stdin());
             manifests.extend(parse(session, Path::new("STDIN"), result)?);
         } else if name.starts_with("http://") || name.starts_with("https://") {
             return Err(Error::input(format!("URLs are not supported: download {name}, and name the file")));
@@ -31,12 +29,12 @@ pub(crate) fn read(session: &Session, args: &FileArgs) -> Result<Vec<Manifest>, 
                 session.report(unreadable("recognized file extensions are [.json .yaml .yml]".to_owned()))?;
             }
             for file in files {
-                manifests.extend(parse(session, &file, std::fs::read(&file))?);
+                manifests.extend(parse(session, &file, sampan_manifests::read_file(&file))?);
             }
         } else if matches!(path.try_exists(), Ok(false)) {
             session.report(Error::input(format!("the path {name:?} does not exist")))?;
         } else {
-            manifests.extend(parse(session, path, std::fs::read(path))?);
+            manifests.extend(parse(session, path, sampan_manifests::read_file(path))?);
         }
     }
     Ok(manifests)
@@ -57,10 +55,8 @@ pub(crate) fn read_selected(session: &Session, args: &ObjectArgs) -> Result<Vec<
     Ok(manifests)
 }
 
-fn parse(session: &Session, file: &Path, bytes: std::io::Result<Vec<u8>>) -> Result<Vec<Manifest>, Error> {
-    let decoded =
-        bytes.map_err(|error| error.to_string()).and_then(|bytes| sampan_util::text::decode(&bytes));
-    let loaded = match decoded {
+fn parse(session: &Session, file: &Path, text: std::io::Result<String>) -> Result<Vec<Manifest>, Error> {
+    let loaded = match text {
         Ok(content) => sampan_manifests::parse(file, &content),
         Err(why) => {
             session.report(Error::input(format!("error reading {}: {why}", file.display())))?;

@@ -16,6 +16,8 @@ use crate::output;
 pub(crate) const JSON: &str = "application/json";
 /// The media type of tables; a server that has none responds with objects.
 pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+/// The largest response that is not a stream, in bytes.
+const MAX_RESPONSE: u64 = 1 << 30;
 
 /// A client for one command.
 pub(crate) struct Session {
@@ -82,9 +84,10 @@ impl Session {
 
     async fn send(&self, method: Method, path: &str, accept: &str, body: Vec<u8>) -> Result<Body, Error> {
         let request = Request::builder().method(method).uri(path).header(ACCEPT, accept);
-        let request = request.header(CONTENT_TYPE, JSON).body(Body::from(body));
+        let request = request.header(CONTENT_TYPE, JSON).body(body);
         let request = request.map_err(|error| Error::input(format!("invalid request {path}: {error}")))?;
-        let response = Box::pin(self.client.send(request)).await.map_err(|error| self.unreachable(&error))?;
+        let response = sampan_manifests::send_patiently(&self.client, request).await;
+        let response = response.map_err(|error| self.unreachable(&error))?;
         let (head, body) = response.into_parts();
         for header in head.headers.get_all(WARNING) {
             if let Some(warning) = sampan_manifests::warning(&String::from_utf8_lossy(header.as_bytes())) {
@@ -133,10 +136,10 @@ impl Lines {
 }
 
 async fn collect(body: Body) -> Result<Vec<u8>, Error> {
-    Ok(body.collect().await.map_err(|error| interrupted(&error))?.to_bytes().into())
+    Ok(sampan_util::bounded::collect(body, MAX_RESPONSE).await.map_err(|error| interrupted(&error))?.into())
 }
 
-fn interrupted(error: &kube::Error) -> Error {
+fn interrupted(error: &dyn std::error::Error) -> Error {
     Error::Connection(format!("error: failed to read the response: {}", sampan_util::error::chain(error)))
 }
 

@@ -9,9 +9,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{Method, Request, StatusCode};
-use http_body_util::BodyExt as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
-use kube::client::Body;
 use parking_lot::Mutex;
 use sampan_api::patch::three_way;
 use sampan_api::schema;
@@ -31,6 +29,8 @@ const RETRY_FOR: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The media type of a list that has only the metadata of its objects.
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+/// The largest response, in bytes. Only a list can have more than a few megabytes.
+const MAX_RESPONSE: u64 = 256 << 20;
 const JSON: &str = "application/json";
 
 /// The reason of the error for a kind that the API does not serve.
@@ -96,9 +96,14 @@ impl ApplyError {
         self.reason == UNKNOWN_KIND
     }
 
+    /// Whether the cluster has no room for the object (507). That lasts until somebody deletes other objects.
+    pub fn is_full(&self) -> bool {
+        self.code == StatusCode::INSUFFICIENT_STORAGE
+    }
+
     /// Whether the error may be temporary.
     fn is_transient(&self) -> bool {
-        matches!(self.code, 429 | 500..) || self.is_race()
+        (matches!(self.code, 429 | 500..) && !self.is_full()) || self.is_race()
     }
 
     /// Whether the request has lost a race with another client or a controller, so that it can be repeated.
@@ -224,7 +229,7 @@ impl Applier {
     }
 
     /// The objects of the list at a path, with only their metadata.
-    pub(crate) async fn list_metadata(&self, path: &str) -> Result<Vec<Value>, ApplyError> {
+    pub async fn list_metadata(&self, path: &str) -> Result<Vec<Value>, ApplyError> {
         Ok(items(self.send(Method::GET, path, None, METADATA_LIST).await?.object))
     }
 
@@ -292,16 +297,18 @@ impl Applier {
         if let Some(found) = self.resources.lock().get(api_version).and_then(|all| of_kind(all)) {
             return Ok(found);
         }
-        let all = if api_version.contains('/') {
-            self.client.list_api_group_resources(api_version).await
-        } else {
-            self.client.list_core_api_resources(api_version).await
-        };
-        let all = match all {
-            Ok(all) => all.resources,
-            Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
-            Err(error) => return Err(ApplyError::new(sampan_util::error::chain(&error))),
-        };
+        let root = if api_version.contains('/') { "apis" } else { "api" };
+        let all: Vec<APIResource> =
+            match self.call(Method::GET, &format!("/{root}/{api_version}"), None).await {
+                Ok(list) => list
+                    .object
+                    .get("resources")
+                    .map_or_else(|| Ok(Vec::new()), sampan_client::from_json)
+                    .map_err(|error| ApplyError::new(format!("invalid list of resources: {error}")))?,
+                Err(refusal) if refusal.code == 404 => Vec::new(),
+                // It says nothing about the object.
+                Err(refusal) => return Err(ApplyError::new(refusal.message)),
+            };
         let found = of_kind(&all);
         self.resources.lock().insert(api_version.to_owned(), all);
         found.ok_or_else(|| ApplyError {
@@ -344,11 +351,12 @@ impl Applier {
             .uri(path)
             .header(http::header::CONTENT_TYPE, content_type)
             .header(http::header::ACCEPT, accept)
-            .body(Body::from(bytes))
+            .body(bytes)
             .map_err(|error| failed(&error))?;
-        let response = self.client.send(request).await.map_err(|error| failed(&error))?;
+        let response = crate::send_patiently(&self.client, request).await.map_err(|error| failed(&error))?;
         let (head, body) = response.into_parts();
-        let bytes = body.collect().await.map_err(|error| failed(&error))?.to_bytes();
+        let bytes =
+            sampan_util::bounded::collect(body, MAX_RESPONSE).await.map_err(|error| failed(&error))?;
         let object: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if head.status >= StatusCode::BAD_REQUEST {
             return Err(refusal(head.status, &object));

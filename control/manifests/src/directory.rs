@@ -10,11 +10,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use sampan_resources::Lease;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::inventory::{Applied, Inventory, union};
-use super::{Applier, Manifest, Outcome, Requested, files, order};
+use super::{Applier, Loaded, Manifest, Outcome, Requested, files, order};
 
 /// The directory in the data directory.
 pub const DIRECTORY: &str = "manifests";
@@ -22,6 +23,8 @@ pub const DIRECTORY: &str = "manifests";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a refused object is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
+/// How many errors of one file are logged.
+const MAX_ERRORS: usize = 20;
 
 /// Identifies a version of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,16 @@ struct Stamp {
 
 /// The files of the directory.
 type Stamps = BTreeMap<PathBuf, Stamp>;
+
+/// What the files say.
+struct Reading {
+    wanted: Applied,
+    /// The objects of the changed files, each with its file's name.
+    changed: Vec<(String, Manifest)>,
+    /// The files that have errors.
+    failed: BTreeSet<PathBuf>,
+    _leases: Vec<Lease>,
+}
 
 /// Synchronises a server's directory with the cluster.
 pub struct DirectorySync {
@@ -97,12 +110,13 @@ impl DirectorySync {
                 return self.log_error(format!("the record of applied objects cannot be read: {error}"));
             }
         };
-        let (mut wanted, changed, mut complete) = self.read(now, &before);
+        let Reading { mut wanted, changed, mut failed, _leases } = self.read(now, &before).await;
         for (file, manifest) in &changed {
             match self.applier.target(&manifest.object).await {
                 Ok(target) => drop(wanted.entry(file.clone()).or_default().insert(target)),
                 Err(error) => {
-                    complete = self.log_error(manifest.error(error.to_string()).to_string());
+                    self.log_error(manifest.error(error.to_string()).to_string());
+                    failed.insert(manifest.location.file.clone());
                     // Until the file is corrected, the objects of its last valid version stay.
                     wanted
                         .entry(file.clone())
@@ -123,7 +137,10 @@ impl DirectorySync {
                     tracing::info!(%target, file = %manifest.location.file.display(), "{outcome}");
                     warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", manifest.location));
                 }
-                Err(error) => complete = self.log_error(manifest.error(error.to_string()).to_string()),
+                Err(error) => {
+                    self.log_error(manifest.error(error.to_string()).to_string());
+                    failed.insert(manifest.location.file.clone());
+                }
             }
         }
         match Box::pin(self.inventory.prune(&self.applier, &wanted, &BTreeSet::new(), Requested::Delete))
@@ -132,16 +149,19 @@ impl DirectorySync {
             Ok(pruned) => pruned.iter().for_each(|(target, fate)| tracing::info!(%target, "{fate}")),
             Err(error) => return self.log_error(format!("failed to prune removed objects: {error}")),
         }
-        if complete {
-            self.done.clone_from(now);
+        // The other files are not read again, so files that do not fit into memory together are applied in turns.
+        self.done.clone_from(now);
+        self.done.retain(|path, _| !failed.contains(path));
+        if failed.is_empty() {
             self.logged.clear();
         }
-        complete
+        failed.is_empty()
     }
 
     /// Reads the changed files. The objects of all others are taken from the record.
-    fn read(&mut self, now: &Stamps, before: &Applied) -> (Applied, Vec<(String, Manifest)>, bool) {
-        let (mut wanted, mut changed, mut complete) = (Applied::new(), Vec::new(), true);
+    async fn read(&mut self, now: &Stamps, before: &Applied) -> Reading {
+        let (mut wanted, mut changed) = (Applied::new(), Vec::new());
+        let (mut failed, mut leases) = (BTreeSet::new(), Vec::new());
         for (path, stamp) in now {
             let file = path.strip_prefix(&self.path).unwrap_or(path).to_string_lossy().into_owned();
             let as_before = before.get(&file).cloned();
@@ -149,17 +169,23 @@ impl DirectorySync {
                 wanted.extend(as_before.map(|targets| (file, targets)));
                 continue;
             }
-            let loaded = files::load(std::slice::from_ref(path));
+            let paths = [path.clone()];
+            let loaded = tokio::task::spawn_blocking(move || files::load(&paths)).await;
+            let loaded = loaded.unwrap_or_else(|error| Loaded::failure(path, &error.to_string()));
             if loaded.errors.is_empty() {
+                leases.extend(loaded.leases);
                 wanted.insert(file.clone(), BTreeSet::new());
                 changed.extend(loaded.manifests.into_iter().map(|manifest| (file.clone(), manifest)));
             } else {
                 wanted.extend(as_before.map(|targets| (file, targets)));
-                loaded.errors.iter().for_each(|mistake| complete = self.log_error(mistake.to_string()));
+                failed.insert(path.clone());
+                for mistake in loaded.errors.iter().take(MAX_ERRORS) {
+                    self.log_error(mistake.to_string());
+                }
             }
         }
         changed.sort_by_key(|(_, manifest)| order::rank(manifest.kind()));
-        (wanted, changed, complete)
+        Reading { wanted, changed, failed, _leases: leases }
     }
 
     /// Logs an error once; always returns false.
@@ -179,7 +205,7 @@ fn scan(directory: &Path) -> io::Result<Stamps> {
         let Some(metadata) = if_exists(std::fs::metadata(&entry))? else { continue };
         if metadata.is_dir() {
             found.extend(scan(&entry)?);
-        } else if files::is_manifest(&entry) {
+        } else if metadata.is_file() && files::is_manifest(&entry) {
             let skipped = entry.with_added_extension("skip").exists();
             let stamp = Stamp { modified: metadata.modified().ok(), length: metadata.len(), skipped };
             found.insert(entry, stamp);

@@ -5,7 +5,11 @@ use std::path::{Path, PathBuf};
 
 use sampan_api::codec::{json, yaml};
 use sampan_api::{schema, strict};
+use sampan_resources::{Budget, Consumer, Lease, Refusal};
+use serde::de::IgnoredAny;
 use serde_json::Value;
+
+use crate::Footprint;
 
 /// An object with its location in the files.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +60,27 @@ pub(super) struct Content {
     pub(super) of_kubernetes: bool,
 }
 
+/// Leases the memory for [`read`] and for applying its objects.
+pub(super) fn lease(budget: &Budget, text: &str) -> Result<Lease, Refusal> {
+    let mut footprint = Footprint::default();
+    let mut is_json = text.trim_start().starts_with('{');
+    if is_json {
+        footprint = Footprint::of_json(text.as_bytes()).unwrap_or_default();
+        is_json = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>().all(|one| one.is_ok());
+    }
+    let mut scratch = 0;
+    if !is_json {
+        let _copy = budget.try_acquire(Consumer::Files, 2 * text.len() as u64)?;
+        for (_, document) in split(text) {
+            let bytes = Footprint::memory_for_measuring(&document);
+            let _tokens = budget.try_acquire(Consumer::Files, bytes)?;
+            footprint.add_yaml(&document);
+            scratch = bytes.max(scratch);
+        }
+    }
+    budget.try_acquire(Consumer::Files, footprint.peak().max(footprint.values.saturating_add(scratch)))
+}
+
 /// Reads all documents of a file.
 pub(super) fn read(file: &Path, text: &str) -> Content {
     let parsed = if text.trim_start().starts_with('{') { json_documents(text) } else { yaml_documents(text) };
@@ -100,7 +125,7 @@ pub fn without_empty_documents(text: &str) -> String {
 /// Parses a sequence of JSON documents.
 fn json_documents(text: &str) -> Vec<Result<Value, String>> {
     let mut found = Vec::new();
-    let mut stream = serde_json::Deserializer::from_str(text).into_iter::<serde::de::IgnoredAny>();
+    let mut stream = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let mut begin = 0;
     while let Some(document) = stream.next() {
         if let Err(error) = document {
@@ -147,6 +172,8 @@ fn split(text: &str) -> Vec<(usize, String)> {
         let line = line.trim_start_matches('\u{feff}');
         let rest = line.strip_prefix("---").filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t']));
         if let Some(rest) = rest {
+            // Millions of separators must not become as many entries.
+            documents.pop_if(|(_, before)| before.trim().is_empty());
             documents.push((number, format!("{}\n", rest.trim_start())));
         } else if let Some((_, document)) = documents.last_mut() {
             // The end mark of a document and directives such as `%YAML 1.1` are skipped.
@@ -159,10 +186,10 @@ fn split(text: &str) -> Vec<(usize, String)> {
 }
 
 /// Splits lists into objects, and validates each object as far as that is possible without a server.
-fn expand(mut location: Location, object: Value, content: &mut Content) {
+fn expand(mut location: Location, mut object: Value, content: &mut Content) {
     let text = |key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (version, kind) = (text("apiVersion"), text("kind"));
-    let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
+    let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned();
     location.what = format!("{kind} {name}").trim().to_owned();
     let mut wrong = |what: String| content.errors.push(ManifestError { location: location.clone(), what });
     if !object.is_object() {
@@ -174,10 +201,9 @@ fn expand(mut location: Location, object: Value, content: &mut Content) {
         }
     }
     if let (Some(of), Some(items)) =
-        (kind.strip_suffix("List"), object.get("items").and_then(Value::as_array))
+        (kind.strip_suffix("List"), object.get_mut("items").and_then(Value::as_array_mut))
     {
-        for item in items {
-            let mut item = item.clone();
+        for mut item in std::mem::take(items) {
             // In a typed list the objects may have no kind of their own.
             if let Some(members) = item.as_object_mut().filter(|_| !of.is_empty()) {
                 members.entry("apiVersion").or_insert_with(|| version.clone().into());

@@ -1,11 +1,12 @@
 //! Finds and reads manifests: the given files, and the YAML and JSON files in the given directories.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use sampan_util::text;
+use sampan_resources::{Budget, Lease, Refusal};
+use sampan_util::bounded::ByteSize;
 
-use super::documents::{self, Location, Manifest, ManifestError};
+use super::documents::{self, Content, Location, Manifest, ManifestError};
 
 /// All objects of files and directories.
 #[derive(Debug, Default)]
@@ -16,6 +17,10 @@ pub struct Loaded {
     pub errors: Vec<ManifestError>,
     /// Files in directories that have no Kubernetes object.
     pub others: Vec<PathBuf>,
+    /// Whether one of the errors is a lack of memory, so that a later attempt may succeed.
+    pub lacks_memory: bool,
+    /// The leases for the objects. A server keeps them for as long as it has these.
+    pub leases: Vec<Lease>,
 }
 
 /// Reads the files, and the directories with all subdirectories.
@@ -58,7 +63,7 @@ fn directory(path: &Path, loaded: &mut Loaded) {
 }
 
 /// The entries of a directory, sorted by name, without hidden ones, which belong to editors and Git.
-pub(super) fn entries(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+pub(super) fn entries(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -77,12 +82,17 @@ pub(super) fn is_manifest(path: &Path) -> bool {
 }
 
 fn file(path: &Path, named: Named, loaded: &mut Loaded) {
-    let text = fs::read(path).map_err(|error| format!("cannot be read: {error}"));
-    let text = match text.and_then(|bytes| text::decode(&bytes)) {
+    let text = match crate::read_file(path) {
         Ok(text) => text,
-        Err(what) => return loaded.fail(path, &what),
+        Err(error) => {
+            return match error.get_ref().and_then(|inner| inner.downcast_ref::<Refusal>()) {
+                Some(refusal) => loaded.refuse(path, *refusal),
+                None if error.kind() == io::ErrorKind::InvalidData => loaded.fail(path, &error.to_string()),
+                None => loaded.fail(path, &format!("cannot be read: {error}")),
+            };
+        }
     };
-    let content = documents::read(path, &text);
+    let Some(content) = loaded.parse(path, &text, &Budget::default()) else { return };
     if content.of_kubernetes || named == Named::Yes {
         if content.manifests.is_empty() && content.errors.is_empty() {
             return loaded.fail(path, "has no object");
@@ -92,10 +102,35 @@ fn file(path: &Path, named: Named, loaded: &mut Loaded) {
     } else {
         // Directories may have other files too: package.json, docker-compose.yaml.
         loaded.others.push(path.to_owned());
+        loaded.leases.pop();
     }
 }
 
 impl Loaded {
+    /// Parses the text of a file if there is memory for its objects.
+    pub(super) fn parse(&mut self, path: &Path, text: &str, budget: &Budget) -> Option<Content> {
+        let lease = documents::lease(budget, text).map_err(|refusal| self.refuse(path, refusal)).ok()?;
+        self.leases.push(lease);
+        Some(documents::read(path, text))
+    }
+
+    /// The message leaves out what is free: that changes, and an error that stays the same is logged only once.
+    fn refuse(&mut self, path: &Path, refusal: Refusal) {
+        let (Refusal::Busy { wanted, .. } | Refusal::TooLarge { wanted, .. }) = refusal;
+        let what = format!(
+            "the objects need about {} of memory or more, which this machine cannot spare",
+            ByteSize(wanted)
+        );
+        self.fail(path, &what);
+        self.lacks_memory = true;
+    }
+
+    pub(super) fn failure(path: &Path, what: &str) -> Self {
+        let mut loaded = Self::default();
+        loaded.fail(path, what);
+        loaded
+    }
+
     fn fail(&mut self, path: &Path, what: &str) {
         let location = Location { file: path.to_owned(), ..Location::default() };
         self.errors.push(ManifestError { location, what: what.to_owned() });

@@ -8,11 +8,13 @@ mod directory;
 mod documents;
 mod duplicates;
 mod files;
+mod footprint;
 mod images;
 mod inventory;
 mod order;
 mod outline;
 mod prune;
+mod retry;
 mod sources;
 
 use serde_json::Value;
@@ -22,12 +24,14 @@ pub use directory::{DIRECTORY, DirectorySync};
 pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_documents};
 pub use duplicates::duplicates;
 pub use files::{Loaded, load};
+pub use footprint::Footprint;
 pub use images::container_images;
 pub use inventory::{Applied, Inventory, superfluous, union};
 pub use order::{rank, sort};
 pub use outline::escape_like_go;
 pub use prune::{Protection, Pruned, Requested, holds_data, is_kept};
-pub use sources::{Depth, files_in, parse};
+pub use retry::send_patiently;
+pub use sources::{Depth, MAX_FILE, files_in, parse, read_file, read_stream};
 
 impl Manifest {
     /// The object's kind.

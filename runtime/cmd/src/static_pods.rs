@@ -7,7 +7,7 @@ use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sampan_kubelet::static_pods::{Source, StaticPod, StaticPods};
 use serde_json::Value;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::components::Components;
-use sampan_manifests::{self as manifests, Manifest};
+use sampan_manifests::{self as manifests, Loaded, Manifest};
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,6 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const MIN_FILE_AGE: Duration = Duration::from_millis(200);
 /// it is checked again after this time.
 const RECHECK_DELAY: Duration = Duration::from_millis(250);
+/// A file for which memory was lacking is read again after this time.
+const MEMORY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How long the component may take to stop.
 const WAIT: Duration = Duration::from_secs(5);
 
@@ -41,6 +43,8 @@ type Stamp = (i64, i64, u64, u64);
 #[derive(Debug, Default)]
 struct File {
     stamp: Option<Stamp>,
+    /// The version for which memory was lacking, and when it is read again.
+    retry_at: Option<(Stamp, Instant)>,
     pods: Vec<StaticPod>,
     mistakes: Vec<String>,
 }
@@ -104,8 +108,13 @@ impl Files {
                 complete = false;
                 continue;
             }
-            file.stamp = Some(stamp);
-            match read(&path) {
+            if file.retry_at.is_some_and(|(failed, at)| failed == stamp && Instant::now() < at) {
+                continue;
+            }
+            let loaded = manifests::load(std::slice::from_ref(&path));
+            file.stamp = (!loaded.lacks_memory).then_some(stamp);
+            file.retry_at = loaded.lacks_memory.then(|| (stamp, Instant::now() + MEMORY_RETRY_DELAY));
+            match pods(&path, &loaded) {
                 Ok(pods) => (file.pods, file.mistakes) = (pods, Vec::new()),
                 Err(mistakes) => file.mistakes = mistakes,
             }
@@ -145,8 +154,7 @@ fn is_manifest(path: &Path) -> bool {
 }
 
 /// The pods of a file, or its errors.
-fn read(path: &Path) -> Result<Vec<StaticPod>, Vec<String>> {
-    let loaded = manifests::load(&[path.to_owned()]);
+fn pods(path: &Path, loaded: &Loaded) -> Result<Vec<StaticPod>, Vec<String>> {
     let mut mistakes: Vec<String> = loaded.errors.iter().map(ToString::to_string).collect();
     let mut pods = Vec::new();
     for manifest in &loaded.manifests {

@@ -9,11 +9,11 @@ use sampan_cri::PullCredentials;
 use sampan_images::Timeouts;
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
-use serde_json::json;
 
 use crate::api::Release;
-use crate::machine::{Machine, blocking};
+use crate::machine::Machine;
 use crate::package::version_of;
+use crate::records::NotRecorded;
 use crate::state::{self, Notice, Origin, Permission};
 
 /// The public keys of a Release that names none.
@@ -114,7 +114,8 @@ impl Follower<'_> {
         let revision = Box::pin(source.resolve(self.known.as_ref().map(|(known, ..)| known))).await?;
         let (mut offer, known) =
             (None, self.known.take().filter(|(known, ..)| known.digest == revision.digest));
-        let (digest, mut bundle) = match known {
+        let is_first_sight = known.is_none();
+        let (digest, bundle) = match known {
             Some((_, digest, bundle)) => (digest, bundle),
             None => {
                 let offer = offer.insert(self.verify(&source, &revision).await?);
@@ -126,6 +127,7 @@ impl Follower<'_> {
                         digest: digest.to_string(),
                         record: String::new(),
                         origin: Origin::Url,
+                        refusal: None,
                     },
                 )
             }
@@ -151,9 +153,18 @@ impl Follower<'_> {
         if after.available == before.available {
             return Ok(());
         }
-        let machine = Arc::clone(self.machine);
-        let package = blocking(move || machine.package(&stored)).await.map_err(Trouble::Refused)?;
-        bundle.record = release.put(&json!(package)).await.map_err(Trouble::Transient)?;
+        // A bundle that did not fit is tried again only after a restart, or a change of the spec.
+        let is_refused =
+            before.available.is_some_and(|one| one.digest == bundle.digest && one.refusal.is_some());
+        if is_refused && !is_first_sight {
+            return Ok(());
+        }
+        let bundle = Box::pin(release.record_bundle(self.machine, stored, bundle)).await.map_err(
+            |error| match error {
+                NotRecorded::Invalid(why) => Trouble::Refused(why),
+                NotRecorded::Transient(why) => Trouble::Transient(why),
+            },
+        )?;
         let mut accepted = Ok(());
         let mut offer = |status: &mut state::Status, _| {
             accepted = status.offer(bundle.clone(), permission);

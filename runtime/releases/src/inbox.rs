@@ -44,7 +44,7 @@ impl Offered {
     /// The bundle for the state machine, without its record.
     pub(crate) fn bundle(&self) -> state::Bundle {
         let (version, digest) = (self.version.clone(), self.digest.to_string());
-        state::Bundle { version, digest, record: String::new(), origin: Origin::File }
+        state::Bundle { version, digest, record: String::new(), origin: Origin::File, refusal: None }
     }
 
     fn of(bundle: &Bundle, permission: Permission) -> Self {

@@ -11,6 +11,7 @@ use kube::api::DynamicObject;
 use sampan_client::list_watch::{Event, list_watch};
 use sampan_images::Digest;
 use sampan_manifests::Applier;
+use sampan_resources::Budget;
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use serde_json::json;
@@ -19,7 +20,9 @@ use tokio::sync::Notify;
 use crate::api::{self, Absent, COMPONENT, Release};
 use crate::inbox::{Inbox, Offered};
 use crate::machine::{Machine, blocking};
-use crate::package::Package;
+use crate::memory;
+use crate::package::{self, Package};
+use crate::records::NotRecorded;
 use crate::state::{self, Notice, Origin, Report, Status, UNVERSIONED};
 
 /// How often the inbox is read if the kernel cannot report its changes.
@@ -108,18 +111,21 @@ impl Intake {
         let (machine, digest) = (Arc::clone(&self.machine), offered.digest);
         let stored = blocking(move || {
             let bundle = machine.store().get(&digest).map_err(|error| chain(&error))?;
-            machine.package(&bundle.ok_or("it is no longer stored")?)
+            bundle.ok_or_else(|| "it is no longer stored".to_owned())
         });
         let release = Release::open(&self.client, name, Absent::Create).await?;
         let refused = |why: String| {
             let message = format!("Refused a bundle from a file: {why}");
             Notice { is_warning: true, reason: "Refused", message }
         };
-        match stored.await {
-            Err(why) => release.record(refused(why)),
-            Ok(package) => {
-                let bundle =
-                    state::Bundle { record: release.put(&json!(package)).await?, ..offered.bundle() };
+        let recorded = match stored.await {
+            Ok(stored) => Box::pin(release.record_bundle(&self.machine, stored, offered.bundle())).await,
+            Err(why) => Err(NotRecorded::Invalid(why)),
+        };
+        match recorded {
+            Err(NotRecorded::Transient(why)) => return Err(why),
+            Err(NotRecorded::Invalid(why)) => release.record(refused(why)),
+            Ok(bundle) => {
                 let mut offer = |status: &mut Status, _| {
                     Vec::from_iter(status.offer(bundle.clone(), offered.permission).err().map(refused))
                 };
@@ -133,15 +139,21 @@ impl Intake {
     /// Makes a file in the directory of manifests the running release. Once the release's inventory has the objects, the
     /// directory does not delete them with the file.
     async fn adopt(&self, name: &str, file: &Path) -> Result<(), String> {
-        let Ok(bytes) = std::fs::read(file) else { return Ok(()) };
-        // A file that somebody has edited stays an ordinary manifest.
+        // A file that is too large, or that somebody has edited, stays an ordinary manifest.
+        let Ok(footprint) = package::measure(file) else { return Ok(()) };
+        let _lease = match memory::lease(&Budget::default(), footprint.peak() + footprint.values).await {
+            Err(Report::Failed(_)) => return Ok(()),
+            leased => leased.map_err(Report::into_message)?,
+        };
+        let Ok(bytes) = sampan_util::bounded::read_file(file, footprint.text) else { return Ok(()) };
         let Ok(package) = Package::of_manifests(&bytes) else { return Ok(()) };
         let release = Release::open(&self.client, name, Absent::Create).await?;
         let bundle = state::Bundle {
             version: UNVERSIONED.to_owned(),
             digest: Digest::of(&bytes).to_string(),
-            record: release.put(&json!(package)).await?,
+            record: release.put(&json!(package)).await.map_err(Report::into_message)?,
             origin: Origin::File,
+            refusal: None,
         };
         release.claim(&package.objects).await.map_err(Report::into_message)?;
         let mut adopt = |status: &mut Status, now| {

@@ -18,6 +18,7 @@ mod inbox;
 mod installer;
 pub mod intake;
 mod machine;
+mod memory;
 pub mod node_call;
 mod package;
 mod records;

@@ -6,17 +6,24 @@
 //! rolls out at it, and goes back with the objects.
 
 use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{BufReader, Read};
+use std::path::Path;
 use std::sync::Arc;
 
-use sampan_bundle::{Bundle, CompiledCode, Contents, Hook, MANIFESTS, Substitution, Variables};
+use sampan_bundle::{
+    Bundle, CompiledCode, Contents, Hook, MANIFESTS, MAX_MANIFESTS, Substitution, Variables,
+};
 use sampan_images::{Digest, ImageDescription, ImageKind, Libraries, Library, LinuxImage, Reference};
+use sampan_manifests::Footprint;
+use sampan_resources::Lease;
+use sampan_util::bounded;
 use sampan_util::error::chain;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::records;
 use crate::state::UNVERSIONED;
-use crate::workloads::{always_pulls, has_linux, images_for, items, text, visit_containers};
+use crate::workloads::{always_pulls, has_linux, images_for, text, visit_containers};
 
 /// The number of digits of an image's ID in its pinned name.
 const ID_DIGITS: usize = 12;
@@ -29,6 +36,9 @@ pub(crate) struct Package {
     substitution: Substitution,
     images: Vec<Image>,
     code: Vec<Code>,
+    /// The memory of the objects, if they come from a record.
+    #[serde(skip)]
+    pub(crate) lease: Option<Arc<Lease>>,
 }
 
 /// An image of a bundle.
@@ -71,6 +81,16 @@ pub(crate) struct Rendering {
     pub(crate) code: Vec<Code>,
     /// The variables that are empty because the site has no value for them.
     pub(crate) undefined: Vec<String>,
+    _lease: Option<Arc<Lease>>,
+}
+
+/// Measures a file of manifests. Blocks.
+pub(crate) fn measure(manifests: &Path) -> Result<Footprint, String> {
+    let footprint = File::open(manifests).and_then(|file| Footprint::of_json(file.take(MAX_MANIFESTS + 1)));
+    match footprint.map_err(|error| format!("failed to read the manifests: {error}"))? {
+        footprint if footprint.text <= MAX_MANIFESTS => Ok(footprint),
+        _ => Err(format!("the manifests are larger than {}", bounded::ByteSize(MAX_MANIFESTS))),
+    }
 }
 
 /// A bundle's version in a status.
@@ -128,8 +148,8 @@ impl Package {
     pub(crate) fn of(bundle: &Bundle, own: &Libraries) -> Result<Self, String> {
         let contents = &bundle.contents;
         let entry = contents.files.get(MANIFESTS).ok_or("the bundle has no manifests")?;
-        records::check_size(entry.size)?;
-        let manifests = std::fs::read(bundle.path(MANIFESTS)).map_err(|error| error.to_string())?;
+        let manifests =
+            bounded::read_file(bundle.path(MANIFESTS), MAX_MANIFESTS).map_err(|error| error.to_string())?;
         if Digest::of(&manifests) != entry.digest {
             return Err("the stored manifests do not match the bundle's signature".to_owned());
         }
@@ -172,12 +192,32 @@ impl Package {
 
     /// A package without images, from a `List` in JSON.
     pub(crate) fn of_manifests(list: &[u8]) -> Result<Self, String> {
-        records::check_size(list.len() as u64)?;
-        let list: Value = serde_json::from_slice(list).unwrap_or_default();
+        let mut list: Value = serde_json::from_slice(list).unwrap_or_default();
         if text(&list, "/kind") != "List" {
             return Err("the manifests are not a list of objects".to_owned());
         }
-        Ok(Self { objects: items(&list, "/items").to_vec(), ..Self::default() })
+        let objects = list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take);
+        Ok(Self { objects: objects.unwrap_or_default(), ..Self::default() })
+    }
+
+    /// The package in a record, without its objects, which take no memory meanwhile.
+    pub(crate) fn without_objects(record: impl Read) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct Images {
+            images: Vec<Image>,
+        }
+        let Images { images } = serde_json::from_reader(BufReader::new(record))?;
+        Ok(Self { images, ..Self::default() })
+    }
+
+    /// The content of its record.
+    pub(crate) fn into_record(mut self) -> Value {
+        let objects = std::mem::take(&mut self.objects);
+        let mut record = json!(self);
+        if let Some(members) = record.as_object_mut() {
+            members.insert("objects".to_owned(), objects.into());
+        }
+        record
     }
 
     /// The names of its images, plain and pinned.
@@ -211,7 +251,7 @@ impl Package {
         variables: Option<&Variables>,
         pinned: &BTreeSet<String>,
     ) -> Result<Rendering, String> {
-        let Self { objects, substitution, images, code } = self;
+        let Self { objects, substitution, images, code, lease } = self;
         let rendered = substitution.render(objects, variables).map_err(|error| chain(&error))?;
         let (mut objects, undefined) = (rendered.objects, rendered.undefined.into_iter().collect());
         let adapt = |container: &mut Value| {
@@ -230,7 +270,7 @@ impl Package {
         objects.iter_mut().for_each(|object| visit_containers(object, &adapt));
         objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
         let (hooks, objects) = objects.into_iter().partition(|object| Hook::of(object).is_some());
-        Ok(Rendering { objects, hooks, images, pinned: pinned.clone(), code, undefined })
+        Ok(Rendering { objects, hooks, images, pinned: pinned.clone(), code, undefined, _lease: lease })
     }
 }
 

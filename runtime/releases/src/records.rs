@@ -3,16 +3,24 @@
 //! They are in the cluster's store so that every server can complete or roll back an update. A record is named by the
 //! hash of its content and never changes. The Release owns the Secrets, so they go with it.
 
+use std::io::Read;
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use jiff::Timestamp;
 use sampan_bundle::Variables;
 use sampan_images::Digest;
+use sampan_manifests::Footprint;
+use sampan_resources::{Budget, Lease};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::api::{Release, optional};
-use crate::package::{Package, Rendering};
+use crate::machine::{Machine, blocking};
+use crate::memory;
+use crate::package::{self, Package, Rendering};
 use crate::spec::NAMESPACE;
 use crate::state::{Bundle, Report, Revision, Status, elapsed};
 use crate::workloads::text;
@@ -23,23 +31,37 @@ const OWNER: &str = "sampan.dev/release-uid";
 const KEY: &str = "sampan.dev/record";
 /// The size of the part of a record in one Secret, in bytes. A shorter part is the last.
 const PART: usize = 512 << 10;
-/// Maximum size of a record before compression, in bytes.
-const MAX_SIZE: u64 = 16 << 20;
 /// A record is written before the status that refers to it; so long it is kept without one.
 const MIN_AGE: std::time::Duration = std::time::Duration::from_secs(600);
 
-/// The key of the record with this content.
-pub(crate) fn key(content: &Value) -> String {
-    Digest::of(content.to_string().as_bytes()).hex().chars().take(24).collect()
+/// Why a bundle is not offered to its Release.
+pub(crate) enum NotRecorded {
+    /// It cannot be used.
+    Invalid(String),
+    /// A later attempt may succeed.
+    Transient(String),
 }
 
-/// Refuses content that is too large for a record.
-pub(crate) fn check_size(size: u64) -> Result<(), String> {
-    if size > MAX_SIZE {
-        Err(format!("the manifests are larger than {} MiB", MAX_SIZE >> 20))
-    } else {
-        Ok(())
-    }
+/// The key of the record with this content.
+pub(crate) fn key(content: &Value) -> String {
+    key_of_text(&content.to_string())
+}
+
+fn key_of_text(json: &str) -> String {
+    Digest::of(json.as_bytes()).hex().chars().take(24).collect()
+}
+
+fn damaged(key: &str) -> Report {
+    Report::Failed(format!("the record {key} is damaged"))
+}
+
+/// The JSON of a record, as a stream.
+fn unpack<'a>(key: &str, packed: &'a [u8]) -> Result<impl Read + use<'a>, Report> {
+    zstd::Decoder::with_buffer(packed).map_err(|_| damaged(key))
+}
+
+fn measure(key: &str, packed: &[u8]) -> Result<Footprint, Report> {
+    Footprint::of_json(unpack(key, packed)?).map_err(|_| damaged(key))
 }
 
 fn collection() -> String {
@@ -56,11 +78,40 @@ impl Release {
         format!("release.{}.{uid}.{key}.{index}", self.name)
     }
 
-    /// Writes a record unless it exists; returns its key.
-    pub(crate) async fn put(&self, content: &Value) -> Result<String, String> {
-        let key = key(content);
+    /// Writes the record of a stored bundle, and returns `offered` with its key, or else with the reason why it does not
+    /// fit. The state machine then rejects it like any other update.
+    pub(crate) async fn record_bundle(
+        &self,
+        machine: &Arc<Machine>,
+        stored: sampan_bundle::Bundle,
+        offered: Bundle,
+    ) -> Result<Bundle, NotRecorded> {
+        let (machine, manifests) = (Arc::clone(machine), stored.path(sampan_bundle::MANIFESTS));
+        let footprint = blocking(move || package::measure(&manifests)).await.map_err(NotRecorded::Invalid)?;
+        let needed = memory::for_update(&footprint, &Footprint::default());
+        let record = match memory::lease(&Budget::default(), needed).await {
+            Ok(_lease) => {
+                let package =
+                    blocking(move || machine.package(&stored)).await.map_err(NotRecorded::Invalid)?;
+                self.put(&package.into_record()).await
+            }
+            Err(report) => Err(report),
+        };
+        match record {
+            Ok(record) => Ok(Bundle { record, ..offered }),
+            Err(Report::Failed(why)) => Ok(Bundle { refusal: Some(why), ..offered }),
+            Err(report) => Err(NotRecorded::Transient(report.into_message())),
+        }
+    }
+
+    /// Writes a record unless it exists; returns its key. It is a failure if the store has no room for it.
+    pub(crate) async fn put(&self, content: &Value) -> Result<String, Report> {
+        let json = content.to_string();
+        let key = key_of_text(&json);
         let packed =
-            zstd::encode_all(content.to_string().as_bytes(), 3).map_err(|error| error.to_string())?;
+            zstd::bulk::compress(json.as_bytes(), 3).map_err(|error| Report::Pending(error.to_string()))?;
+        drop(json);
+        let mut created = Vec::new();
         let mut parts: Vec<&[u8]> = packed.chunks(PART).collect();
         if packed.len().is_multiple_of(PART) {
             parts.push(&[]);
@@ -79,57 +130,112 @@ impl Release {
                 "data": {"part": STANDARD.encode(part)},
             });
             match self.applier.request(Method::POST, &collection(), Some(&secret)).await {
-                Err(error) if error.code() != 409 => {
-                    return Err(format!("failed to store a record: {error}"));
+                Ok(_) => created.push(format!("{}/{}", collection(), self.part_name(&key, index))),
+                Err(error) if error.code() == 409 => {}
+                // A full store refuses a creation before it looks whether the name is taken.
+                Err(error) if error.is_full() && self.part(&key, index).await?.is_some() => {}
+                Err(error) if error.is_full() => {
+                    // The first parts would keep the store full.
+                    for path in created {
+                        optional(self.applier.request(Method::DELETE, &path, None).await)
+                            .map_err(Report::Pending)?;
+                    }
+                    return Err(Report::Failed(format!("failed to store a record: {error}")));
                 }
-                _ => {}
+                Err(error) => return Err(Report::Pending(format!("failed to store a record: {error}"))),
             }
         }
         Ok(key)
     }
 
-    /// Reads a record. A missing or damaged one is a failure.
-    pub(crate) async fn load(&self, key: &str) -> Result<Value, Report> {
+    async fn part(&self, key: &str, index: usize) -> Result<Option<Vec<u8>>, Report> {
+        let path = format!("{}/{}", collection(), self.part_name(key, index));
+        let secret =
+            optional(self.applier.request(Method::GET, &path, None).await).map_err(Report::Pending)?;
+        Ok(secret.map(|secret| STANDARD.decode(text(&secret, "/data/part")).unwrap_or_default()))
+    }
+
+    /// A record, compressed. A missing one is a failure.
+    async fn packed(&self, key: &str) -> Result<Vec<u8>, Report> {
         let mut packed = Vec::new();
         for index in 0.. {
-            let name = self.part_name(key, index);
-            let secret = self.applier.request(Method::GET, &format!("{}/{name}", collection()), None).await;
-            let missing = || Report::Failed(format!("the Secret {NAMESPACE}/{name} is missing"));
-            let secret = optional(secret).map_err(Report::Pending)?.ok_or_else(missing)?;
-            let part = STANDARD.decode(text(&secret, "/data/part")).unwrap_or_default();
+            let missing = || {
+                Report::Failed(format!("the Secret {NAMESPACE}/{} is missing", self.part_name(key, index)))
+            };
+            let part = self.part(key, index).await?.ok_or_else(missing)?;
             packed.extend_from_slice(&part);
             if part.len() < PART {
                 break;
             }
         }
-        let content =
-            zstd::decode_all(packed.as_slice()).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        content.ok_or_else(|| Report::Failed(format!("the record {key} is damaged")))
+        Ok(packed)
     }
 
-    pub(crate) async fn package(&self, bundle: &Bundle) -> Result<Package, Report> {
-        serde_json::from_value(self.load(&bundle.record).await?).map_err(unreadable)
+    /// Reads a record, with the lease for its content. A missing, damaged or too large one is a failure.
+    pub(crate) async fn load<T: DeserializeOwned>(&self, key: &str) -> Result<(T, Lease), Report> {
+        let packed = self.packed(key).await?;
+        let footprint = measure(key, &packed)?;
+        let lease = memory::lease(&Budget::default(), footprint.peak()).await?;
+        let json =
+            usize::try_from(footprint.text).ok().and_then(|size| zstd::bulk::decompress(&packed, size).ok());
+        Ok((serde_json::from_slice(&json.ok_or_else(|| damaged(key))?).map_err(unreadable)?, lease))
+    }
+
+    /// Fails if the server has no room for an update from `running` to `new`.
+    pub(crate) async fn check_room(&self, new: &Bundle, running: Option<&Bundle>) -> Result<(), Report> {
+        if let Some(why) = &new.refusal {
+            return Err(Report::Failed(why.clone()));
+        }
+        let (new, mut before) =
+            (measure(&new.record, &self.packed(&new.record).await?)?, Footprint::default());
+        if let Some(Bundle { record, .. }) = running {
+            before = measure(record, &self.packed(record).await?)?;
+        }
+        memory::lease(&Budget::default(), memory::for_update(&new, &before)).await.map(drop)
+    }
+
+    /// A bundle's package without its objects.
+    pub(crate) async fn images(&self, bundle: &Bundle) -> Result<Package, Report> {
+        if bundle.refusal.is_some() {
+            return Ok(Package::default());
+        }
+        let packed = self.packed(&bundle.record).await?;
+        Package::without_objects(unpack(&bundle.record, &packed)?).map_err(unreadable)
+    }
+
+    async fn package(&self, bundle: &Bundle) -> Result<Package, Report> {
+        if let Some(why) = &bundle.refusal {
+            return Err(Report::Failed(why.clone()));
+        }
+        let (mut package, lease) = self.load::<Package>(&bundle.record).await?;
+        package.lease = Some(Arc::new(lease));
+        Ok(package)
     }
 
     /// A recorded revision's objects as they are applied, and its images.
     pub(crate) async fn render(&self, revision: &Revision) -> Result<Rendering, Report> {
-        match self.render_new(revision).await {
+        let variables = self.recorded_variables(revision).await?;
+        match self.package(&revision.bundle).await?.render(variables.as_ref(), &revision.pinned) {
             // Version 0.4 has accepted it with empty variables, and it must not keep the next release away.
-            Err(Report::Failed(why)) if revision.variables.is_empty() => {
+            Err(why) if variables.is_none() => {
                 let blank =
                     self.package(&revision.bundle).await?.render(Some(&Variables::new()), &revision.pinned);
                 blank.map_err(|_| Report::Failed(why))
             }
-            rendered => rendered,
+            rendered => rendered.map_err(Report::Failed),
+        }
+    }
+
+    async fn recorded_variables(&self, revision: &Revision) -> Result<Option<Variables>, Report> {
+        match revision.variables.as_str() {
+            "" => Ok(None),
+            key => Ok(Some(self.load(key).await?.0)),
         }
     }
 
     /// The same for a revision that has not been accepted yet.
     pub(crate) async fn render_new(&self, revision: &Revision) -> Result<Rendering, Report> {
-        let variables: Option<Variables> = match revision.variables.as_str() {
-            "" => None,
-            key => Some(serde_json::from_value(self.load(key).await?).map_err(unreadable)?),
-        };
+        let variables = self.recorded_variables(revision).await?;
         self.package(&revision.bundle)
             .await?
             .render(variables.as_ref(), &revision.pinned)
@@ -142,7 +248,8 @@ impl Release {
         kept.extend(status.bundles().chain(&status.previous).map(|bundle| bundle.record.as_str()));
         kept.extend(status.next.iter().map(|next| next.snapshot.as_str()));
         kept.extend(status.probations().map(|probation| probation.snapshot.as_str()));
-        for secret in self.list(&format!("{}?labelSelector={OWNER}%3D{}", collection(), self.uid)).await? {
+        let own = format!("{}?labelSelector={OWNER}%3D{}", collection(), self.uid);
+        for secret in self.applier.list_metadata(&own).await.map_err(|error| error.to_string())? {
             let key = secret.pointer("/metadata/labels").and_then(|labels| labels.get(KEY)?.as_str());
             let created = sampan_api::time::parse(text(&secret, "/metadata/creationTimestamp"));
             let is_new = created.is_some_and(|created| elapsed(created, Timestamp::now()) < MIN_AGE);

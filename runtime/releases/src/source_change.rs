@@ -148,8 +148,8 @@ impl Release {
         let Some(current) = before.current.as_ref().filter(|_| is_due) else {
             return Ok(before.source_change.is_some());
         };
-        let objects = self.render(current).await.map_err(Report::into_message)?.objects;
-        let changes = self.source_changes(&objects).await?;
+        let changes =
+            self.source_changes(&self.render(current).await.map_err(Report::into_message)?.objects).await?;
         let refusal = self.try_changes(&changes, machine).await.err();
         if refusal.is_none() {
             for Change { manifest, .. } in &changes {

@@ -2,7 +2,6 @@
 //! them.
 
 use std::collections::BTreeSet;
-use std::io::Read as _;
 use std::path::Path;
 
 use sampan_api::scheme;
@@ -55,9 +54,7 @@ pub(super) fn read(args: &MakeArgs) -> Result<(Content, Substitution), CommandEr
 /// Copies standard input to a file.
 fn standard_input() -> Result<tempfile::NamedTempFile, CommandError> {
     let cannot = || "failed to read standard input".to_owned();
-    let mut bytes = Vec::new();
-    std::io::stdin().read_to_end(&mut bytes).doing(cannot)?;
-    let text = sampan_util::text::decode(&bytes).doing(cannot)?;
+    let text = sampan_manifests::read_stream(std::io::stdin()).doing(cannot)?;
     // Helm prints these lines before a chart from a registry.
     let is_progress = |line: &&str| line.starts_with("Pulled: ") || line.starts_with("Digest: ");
     let progress: usize = text.split_inclusive('\n').take_while(is_progress).map(str::len).sum();

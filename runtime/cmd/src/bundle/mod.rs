@@ -10,7 +10,8 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use sampan_bundle::{Contents, PrivateKey};
+use sampan_bundle::{Contents, MAX_MANIFESTS, PrivateKey};
+use sampan_util::bounded::ByteSize;
 use serde_json::{Value, json};
 
 pub(crate) use self::docker_config::access;
@@ -37,6 +38,12 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
     let staging = tempfile::tempdir().doing(|| "failed to create a temporary directory".to_owned())?;
     let list: Vec<&Value> = content.manifests.iter().map(|manifest| &manifest.object).collect();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": list}).to_string();
+    if list.len() as u64 > MAX_MANIFESTS {
+        let (size, limit) = (ByteSize(list.len() as u64), ByteSize(MAX_MANIFESTS));
+        return Err(CommandError::new(format!(
+            "the manifests have {size} as JSON, and a bundle's limit is {limit}"
+        )));
+    }
     std::fs::write(staging.path().join(sampan_bundle::MANIFESTS), list)
         .doing(|| "the manifests cannot be packed".to_owned())?;
     runtime()?.block_on(Box::pin(images::gather(args, &content, staging.path(), &mut contents)))?;

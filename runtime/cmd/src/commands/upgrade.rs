@@ -1,7 +1,6 @@
 //! `sampan upgrade`: replaces the binary of this machine's server or agent; and the checks that a new binary runs for it.
 
 use std::fs::File;
-use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -63,9 +62,7 @@ fn is_url(text: &str) -> bool {
 }
 
 fn read_signature(path: &str) -> Result<String, CommandError> {
-    let mut text = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(Signed::MAX_FILE).read_to_end(&mut text))
+    let text = sampan_util::bounded::read_file(path, Signed::MAX_FILE)
         .doing(|| format!("failed to read the signature {path}, which 'sampan upgrade sign' writes"))?;
     Ok(sampan_upgrade::signature_text(&text))
 }

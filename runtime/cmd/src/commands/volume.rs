@@ -26,18 +26,20 @@ pub(super) fn run(args: VolumeArgs) -> Result<ExitCode, CommandError> {
     let VolumeCommand::Ls = args.command;
     let target = Target::select(Access::Read, args.connection)?;
     // Without retries, an offline node is reported at once.
-    super::upgrade::runtime()?.block_on(async { Box::pin(list(target.client(Retry::Never)?)).await })
+    super::upgrade::runtime()?.block_on(async {
+        Box::pin(list(target.client(Retry::WhenBusy)?, target.client(Retry::Never)?)).await
+    })
 }
 
-/// Prints the table. It fails if that lacks a node.
-async fn list(client: kube::Client) -> Result<ExitCode, CommandError> {
+/// Prints the table. It fails if that lacks a node. `patient` reads objects, and `client` calls nodes.
+async fn list(patient: kube::Client, client: kube::Client) -> Result<ExitCode, CommandError> {
     let all = ListParams::default();
     let nodes =
-        Api::<Node>::all(client.clone()).list(&all).await.doing(|| "failed to list nodes".to_owned())?;
+        Api::<Node>::all(patient.clone()).list(&all).await.doing(|| "failed to list nodes".to_owned())?;
     let nodes = nodes.iter().filter(|node| node.annotations().contains_key(names::STORAGE_PATH));
     let calls = nodes.map(|node| async { (node.name_any(), directories(&client, &node.name_any()).await) });
     let listings: Vec<_> = futures::stream::iter(calls).buffered(CONCURRENT_CALLS).collect().await;
-    let volumes = Api::<PersistentVolume>::all(client).list(&all).await;
+    let volumes = Api::<PersistentVolume>::all(patient).list(&all).await;
     let volumes = volumes.doing(|| "failed to list volumes".to_owned())?.items;
     let mut rows = vec![["NODE", "CLAIM", "STATUS", "MODIFIED", "PATH"].map(str::to_owned)];
     let mut code = ExitCode::SUCCESS;

@@ -5,7 +5,6 @@ use std::process::{Command, Stdio};
 
 use sampan_util::text;
 use serde::Deserialize;
-use sha2::{Digest as _, Sha256};
 
 use crate::error::{CommandError, Doing};
 
@@ -95,10 +94,10 @@ impl Image {
             run_build("image", &self.name, command, folder)?;
         }
         let file = folder.join(&self.module);
-        let content = std::fs::read(&file)
+        let (digest, _) = std::fs::File::open(&file)
+            .and_then(|mut file| sampan_images::Digest::of_reader(&mut file))
             .doing(|| format!("image {}: its module {} cannot be read", self.name, file.display()))?;
-        let hash = sampan_util::hex::encode(&Sha256::digest(content));
-        Ok(Module { name: self.name.clone(), image: tagged(&self.name, &hash), file })
+        Ok(Module { name: self.name.clone(), image: tagged(&self.name, &digest.hex()), file })
     }
 }
 

@@ -83,6 +83,9 @@ pub(crate) struct Bundle {
     /// The key of the record with its manifests and the names of its images.
     pub(crate) record: String,
     pub(crate) origin: Origin,
+    /// Why it has no record: the server has too little memory for its manifests, or the store no room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) refusal: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,7 +242,12 @@ impl Status {
         if std::mem::replace(&mut self.observed_generation, wanted.generation) != wanted.generation {
             self.rejected.clear();
         }
-        self.rejected.retain(|rejected| now.duration_since(rejected.time).unsigned_abs() < REJECTION_TTL);
+        // A bundle without a record would only be rejected again.
+        let refused = self.available.as_ref().filter(|available| available.refusal.is_some());
+        self.rejected.retain(|rejected| {
+            refused.is_some_and(|refused| refused.digest == rejected.digest)
+                || now.duration_since(rejected.time).unsigned_abs() < REJECTION_TTL
+        });
         self.configured = wanted.is_configured;
         self.variables_error = wanted.variables.clone().err();
         let revision = wanted.variables.as_ref().ok().and_then(|variables| self.choose(variables, wanted));

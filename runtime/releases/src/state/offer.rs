@@ -74,7 +74,9 @@ impl Status {
                 ));
             }
         }
-        let is_known = self.available.as_ref().is_some_and(|known| known.digest == bundle.digest);
+        let is_known = self.available.as_ref().is_some_and(|known| {
+            known.digest == bundle.digest && (known.refusal.is_none() || bundle.refusal.is_some())
+        });
         if is_known && bundle.origin == Origin::Url {
             return Ok(());
         }

@@ -8,7 +8,13 @@ use crate::health::{Exit, Restarts, Sample};
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
 fn bundle(version: &str, origin: Origin) -> Bundle {
-    Bundle { version: version.into(), digest: format!("digest of {version}"), record: "r".into(), origin }
+    Bundle {
+        version: version.into(),
+        digest: format!("digest of {version}"),
+        record: "r".into(),
+        origin,
+        refusal: None,
+    }
 }
 
 fn offer(status: &mut Status, version: &str) -> Result<(), String> {
@@ -374,4 +380,16 @@ fn the_condition_follows_the_workloads_of_the_running_release() {
         assert!(status.message.ends_with(unready.unwrap_or("is ready")));
         assert_eq!(status.progress("digest of 1") == Progress::Ready, unready.is_none());
     }
+}
+
+#[test]
+fn a_bundle_that_does_not_fit_is_rejected_once_and_taken_when_it_fits() {
+    let mut status = Status::default();
+    let refused = Bundle { refusal: Some("too large".into()), ..bundle("1", Origin::Url) };
+    status.offer(refused.clone(), Permission::Newer).unwrap();
+    assert_eq!(run(&mut status, "", Some(Step::Preparing)).1, ["Preparing", "Rejected"]);
+    status.offer(refused, Permission::Newer).unwrap();
+    assert!(status.plan(&wanted(""), NOW + 2 * REJECTION_TTL).is_empty());
+    offer(&mut status, "1").unwrap();
+    assert_eq!(run(&mut status, "", None).1.last(), Some(&"Ready"));
 }

@@ -1,6 +1,8 @@
 //! Checks a release's objects without changing anything, also those that need a namespace or a definition which the
 //! release itself brings.
 
+use std::collections::BTreeSet;
+
 use sampan_api::custom::Definition;
 use sampan_manifests::{Applier, ApplyError};
 use serde_json::Value;
@@ -14,9 +16,12 @@ const NEEDED_BY_PODS: [&str; 3] = ["ServiceAccount", "PriorityClass", "RuntimeCl
 
 /// With `is_patient`, a missing namespace or kind is waited for: another bundle or a manifest may bring it.
 pub(super) async fn check(applier: &Applier, objects: &[Value], is_patient: bool) -> Result<(), Report> {
+    // Definitions are large, so only those that have objects here are read.
+    let kinds: BTreeSet<&str> = objects.iter().map(|object| text(object, "/kind")).collect();
     let definitions: Vec<Definition> = objects
         .iter()
         .filter(|object| text(object, "/kind") == "CustomResourceDefinition")
+        .filter(|definition| kinds.contains(text(definition, "/spec/names/kind")))
         .filter_map(Definition::read)
         .collect();
     let mut new_namespaces = Vec::new();

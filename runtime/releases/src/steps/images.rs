@@ -12,13 +12,15 @@ impl Worker<'_> {
     /// Has the nodes fetch and compile the images, and decides how workloads name these.
     pub(super) async fn prepare(&mut self, status: &Status, revision: &Revision) -> Result<Report, Report> {
         let (release, is_direct) = (self.release, status.is_direct(&revision.bundle));
+        let running = status.current.as_ref().map(|current| &current.bundle);
+        Box::pin(release.check_room(&revision.bundle, running)).await?;
         if let Some(variables) = &self.variables {
-            release.put(variables).await.map_err(Report::Pending)?;
+            release.put(variables).await?;
         }
         let (mut pinned, unchanged) = match &status.current {
             Some(current) => {
-                let running = release.package(&current.bundle).await?;
-                release.package(&revision.bundle).await?.pins_after(&running, &current.pinned)
+                let running = release.images(&current.bundle).await?;
+                release.images(&revision.bundle).await?.pins_after(&running, &current.pinned)
             }
             None => (BTreeSet::new(), BTreeSet::new()),
         };
@@ -72,7 +74,7 @@ impl Worker<'_> {
         let settled = async {
             let mut keep = release.images_in_use().await.map_err(Report::Pending)?;
             for bundle in status.bundles().chain(&status.previous).collect::<Vec<_>>() {
-                keep.extend(release.package(bundle).await?.image_names());
+                keep.extend(release.images(bundle).await?.image_names());
             }
             let running = match &status.current {
                 Some(current) => release.render(current).await?,
@@ -81,8 +83,7 @@ impl Worker<'_> {
             // A fallback without images, as one that version 0.4 has applied, needs what the plain names have now.
             let mut task = Task::Settle { keep };
             for probation in status.probations().collect::<Vec<_>>() {
-                let names: Vec<_> =
-                    release.package(&probation.fallback.bundle).await?.image_names().collect();
+                let names: Vec<_> = release.images(&probation.fallback.bundle).await?.image_names().collect();
                 if running.pinned.iter().any(|name| !names.contains(name)) {
                     task = Task::Stage;
                 }

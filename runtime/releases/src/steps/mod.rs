@@ -338,10 +338,10 @@ impl<'a> Worker<'a> {
             }
             previous = rendering;
         }
-        let snapshot = release.load(&next.snapshot).await?;
+        let (snapshot, _lease) = release.load::<Value>(&next.snapshot).await?;
         release
             .roll_back(
-                &previous,
+                previous,
                 snapshot.as_array().map(Vec::as_slice).unwrap_or_default(),
                 requested(status),
             )

@@ -26,7 +26,7 @@ pub(super) fn describe(object: &Value) -> String {
 /// The report for an error of the API about an object.
 pub(super) fn fault(object: &Value, error: &ApplyError) -> Report {
     let message = format!("{}: {error}", describe(object));
-    if error.is_refusal() { Report::Failed(message) } else { Report::Pending(message) }
+    if error.is_refusal() || error.is_full() { Report::Failed(message) } else { Report::Pending(message) }
 }
 
 pub(super) fn pending(error: ApplyError) -> Report {
@@ -34,7 +34,10 @@ pub(super) fn pending(error: ApplyError) -> Report {
 }
 
 /// The addresses of those objects whose kinds the API serves.
-pub(super) async fn targets(applier: &Applier, objects: &[Value]) -> Result<BTreeSet<Target>, Report> {
+pub(super) async fn targets<'a>(
+    applier: &Applier,
+    objects: impl IntoIterator<Item = &'a Value, IntoIter: Send> + Send,
+) -> Result<BTreeSet<Target>, Report> {
     let mut targets = BTreeSet::new();
     for object in objects {
         match applier.target(object).await {
@@ -182,15 +185,16 @@ impl Release {
     /// Prunes what the failed release has added, and applies the snapshot and the previous release.
     pub(super) async fn roll_back(
         &self,
-        previous: &Rendering,
+        mut previous: Rendering,
         snapshot: &[Value],
         requested: Requested,
     ) -> Result<(), Report> {
         // The additions go first: a webhook among them might refuse the rest.
-        self.prune(previous, snapshot, requested).await?;
+        self.prune(&previous, snapshot, requested).await?;
         let is_job =
             |object: &Value| (text(object, "/apiVersion"), text(object, "/kind")) == ("batch/v1", "Job");
-        let (jobs, objects): (Vec<_>, Vec<_>) = previous.objects.iter().cloned().partition(is_job);
+        let (jobs, objects): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut previous.objects).into_iter().partition(is_job);
         let snapshot: Vec<_> = snapshot.iter().filter(|object| !is_job(object)).cloned().collect();
         self.restore(&objects, &snapshot).await?;
         for job in &jobs {

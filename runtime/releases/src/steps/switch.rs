@@ -39,11 +39,11 @@ impl Worker<'_> {
         }
         let rendering = release.render(&next.revision).await?;
         let previous = match &status.current {
-            Some(current) => release.render(current).await?.objects,
-            None => Vec::new(),
+            Some(current) => release.render(current).await?,
+            None => Rendering::default(),
         };
         if !status.is_direct(&next.revision.bundle) {
-            Box::pin(release.check_pressure(&rendering.objects, &previous)).await?;
+            Box::pin(release.check_pressure(&rendering.objects, &previous.objects)).await?;
         }
         if self.checked.is_none_or(|checked| checked.elapsed() > FRESH) {
             return Ok(Report::Stale);
@@ -53,7 +53,7 @@ impl Worker<'_> {
                 format!("the update begins although it is held by {holders}: holdTimeout has passed");
             release.record(Notice { is_warning: true, reason: "HoldExpired", message });
         }
-        Box::pin(release.switch(status, &rendering, &previous)).await.map(Report::Cleared)
+        Box::pin(release.switch(status, &rendering, &previous.objects)).await.map(Report::Cleared)
     }
 }
 
@@ -67,7 +67,7 @@ impl Release {
         for object in objects {
             let alone = std::slice::from_ref(object);
             let node = nodes.iter().find(|node| !images_for(alone, node, &|_| true).is_empty());
-            let Some(node) = node.filter(|_| !unchanged.contains(object)) else { continue };
+            let Some(node) = node.filter(|_| !unchanged.contains(&object)) else { continue };
             for target in targets(&self.applier, alone).await? {
                 if !self.is_broken(&target).await.map_err(Report::Pending)? {
                     let name = text(node, "/metadata/name");
@@ -91,19 +91,19 @@ impl Release {
         let has_run = Box::pin(self.has_run(status, rendering, &found)).await?;
         let (pre_hooks, post_hooks) = status.hook_events(has_run);
         let mut exempt = BTreeSet::new();
-        for target in targets(&self.applier, &untouched(objects, previous)).await? {
+        for target in targets(&self.applier, untouched(objects, previous)).await? {
             if is_judged(&target) && self.is_broken(&target).await.map_err(Report::Pending)? {
                 exempt.insert(exempt_name(&target));
             }
         }
-        let snapshot = self.put(&found.into()).await.map_err(Report::Pending)?;
+        let snapshot = self.put(&found.into()).await?;
         Ok(Switch { snapshot, pre_hooks, post_hooks, exempt })
     }
 }
 
 /// The objects that a release leaves as they are, with the ConfigMaps, Secrets and claims that they name. Labels and
 /// annotations do not count: charts put their version there.
-fn untouched(objects: &[Value], previous: &[Value]) -> Vec<Value> {
+fn untouched<'a>(objects: &'a [Value], previous: &[Value]) -> Vec<&'a Value> {
     let is_same = |one: &Value, other: &Value| {
         let is_content = |(key, _): &(&String, &Value)| *key != "metadata";
         let (Some(members), Some(others)) = (one.as_object(), other.as_object()) else { return false };
@@ -122,7 +122,7 @@ fn untouched(objects: &[Value], previous: &[Value]) -> Vec<Value> {
                 && object.get("spec").is_some_and(|spec| refers_to(spec, text(input, "/metadata/name")))
         })
     };
-    same.into_iter().filter(is_untouched).cloned().collect()
+    same.into_iter().filter(is_untouched).collect()
 }
 
 /// Whether a spec names a ConfigMap, a Secret or a claim with this name.

@@ -1,0 +1,56 @@
+//! The memory of releases. The steps work on parsed manifests, so each record is measured and leased before it is parsed,
+//! and an update begins only if the machine has room for all that it holds at one time.
+
+use std::time::Duration;
+
+use sampan_manifests::Footprint;
+use sampan_resources::{Budget, Consumer, Lease, Refusal};
+use sampan_util::bounded::ByteSize;
+use tokio::time::Instant;
+
+use crate::state::Report;
+
+/// How long a step waits for memory.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The bytes that must be free for an update from `running` to `new`. A step holds the new manifests while it reads the
+/// running ones, or while a node's download is checked against either; and a loan counts twice once it is in use.
+pub(crate) fn for_update(new: &Footprint, running: &Footprint) -> u64 {
+    new.peak().saturating_add(new.values).saturating_add(new.peak().max(running.peak()))
+}
+
+/// Leases memory for manifests. It is a failure of the release if the machine has too little, whatever other work ends.
+pub(crate) async fn lease(budget: &Budget, bytes: u64) -> Result<Lease, Report> {
+    // A compiler may have taken all that is free, which the budget does not know.
+    let may_come = bytes <= sampan_resources::memory().total / 2;
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match budget.acquire(Consumer::Files, bytes, PATIENCE).await {
+            Ok(lease) => return Ok(lease),
+            Err(busy @ Refusal::Busy { .. }) => return Err(Report::Pending(busy.to_string())),
+            Err(_) if may_come && Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            Err(Refusal::TooLarge { wanted, spare }) => {
+                return Err(Report::Failed(format!(
+                    "the manifests need about {} of memory, and the server can spare {}",
+                    ByteSize(wanted),
+                    ByteSize(spare)
+                )));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn other_work_delays_a_release_and_a_small_machine_fails_it() {
+        let budget = Budget::new(9 << 20, Default::default);
+        let _other = lease(&budget, 3 << 20).await.unwrap();
+        assert!(matches!(lease(&budget, 3 << 20).await, Err(Report::Pending(_))));
+        let why = "the manifests need about 20 MiB of memory, and the server can spare 3 MiB";
+        assert_eq!(lease(&budget, 20 << 20).await.unwrap_err(), Report::Failed(why.to_owned()));
+    }
+}
