@@ -303,6 +303,7 @@ impl Applier {
                 Ok(list) => list
                     .object
                     .get("resources")
+                    .filter(|resources| !resources.is_null())
                     .map_or_else(|| Ok(Vec::new()), sampan_client::from_json)
                     .map_err(|error| ApplyError::new(format!("invalid list of resources: {error}")))?,
                 Err(refusal) if refusal.code == 404 => Vec::new(),

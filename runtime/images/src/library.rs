@@ -71,8 +71,8 @@ impl StoredImage {
 /// The prefix of the directories of pulls in progress.
 const PULL: &str = "pull-";
 
-/// The largest entry of the index, in bytes: the node keeps all entries in memory.
-const MAX_RECORD: u64 = 1 << 20;
+/// An entry of the index may have this part of the memory budget: the node keeps all entries in memory.
+const RECORD_SHARE: u64 = 8;
 
 /// The directory of incomplete blobs.
 const PARTS: &str = "parts";
@@ -295,8 +295,9 @@ impl Library {
             return Err(ImportError::broken(format!("the image does not match digest {digest}")).of(file));
         }
         let record = record(&found, origin);
-        if serde_json::to_vec(&record).is_ok_and(|entry| entry.len() as u64 > MAX_RECORD) {
-            let why = format!("its command, environment and routes have more than {}", ByteSize(MAX_RECORD));
+        let limit = sampan_resources::Budget::default().capacity() / RECORD_SHARE;
+        if serde_json::to_vec(&record).is_ok_and(|entry| entry.len() as u64 > limit) {
+            let why = format!("its command, environment and routes have more than {}", ByteSize(limit));
             return Err(ImportError::unsupported(why).of(file));
         }
         for blob in found.blobs() {
