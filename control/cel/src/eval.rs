@@ -215,8 +215,11 @@ impl<'a> Evaluation<'a, '_> {
         let values = values?;
         let name = qualified.as_deref().unwrap_or(name);
         self.charge(operators::cost_of_call(name, &values))?;
+        // Charged in advance, so that a result for which the budget does not suffice never takes memory.
+        let expected = operators::size_of_result(name, &values);
+        self.charge(expected)?;
         let made = functions::call(name, &values)?;
-        self.charge(operators::size(&made))?;
+        self.charge(operators::size(&made).saturating_sub(expected))?;
         Ok(made)
     }
 

@@ -74,6 +74,28 @@ pub(super) fn cost_of_call(name: &str, arguments: &[Val<'_>]) -> usize {
     }
 }
 
+/// The [`size`] of the result of a function that can make a large value of a small one. It is known without building the value.
+pub(super) fn size_of_result(name: &str, arguments: &[Val<'_>]) -> usize {
+    let limited = |count: usize, limit: &[Val<'_>]| match limit {
+        [Val::Int(most)] => count.min(usize::try_from(*most).unwrap_or(usize::MAX)),
+        _ => count,
+    };
+    match (name, arguments) {
+        ("lists.range", [Val::Int(count)]) => usize::try_from((*count).max(0)).unwrap_or(usize::MAX),
+        ("split", [Val::String(text), Val::String(by), limit @ ..]) => {
+            limited(text.matches(&**by).count().saturating_sub(1), limit)
+        }
+        ("findAll", [Val::String(text), Val::String(pattern), limit @ ..]) => {
+            let pattern = sampan_api::structural::patterns::compile(pattern);
+            pattern.map_or(0, |pattern| pattern.find_iter(text).take(limited(usize::MAX, limit)).count())
+        }
+        ("replace", [Val::String(text), Val::String(from), Val::String(to), limit @ ..]) => {
+            limited(text.matches(&**from).count(), limit).saturating_mul(to.len()) / CHARACTERS
+        }
+        _ => 0,
+    }
+}
+
 /// Applies a binary operator.
 pub(super) fn apply<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
     let compared = |fits: fn(Ordering) -> bool| {

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value};
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
-use super::extent::{Extent, MAX_COPIED, MAX_DEPTH};
+use super::extent::{Extent, MAX_COPIED, MAX_COPIED_NODES, MAX_DEPTH};
 
 /// What is wrong in a text, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +31,8 @@ pub struct Decoded {
 
 /// Reads the first document of a text.
 ///
-/// Errors: it is not YAML, has no JSON form, is nested too deeply, or its aliases add more than 3 MiB.
+/// Errors: it is not YAML, has no JSON form, is nested too deeply, or its aliases add more than 3 MiB of text
+/// or about 8 MiB of memory.
 pub fn decode(text: &str) -> Result<Decoded, YamlError> {
     let mut options = Options::default();
     options.emit_comments = false;
@@ -40,6 +41,8 @@ pub fn decode(text: &str) -> Result<Decoded, YamlError> {
         line: 1,
         anchors: HashMap::new(),
         spare: MAX_COPIED + text.len(),
+        // An anchor is a copy, too, and a byte of text can take about so much as a tree.
+        spare_nodes: MAX_COPIED_NODES.saturating_add(text.len().saturating_mul(128)),
         duplicate: None,
     };
     let value = match reader.next()? {
@@ -58,6 +61,8 @@ struct Reader<'a> {
     anchors: HashMap<usize, Value>,
     /// How many more bytes anchors and aliases may copy.
     spare: usize,
+    /// How much more memory the trees of copies may take.
+    spare_nodes: usize,
     duplicate: Option<YamlError>,
 }
 
@@ -111,8 +116,9 @@ impl<'a> Reader<'a> {
 
     fn count_copy(&mut self, value: &Value, depth: usize) -> Result<(), YamlError> {
         let extent = Extent::of(value);
-        let spare = self.spare.checked_sub(extent.bytes);
-        self.spare = spare.ok_or_else(|| self.error("document contains excessive aliasing"))?;
+        let spare = self.spare.checked_sub(extent.bytes).zip(self.spare_nodes.checked_sub(extent.nodes));
+        (self.spare, self.spare_nodes) =
+            spare.ok_or_else(|| self.error("document contains excessive aliasing"))?;
         if depth + extent.depth > MAX_DEPTH { Err(self.too_deep()) } else { Ok(()) }
     }
 
@@ -273,5 +279,15 @@ mod tests {
             let error = decode(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn aliases_of_small_objects_are_limited_by_their_memory() {
+        let text = |levels| {
+            let doubled = (0..levels).map(|level| format!("- &a{} [*a{level}, *a{level}]\n", level + 1));
+            "- &a0 {b: 1}\n".to_owned() + &doubled.collect::<String>()
+        };
+        assert!(decode(&text(8)).is_ok());
+        assert_eq!(decode(&text(14)).unwrap_err().what, "document contains excessive aliasing");
     }
 }

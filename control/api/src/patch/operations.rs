@@ -5,7 +5,7 @@
 use serde_json::Value;
 
 use super::{MAX_OPERATIONS, PatchError};
-use crate::codec::extent::{Extent, MAX_COPIED, MAX_DEPTH};
+use crate::codec::extent::{Extent, MAX_COPIED, MAX_COPIED_NODES, MAX_DEPTH};
 
 const MISSING: &str = "the path does not exist";
 
@@ -22,7 +22,7 @@ pub fn json_patch(object: &mut Value, operations: &Value) -> Result<(), PatchErr
             "The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}"
         )));
     }
-    let mut document = Document { root: object.clone(), copied: 0 };
+    let mut document = Document { root: object.clone(), copied: 0, copied_nodes: 0 };
     for operation in operations {
         document.apply(operation).map_err(|why| {
             let [op, path] = ["op", "path"].map(|name| text(operation, name).unwrap_or_default());
@@ -42,6 +42,8 @@ struct Document {
     root: Value,
     /// Bytes that were copied or moved so far.
     copied: usize,
+    /// The memory of the copies so far.
+    copied_nodes: usize,
 }
 
 impl Document {
@@ -59,7 +61,14 @@ impl Document {
                 self.add_copy(&path, moved)
             }
             Some("copy") => {
-                let copy = self.find(&from()?).ok_or(MISSING)?.clone();
+                let spare = MAX_COPIED_NODES - self.copied_nodes;
+                let original = self.find(&from()?).ok_or(MISSING)?;
+                let nodes = Extent::of(original).nodes;
+                if nodes > spare {
+                    return Err("the patch's copies take more than 8 MiB of memory");
+                }
+                let copy = original.clone();
+                self.copied_nodes += nodes;
                 self.add_copy(&path, copy)
             }
             _ => Err("unknown operation"),
@@ -172,10 +181,17 @@ mod tests {
 
     #[test]
     fn copies_cannot_grow_an_object_without_bounds() {
-        for (path, why) in [("/a/-", "3 MiB"), ("/b", "too deeply")] {
+        for (path, length, why) in [("/a/-", 1000, "3 MiB"), ("/b", 100, "too deeply")] {
             let copies = vec![json!({"op": "copy", "from": "", "path": path}); 200];
-            let refusal = json_patch(&mut json!({"a": ["x".repeat(100)]}), &copies.into()).unwrap_err();
+            let refusal = json_patch(&mut json!({"a": ["x".repeat(length)]}), &copies.into()).unwrap_err();
             assert!(refusal.to_string().contains(why), "{refusal}");
         }
+    }
+
+    #[test]
+    fn copies_of_small_objects_are_limited_by_their_memory() {
+        let operations = vec![json!({"op": "copy", "from": "/a", "path": "/a/0"}); 15];
+        let refusal = json_patch(&mut json!({"a": [{"b": 1}]}), &operations.into()).unwrap_err();
+        assert!(refusal.to_string().contains("8 MiB of memory"), "{refusal}");
     }
 }

@@ -147,18 +147,12 @@ fn split_terms(text: &str) -> Vec<&str> {
 }
 
 fn split_term(term: &str) -> Option<(&str, Operator, &str)> {
-    let at = term.find(['=', '!'])?;
-    let (field, rest) = term.split_at_checked(at)?;
-    if let Some(value) = rest.strip_prefix("!=") {
-        return Some((field, Operator::NotEquals, value));
-    }
-    if let Some(value) = rest.strip_prefix("==").or_else(|| rest.strip_prefix('=')) {
-        return Some((field, Operator::Equals, value));
-    }
-    // A lone `!` belongs to the name; an operator may follow it.
-    let (found, operator, value) = split_term(rest.get(1..)?)?;
-    let length = at + 1 + found.len();
-    Some((term.get(..length)?, operator, value))
+    let (field, value) = term.split_once('=')?;
+    // Any other `!` belongs to the name.
+    Some(match field.strip_suffix('!') {
+        Some(field) => (field, Operator::NotEquals, value),
+        None => (field, Operator::Equals, value.strip_prefix('=').unwrap_or(value)),
+    })
 }
 
 #[cfg(test)]
@@ -220,5 +214,12 @@ mod tests {
         assert_eq!(selector.exact("metadata.name"), Some("a,b"));
         assert_eq!(selector.exact("x"), None);
         assert_eq!(FieldSelector::equals("a", "1=2").to_string(), r"a=1\=2");
+    }
+
+    #[test]
+    fn a_name_with_many_exclamation_marks_takes_no_stack() {
+        let name = "256!".repeat(100_000) + "a";
+        assert!(FieldSelector::parse(&name).is_err());
+        assert_eq!(FieldSelector::parse(&format!("{name}=b")).unwrap().exact(&name), Some("b"));
     }
 }
