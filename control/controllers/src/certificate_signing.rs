@@ -37,16 +37,16 @@ enum Action {
     Wait(SignedDuration),
 }
 
-fn plan(request: &CertificateSigningRequest, now: Timestamp) -> Action {
+fn plan(request: &CertificateSigningRequest, clock: &sampan_clock::Reading) -> Action {
     let status = request.status.clone().unwrap_or_default();
     let has = |kind: &str| status.conditions.iter().flatten().any(|condition| condition.type_ == kind);
     let unsigned = status.certificate.as_ref().is_none_or(|certificate| certificate.0.is_empty());
     if request.spec.signer_name == OURS && has("Approved") && !has("Denied") && !has("Failed") && unsigned {
         return Action::Sign;
     }
-    let made = request.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    let made = request.metadata.creation_timestamp.as_ref().map_or(clock.now(), |time| time.0);
     let kept = if has("Approved") || has("Denied") || has("Failed") { DECIDED } else { PENDING };
-    let left = kept - now.duration_since(made);
+    let left = kept - clock.age(made);
     if left.is_positive() { Action::Wait(left) } else { Action::Delete }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn run(
     let queue = WorkQueue::<String>::new();
     let sender = queue.clone();
     informers.on_change(move |change: &Change<CertificateSigningRequest>| sender.add(change.key().name));
-    let requests = informers.reader::<CertificateSigningRequest>();
+    let (requests, clock) = (informers.reader::<CertificateSigningRequest>(), sampan_clock::Clock::default());
     async move {
         if !requests.synced().await {
             return;
@@ -71,7 +71,7 @@ pub(crate) fn run(
             async move {
                 let Some(request) = found else { return Ok(Next::Wait) };
                 let api = Api::<CertificateSigningRequest>::all(client);
-                match plan(&request, Timestamp::now()) {
+                match plan(&request, &clock.read()) {
                     Action::Sign => sign(&api, &signer, &request).await.map(|()| Next::Wait),
                     Action::Wait(left) => Ok(Next::After(left.unsigned_abs())),
                     Action::Delete => match api.delete(&name, &DeleteParams::default()).await {
@@ -145,7 +145,11 @@ mod tests {
             (OURS, &["Denied"], "2026-01-01T22:00:00Z", Action::Delete),
             ("example.com/own", &["Approved"], new, Action::Wait(SignedDuration::from_mins(50))),
         ] {
-            assert_eq!(plan(&request(signer, conditions, made), now), expected, "{signer} {conditions:?}");
+            assert_eq!(
+                plan(&request(signer, conditions, made), &now.into()),
+                expected,
+                "{signer} {conditions:?}"
+            );
         }
     }
 }

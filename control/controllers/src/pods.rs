@@ -59,7 +59,7 @@ pub(crate) fn availability(pod: &CachedPod, min_ready: Duration, now: Timestamp)
         Readiness::Ready | Readiness::Since(_) if min_ready.is_zero() => Availability::Available,
         Readiness::Ready => Availability::In(min_ready),
         Readiness::Since(since) => {
-            let ready_for = Duration::try_from(now.duration_since(since)).unwrap_or_default();
+            let ready_for = sampan_clock::elapsed(since, now);
             match min_ready.checked_sub(ready_for) {
                 None | Some(Duration::ZERO) => Availability::Available,
                 Some(rest) => Availability::In(rest),

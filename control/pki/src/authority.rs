@@ -14,9 +14,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::PkiError;
 
-const AUTHORITY_LIFE: SignedDuration = SignedDuration::from_hours(24 * 3650);
-/// 1 January 2000.
-const LONG_AGO: Timestamp = Timestamp::constant(946_684_800, 0);
+/// The beginning of the names of the CAs that this program creates.
+const OWN_PREFIX: &str = "sampan-";
 /// How long before its issue a requested certificate begins, as in Kubernetes.
 const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 
@@ -28,9 +27,14 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// Until `life` after `now`, and since long ago: machines without a clock battery start in the past.
+    /// The validity of a CA. Clients keep their copies of its certificate, so it must not depend on any clock.
+    const ALWAYS: Self = Self { start: Timestamp::UNIX_EPOCH, end: Timestamp::MAX };
+
+    /// Until `life` after `now`, and since 1970, where machines without a clock battery start. A clock that is not set
+    /// counts as showing the earliest time that is possible.
     pub(crate) fn since_long_ago(now: Timestamp, life: SignedDuration) -> Self {
-        Self { start: LONG_AGO, end: now.saturating_add(life).unwrap_or(Timestamp::MAX) }
+        let end = now.max(sampan_clock::BUILT).saturating_add(life).unwrap_or(Timestamp::MAX);
+        Self { end, ..Self::ALWAYS }
     }
 
     /// For `life` from `now`. The holder of a requested certificate computes from both dates when to renew it.
@@ -92,21 +96,37 @@ pub(crate) struct Authority {
 }
 
 impl Authority {
-    /// A new authority, valid for ten years.
+    /// A new authority, which does not expire.
     pub(crate) fn create(name: &str, now: Timestamp) -> Result<Self, PkiError> {
         let bad = |source| PkiError::Certificate { what: name.to_owned(), source };
         let key = KeyPair::generate().map_err(bad)?;
-        let mut params = CertificateParams::new(Vec::new()).map_err(bad)?;
         // The number makes the names of two clusters' authorities differ, so that a client with the
         // wrong one gets a clear error.
-        params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, format!("{name}@{}", now.as_microsecond()));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        Validity::since_long_ago(now, AUTHORITY_LIFE).apply(&mut params);
-        let certificate = params.self_signed(&key).map_err(bad)?;
-        let identity = Identity { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() };
-        Self::from_identity(name, identity)
+        let certificate_pem =
+            self_signed(&format!("{name}@{}", now.as_microsecond()), &key, Validity::ALWAYS)?;
+        Self::from_identity(name, Identity { certificate_pem, key_pem: key.serialize_pem() })
+    }
+
+    /// A certificate (PEM) without an end for this CA, if its own ends within a year. Earlier versions gave CAs ten years,
+    /// from 1970 if the clock was not set. Name and key stay, so all that the CA has signed remains valid. A CA that users
+    /// have supplied is left alone.
+    pub(crate) fn extended(&self, now: Timestamp) -> Result<Option<String>, PkiError> {
+        let left = not_after(&self.certificate_pem)?.duration_since(now.max(sampan_clock::BUILT));
+        let der = certificate_der(&self.certificate_pem)?;
+        let certificate = parse(&der)?;
+        let is_due = left < crate::Life::default().0 && certificate.subject() == certificate.issuer();
+        let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        let name = name.filter(|name| is_due && name.starts_with(OWN_PREFIX) && name.contains('@'));
+        name.map(|name| self_signed(name, self.issuer.key(), Validity::ALWAYS)).transpose()
+    }
+
+    /// A CA as earlier versions created it in 1970.
+    #[cfg(test)]
+    pub(crate) fn expired(name: &str) -> Identity {
+        let key = KeyPair::generate().unwrap();
+        let [start, end] = ["2000-01-01T00:00:00Z", "1979-12-30T00:00:00Z"].map(|time| time.parse().unwrap());
+        let certificate_pem = self_signed(name, &key, Validity { start, end }).unwrap();
+        Identity { certificate_pem, key_pem: key.serialize_pem() }
     }
 
     /// An authority that exists already; `what` names it in errors.
@@ -171,6 +191,18 @@ impl Authority {
         fits(&identity.certificate_pem, &key).unwrap_or(false)
             && is_issued_by(&identity.certificate_pem, &self.certificate_pem).unwrap_or(false)
     }
+}
+
+/// The certificate (PEM) of a CA.
+fn self_signed(name: &str, key: &KeyPair, validity: Validity) -> Result<String, PkiError> {
+    let bad = |source| PkiError::Certificate { what: name.to_owned(), source };
+    let mut params = CertificateParams::new(Vec::new()).map_err(bad)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+    validity.apply(&mut params);
+    Ok(params.self_signed(key).map_err(bad)?.pem())
 }
 
 /// Whether a certificate names another one as its issuer.
@@ -242,5 +274,5 @@ pub(crate) fn expires_soon(
     now: Timestamp,
     life: SignedDuration,
 ) -> Result<bool, PkiError> {
-    Ok(not_after(certificate_pem)?.duration_since(now) < life / 3)
+    Ok(not_after(certificate_pem)?.duration_since(now.max(sampan_clock::BUILT)) < life / 3)
 }

@@ -31,6 +31,11 @@ impl FrontProxy {
         }
     }
 
+    /// The authority with a new certificate, if its own has expired or is about to.
+    pub fn extended(&self, now: Timestamp) -> Result<Option<Identity>, PkiError> {
+        Ok(self.0.extended(now)?.map(|certificate_pem| Identity { certificate_pem, ..self.identity() }))
+    }
+
     /// Issues a certificate to a server that forwards requests.
     pub fn client(&self, now: Timestamp, life: SignedDuration) -> Result<Identity, PkiError> {
         self.0.issue(&Subject::Client { user: FRONT_PROXY, groups: &[], issued: now }, now, life)

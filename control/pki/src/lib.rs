@@ -217,6 +217,13 @@ impl Pki {
             publish: Mutex::default(),
         };
         pki.observe_admin();
+        // A disk that is full or read-only does not stop the start; the next renewal tries again.
+        if let Err(error) = pki.extend_authorities(now) {
+            tracing::warn!(
+                error = sampan_util::error::chain(&error),
+                "failed to renew the CAs' certificates"
+            );
+        }
         Ok(pki)
     }
 
@@ -302,9 +309,38 @@ impl Pki {
         (self.token_key.serialize_pem(), self.token_key.public_key_pem())
     }
 
-    /// Renews certificates that are about to expire; new connections get the new ones. Returns whether
-    /// any was renewed.
+    /// Renews certificates that are about to expire, also those of the CAs; new connections get the new ones. Returns
+    /// whether any was renewed.
     pub fn renew_due(&self, now: Timestamp) -> Result<bool, PkiError> {
+        let extended = self.extend_authorities(now)?;
+        Ok(self.renew_own(now)? || extended)
+    }
+
+    fn extend_authorities(&self, now: Timestamp) -> Result<bool, PkiError> {
+        let _writer = self.writer.lock();
+        let Some(extended) = self.authorities().extended(now)? else { return Ok(false) };
+        let bundle = self.install(extended)?;
+        tracing::warn!(
+            "the CAs' certificates had expired or were about to, and were renewed with the same keys; \
+             replace copies of the kubeconfig with the output of 'sampan kubeconfig'"
+        );
+        self.republish();
+        self.changes.send_replace(bundle);
+        Ok(true)
+    }
+
+    /// Writes authorities to disk, and puts them to use. The caller holds the writer's lock.
+    fn install(&self, authorities: Authorities) -> Result<TrustBundle, PkiError> {
+        let next = Current::new(authorities)?;
+        write_authorities(&self.vault, &next.authorities)?;
+        let bundle = next.bundle();
+        self.clients.replace(&bundle.client_pem)?;
+        *self.current.write() = next;
+        Ok(bundle)
+    }
+
+    /// Renews the serving certificate and the administrator's, if they are due.
+    fn renew_own(&self, now: Timestamp) -> Result<bool, PkiError> {
         let _writer = self.writer.lock();
         let (server, client) = (Arc::clone(&self.current.read().server), self.client_authority());
         let names = self.names.read().clone();
@@ -338,19 +374,16 @@ impl Pki {
 
     /// Takes over the cluster's authorities: writes them to disk, then trusts them and signs with them,
     /// and renews this server's certificates if another authority signs now. The caller decides which
-    /// authorities are newer. Returns whether they differ from the former ones.
+    /// authorities are newer. Those that expire are renewed, which makes them newer again. Returns whether they differ from the former ones.
     pub fn adopt(&self, authorities: Authorities) -> Result<bool, PkiError> {
         let writer = self.writer.lock();
         if authorities == self.current.read().authorities {
             return Ok(false);
         }
-        let next = Current::new(authorities)?;
-        write_authorities(&self.vault, &next.authorities)?;
-        let bundle = next.bundle();
-        self.clients.replace(&bundle.client_pem)?;
-        *self.current.write() = next;
+        let bundle = self.install(authorities.extended(self.now())?.unwrap_or(authorities))?;
+        self.republish();
         drop(writer);
-        self.renew_due(self.now())?;
+        self.renew_own(self.now())?;
         self.changes.send_replace(bundle);
         Ok(true)
     }
@@ -537,5 +570,51 @@ mod tests {
         assert!(not_after(&pki.admin().certificate_pem).unwrap() <= now + life);
         assert!(!pki.renew_due(now + SignedDuration::from_secs(100)).unwrap());
         assert!(pki.renew_due(now + SignedDuration::from_secs(130)).unwrap());
+    }
+
+    #[test]
+    fn certificates_from_a_clock_that_is_not_set_are_valid_before_and_after_it_is() {
+        let ca = Authority::create("sampan-server-ca", Timestamp::UNIX_EPOCH).unwrap();
+        let subject = Subject::Server { dns: &[], ips: &[] };
+        let leaf = ca.issue(&subject, Timestamp::UNIX_EPOCH, Life::default().0).unwrap().certificate_pem;
+        assert_eq!(not_after(&leaf).unwrap(), sampan_clock::BUILT + Life::default().0);
+        assert_eq!(not_after(ca.certificate_pem()).unwrap().as_second(), Timestamp::MAX.as_second());
+        for pem in [&leaf, ca.certificate_pem()] {
+            let der = authority::certificate_der(pem).unwrap();
+            assert_eq!(authority::parse(&der).unwrap().validity().not_before.timestamp(), 0);
+        }
+    }
+
+    #[test]
+    fn expired_authorities_get_new_certificates_and_keep_their_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let [server, client] = ["sampan-server-ca@30", "sampan-client-ca@30"].map(Authority::expired);
+        let old = Authorities::from_identities(server.clone(), client.clone());
+        write_authorities(&Vault::directory(dir.path()).unwrap(), &old).unwrap();
+        let subject = Subject::Machine { user: "system:node:n1", group: groups::NODES };
+        let signer = Authority::from_identity("client", client).unwrap();
+        let machine = signer.issue(&subject, Timestamp::now(), Life::default().0).unwrap();
+
+        let pki = Pki::load_or_create(dir.path(), names()).unwrap();
+        let new = pki.authorities();
+        assert!(not_after(&pki.ca_pem()).unwrap() > Timestamp::now());
+        assert!(not_after(&new.client_pem()).unwrap() > Timestamp::now());
+        assert_eq!((new.generation, &new.server[0].key_pem), (1, &server.key_pem));
+        assert!(pki.has_signed(&machine.certificate_pem).unwrap());
+        assert!(
+            new.successions[0].elder_pem == server.certificate_pem
+                && new.successions[0].is_genuine().unwrap()
+        );
+        assert_eq!(Pki::load_or_create(dir.path(), names()).unwrap().authorities(), new, "only once");
+
+        // The store of a restored cluster has the expired ones.
+        let other = Pki::in_memory(names()).unwrap();
+        other.adopt(old).unwrap();
+        assert!(
+            other.authorities().generation == 1 && not_after(&other.ca_pem()).unwrap() > Timestamp::now()
+        );
+
+        let supplied = Authority::from_identity("supplied", Authority::expired("Example CA")).unwrap();
+        assert_eq!(supplied.extended(Timestamp::now()).unwrap(), None);
     }
 }

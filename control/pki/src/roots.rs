@@ -211,6 +211,23 @@ impl Authorities {
         next
     }
 
+    /// The same CAs with new certificates in place of those that expire; `None` if none does. Each new certificate succeeds
+    /// the old one, so that join tokens with the old fingerprint stay valid.
+    pub(crate) fn extended(&self, now: Timestamp) -> Result<Option<Self>, PkiError> {
+        let mut next = self.clone();
+        for (roots, successions) in
+            [(&mut next.server, &mut next.successions), (&mut next.client, &mut next.client_successions)]
+        {
+            for root in roots {
+                if let Some(certificate_pem) = authority(root, "a CA")?.extended(now)? {
+                    successions.push(Succession::sign(root, &certificate_pem)?);
+                    root.certificate_pem = certificate_pem;
+                }
+            }
+        }
+        Ok((next != *self).then(|| Self { generation: self.generation + 1, ..next }))
+    }
+
     /// Checks that there is exactly one signer of each kind, with a key that fits.
     pub(crate) fn check(&self) -> Result<(), PkiError> {
         authority(self.signing_server()?, "server-ca")?;

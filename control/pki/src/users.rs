@@ -29,7 +29,8 @@ impl Pki {
         saved
     }
 
-    /// Calls `publish` now, and whenever the administrator has a new certificate. It must not change this `Pki`.
+    /// Calls `publish` now, and whenever the administrator has a new certificate or the CAs change. It must not change
+    /// this `Pki`.
     pub fn publish_admin(&self, publish: impl Fn(&Self) + Send + 'static) {
         let _writer = self.writer.lock();
         publish(self);
@@ -42,10 +43,15 @@ impl Pki {
         *self.admin.write() =
             crate::stored::issue_admin(&self.vault, &authority, &revocations, (now, self.life.0))?;
         self.observe_admin();
+        self.republish();
+        Ok(())
+    }
+
+    /// Has the administrator's kubeconfig written again. The caller holds the writer's lock.
+    pub(crate) fn republish(&self) {
         if let Some(publish) = &*self.publish.lock() {
             publish(self);
         }
-        Ok(())
     }
 
     pub(crate) fn observe_admin(&self) {

@@ -9,7 +9,9 @@
 //! - The floor is raised to the second-newest of our clock's time and the times of the servers that we
 //!   have talked to (each counted once, by key): no single wrong clock and no single server can push it
 //!   into the future. A node's time counts only together with our own clock. The floor then runs on with
-//!   the monotonic clock, is kept on disk ([`crate::FloorFile`]), and never goes back.
+//!   the monotonic clock, and is kept on disk ([`crate::FloorFile`]).
+//! - The floor goes back only if our clock is set, and it and all servers' clocks show an earlier time: then
+//!   the clocks that raised it were wrong together, as after a bad response of their NTP server.
 //! - Nothing is lost even where all clocks were wrong together: an expired machine renews by proof of
 //!   its key, and certificates are issued from [`Clock::best`], which is never before the floor.
 
@@ -19,8 +21,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::identity::{KeyId, Role};
 
-/// No build of this software ran before this: 2026-11-01, in time since 1970. The floor starts here.
-pub const BUILT: Duration = Duration::from_secs(1_793_491_200);
+/// [`sampan_clock::BUILT`] in time since 1970. The floor starts here.
+pub const BUILT: Duration = Duration::from_secs(sampan_clock::BUILT_SECONDS.unsigned_abs());
 
 /// How far a clock may differ from the servers' before [`Clock::clock_skew`] says so.
 pub const SKEW_TOLERANCE: Duration = Duration::from_secs(60);
@@ -33,7 +35,7 @@ pub trait Clock: Send + Sync + 'static {
     /// What the system's clock says, right or wrong.
     fn now(&self) -> SystemTime;
 
-    /// A time that is certainly past. Never goes back.
+    /// A time that is certainly past, unless all clocks were wrong together.
     fn floor(&self) -> SystemTime;
 
     /// Takes in the time that an authenticated peer with a valid certificate stated. May write to disk:
@@ -187,6 +189,11 @@ impl PeerTimes {
         times.push(now);
         times.sort_unstable();
         times.get(times.len() / 2).copied().unwrap_or(now)
+    }
+
+    /// The newest of all clocks, ours among them.
+    pub(crate) fn newest(&self, now: SystemTime, at: Instant) -> SystemTime {
+        self.servers.values().filter_map(|heard| heard.time_at(at)).fold(now, SystemTime::max)
     }
 
     /// The second-newest of all clocks, ours among them.

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use sampan_util::bounded;
 
-use crate::clock::{BUILT, Clock, PeerTime, PeerTimes, Skew};
+use crate::clock::{BUILT, Clock, PeerTime, PeerTimes, SKEW_TOLERANCE, Skew};
 use crate::error::TransportError;
 
-/// The floor in the file may stay behind by this much.
+/// The floor in the file may be off by this much.
 const WRITE_EVERY: Duration = Duration::from_secs(86_400);
 /// Later times than the end of the year 9999 are invalid.
 const LAST: u64 = 253_402_300_799;
@@ -33,8 +33,25 @@ struct State {
 }
 
 impl State {
-    fn floor(&self) -> SystemTime {
-        self.proven.checked_add(self.at.elapsed()).unwrap_or(self.proven)
+    /// The floor, which is lowered first if no clock supports it any more. `now` is the system's clock.
+    fn floor(&mut self, now: SystemTime) -> SystemTime {
+        let at = Instant::now();
+        let floor = self.proven.checked_add(at.saturating_duration_since(self.at)).unwrap_or(self.proven);
+        let newest = self.witnesses.newest(now, at);
+        if now < UNIX_EPOCH + BUILT || !floor.duration_since(newest).is_ok_and(|ahead| ahead > SKEW_TOLERANCE)
+        {
+            return floor;
+        }
+        (self.proven, self.at) = (newest, at);
+        newest
+    }
+
+    fn hear(&mut self, peer_time: &PeerTime, now: SystemTime) {
+        let at = Instant::now();
+        let proven = self.witnesses.hear(peer_time, now, at);
+        if proven > self.floor(now) {
+            (self.proven, self.at) = (proven, at);
+        }
     }
 }
 
@@ -69,6 +86,22 @@ impl FloorFile {
         let written = written.max(UNIX_EPOCH + BUILT);
         Ok(Self { path, system: Box::new(system), state: Mutex::new(state), written: Mutex::new(written) })
     }
+
+    /// Replaces the times that servers stated when they connected, which are outdated once their clocks are set. May
+    /// write to disk.
+    pub fn replace_peer_times(&self, peer_times: &[PeerTime]) {
+        let (now, at) = (self.now(), Instant::now());
+        let mut witnesses = PeerTimes::default();
+        let proven = peer_times.iter().map(|peer_time| witnesses.hear(peer_time, now, at)).max();
+        {
+            let mut state = self.state.lock();
+            state.witnesses = witnesses;
+            if let Some(proven) = proven.filter(|proven| *proven > state.floor(now)) {
+                (state.proven, state.at) = (proven, at);
+            }
+        }
+        self.persist();
+    }
 }
 
 impl Clock for FloorFile {
@@ -77,26 +110,20 @@ impl Clock for FloorFile {
     }
 
     fn floor(&self) -> SystemTime {
-        self.state.lock().floor()
+        let now = self.now();
+        self.state.lock().floor(now)
     }
 
     fn observe(&self, peer_time: &PeerTime) {
         let now = self.now();
-        {
-            let mut state = self.state.lock();
-            let at = Instant::now();
-            let proven = state.witnesses.hear(peer_time, now, at);
-            if proven > state.floor() {
-                (state.proven, state.at) = (proven, at);
-            }
-        }
+        self.state.lock().hear(peer_time, now);
         self.persist();
     }
 
     fn likely(&self) -> SystemTime {
         let now = self.now();
-        let state = self.state.lock();
-        state.witnesses.likely(now, Instant::now()).max(state.floor())
+        let mut state = self.state.lock();
+        state.witnesses.likely(now, Instant::now()).max(state.floor(now))
     }
 
     fn clock_skew(&self) -> Option<Skew> {
@@ -107,7 +134,7 @@ impl Clock for FloorFile {
     fn persist(&self) {
         let mut written = self.written.lock();
         let floor = self.floor();
-        if floor.duration_since(*written).is_ok_and(|ahead| ahead >= WRITE_EVERY) {
+        if floor.duration_since(*written).unwrap_or_else(|behind| behind.duration()) >= WRITE_EVERY {
             match write(&self.path, floor) {
                 Ok(()) => *written = floor,
                 Err(error) => tracing::warn!(
@@ -164,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_survives_and_never_goes_back() {
+    fn the_floor_survives_and_holds_against_a_clock_that_is_not_set() {
         let dir = tempfile::tempdir().unwrap();
         let future = built() + 400 * DAY;
         let first = clock(dir.path(), future);
@@ -218,5 +245,22 @@ mod tests {
         assert!(matches!(clock.clock_skew(), Some(Skew::Behind(by)) if by >= BUILT));
         *now.lock() = built();
         assert_eq!(clock.clock_skew(), None);
+    }
+
+    #[test]
+    fn a_floor_that_wrong_clocks_have_raised_falls_when_all_are_corrected() {
+        let dir = tempfile::tempdir().unwrap();
+        let (right, wrong) = (built() + 50 * DAY, built() + 7000 * DAY);
+        let now = std::sync::Arc::new(Mutex::new(wrong));
+        let system = std::sync::Arc::clone(&now);
+        let running = FloorFile::with_system(dir.path().join("floor"), move || *system.lock()).unwrap();
+        running.observe(&server(wrong));
+        assert!(clock(dir.path(), right).likely() < right + DAY, "a restart with the right time");
+        *now.lock() = right;
+        assert!(running.floor() >= wrong, "our clock alone does not decide");
+        running.replace_peer_times(&[server(right)]);
+        assert!(running.likely() < right + DAY && running.clock_skew().is_none());
+        let floor = clock(dir.path(), UNIX_EPOCH).floor();
+        assert!(floor >= right && floor < right + DAY, "the file has the lower floor");
     }
 }

@@ -34,6 +34,7 @@ mod machine;
 mod node;
 mod node_name;
 mod output;
+mod peer_clocks;
 mod plans;
 mod pod_settings;
 mod registries;

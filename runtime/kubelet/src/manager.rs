@@ -64,6 +64,7 @@ pub struct Manager {
     mirrors: Mirrors,
     /// Set when the node stops: the time when pods are killed.
     halting: Mutex<Option<Timestamp>>,
+    clock: sampan_clock::Clock,
 }
 
 impl Manager {
@@ -82,6 +83,7 @@ impl Manager {
             busy: watch::Sender::new(0),
             mirrors: Mirrors::default(),
             halting: Mutex::default(),
+            clock: sampan_clock::Clock::default(),
         })
     }
 
@@ -137,10 +139,12 @@ impl Manager {
     /// Adds a pod that is new to the node.
     fn add_pod(self: &Arc<Self>, pod: Arc<Pod>) {
         let uid = spec::uid(&pod).to_owned();
-        let now = Timestamp::now();
+        let clock = self.clock.read();
+        let now = clock.now();
         let reported = pod.status.as_ref();
         let started_at = reported.and_then(|status| status.start_time.as_ref()).map_or(now, |time| time.0);
         let mut state = PodState::new(started_at);
+        (state.clock_offset, state.active_since) = (clock.offset(), clock.correct(started_at));
         state.settled = spec::is_terminal(spec::reported_phase(&pod));
         state.halting = *self.halting.lock();
         state.allocation.given = resize::remembered(&pod);
@@ -257,10 +261,15 @@ impl Manager {
         );
     }
 
-    /// Plans again for pods whose timer has expired, for ever.
+    /// Plans again for pods whose timer has expired, and for all when the clock has jumped, for ever.
     pub async fn run_timers(self: Arc<Self>) {
+        let mut jumps = sampan_clock::Jumps::default();
         loop {
-            for uid in self.timers.next().await {
+            let due = tokio::select! {
+                due = self.timers.next() => due,
+                () = jumps.next() => self.slots.uids().into_iter().collect(),
+            };
+            for uid in due {
                 if let Some(slot) = self.slots.get(&uid) {
                     self.handle_event(&slot, Event::Tick);
                 }
@@ -270,9 +279,12 @@ impl Manager {
 
     /// Applies an event to a pod's state and carries out the actions that follow.
     pub fn handle_event(self: &Arc<Self>, slot: &Arc<Slot>, event: Event) {
-        let now = Timestamp::now();
         let (actions, pod) = {
             let mut inner = slot.inner.lock();
+            // Read under the pod's lock, so that a reading from before a jump never follows one from after it.
+            let clock = self.clock.read();
+            let now = clock.now();
+            inner.state.follow_clock(clock.offset());
             let halting = matches!(event, Event::Halt { .. });
             inner.state.apply(event, now);
             // Read under the pod's lock, so that an older declaration never replaces a newer one.

@@ -66,13 +66,24 @@ async fn write_config_map(state: &ServerState, clients: &str) -> Result<(), Stat
     put(state, "configmaps", TOLD, &wanted).await
 }
 
-/// The certificate of the front proxy's CA. The CA is created if it does not exist.
+/// The certificate of the front proxy's CA. The CA is created if it does not exist, and renewed if it expires.
 async fn authority(state: &ServerState) -> Result<String, Status> {
     let failed = |error: sampan_pki::PkiError| Status::internal(error.to_string());
     loop {
         if let Some(secret) = state.objects.core("secrets", NAMESPACE, AUTHORITY).await? {
             let certificate = STANDARD.decode(text(member(&secret, "data"), "tls.crt")).unwrap_or_default();
-            return Ok(String::from_utf8_lossy(&certificate).into_owned());
+            let certificate_pem = String::from_utf8_lossy(&certificate).into_owned();
+            let Some(extended) = extended(&secret, &certificate_pem) else { return Ok(certificate_pem) };
+            let wanted = |current: Option<&Value>| {
+                let mut object = current.unwrap_or(&secret).clone();
+                // If another server has renewed it in the meantime, that certificate is kept.
+                if member(&object, "data") == member(&secret, "data") {
+                    set(&mut object, &["data", "tls.crt"], STANDARD.encode(&extended).into());
+                }
+                Ok(object)
+            };
+            put(state, "secrets", AUTHORITY, &wanted).await?;
+            continue;
         }
         let made = FrontProxy::create(Timestamp::now()).map_err(failed)?;
         let Identity { certificate_pem, key_pem } = made.identity();
@@ -82,6 +93,14 @@ async fn authority(state: &ServerState) -> Result<String, Status> {
         let wanted = |current: Option<&Value>| Ok(current.cloned().unwrap_or_else(|| object.clone()));
         put(state, "secrets", AUTHORITY, &wanted).await?;
     }
+}
+
+/// A new certificate for the CA in this secret, if the present one expires.
+fn extended(secret: &Value, certificate_pem: &str) -> Option<String> {
+    let key_pem = String::from_utf8(STANDARD.decode(text(member(secret, "data"), "tls.key")).ok()?).ok()?;
+    let authority =
+        FrontProxy::open(Identity { certificate_pem: certificate_pem.to_owned(), key_pem }).ok()?;
+    Some(authority.extended(Timestamp::now()).ok()??.certificate_pem)
 }
 
 /// Updates an object, or creates it if it does not exist.

@@ -90,6 +90,17 @@ impl<'a> Unverified<'a> {
         text(&self.claims, "iss")
     }
 
+    /// Drops the start of validity from a token that is bound to a pod. One that was issued while our clock was ahead
+    /// would otherwise fail once the clock is right, and it is void with its pod in any case.
+    pub(crate) fn without_start_for_pods(mut self) -> Self {
+        if self.claims.pointer("/kubernetes.io/pod").is_some_and(Value::is_object)
+            && let Some(claims) = self.claims.as_object_mut()
+        {
+            claims.remove("nbf");
+        }
+        self
+    }
+
     /// The claims, if `key` (a JSON Web Key) confirms the signature and the token is of `issuer` and in date. Clocks may
     /// differ by `leeway` seconds. The caller checks the audience.
     pub(crate) fn verify(self, key: &Value, issuer: &str, leeway: f64) -> Result<Value, JwtError> {
@@ -181,6 +192,20 @@ mod tests {
             (json!({"exp": now + 600}), Some(JwtError::Issuer)),
         ] {
             assert_eq!(verify(&encode(&header, &claims, &private).unwrap(), &key).err(), error, "{claims}");
+        }
+    }
+
+    #[test]
+    fn only_a_pods_token_may_be_from_the_future() {
+        let private = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+        let header = Header::new(jsonwebtoken::Algorithm::ES256);
+        let key = json!(Jwk::from_encoding_key(&private, header.alg).unwrap());
+        let later = Timestamp::now().as_second() + 1_000_000;
+        for (bound, error) in [("pod", None), ("secret", Some(JwtError::Early))] {
+            let claims = json!({"iss": "us", "nbf": later, "exp": later + 600, "kubernetes.io": {bound: {"name": "a"}}});
+            let token = encode(&header, &claims, &private).unwrap();
+            let token = Unverified::parse(&token).unwrap().without_start_for_pods();
+            assert_eq!(token.verify(&key, "us", 10.0).err(), error);
         }
     }
 }

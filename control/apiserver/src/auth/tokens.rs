@@ -63,6 +63,7 @@ pub(crate) struct Claims {
     pub(crate) aud: Vec<String>,
     pub(crate) exp: i64,
     pub(crate) iat: i64,
+    #[serde(default)]
     pub(crate) nbf: i64,
     pub(crate) jti: String,
     #[serde(rename = "kubernetes.io")]
@@ -131,7 +132,8 @@ impl TokenAuthority {
     /// The claims of a token that is genuine, in date, and meant for one of `audiences`
     /// (which are this server's own where the list is empty).
     pub(crate) fn verify(&self, token: &str, audiences: &[String]) -> Result<Claims, TokenError> {
-        let claims = Unverified::parse(token)?.verify(&self.public, &self.issuer, LEEWAY)?;
+        let claims =
+            Unverified::parse(token)?.without_start_for_pods().verify(&self.public, &self.issuer, LEEWAY)?;
         let claims: Claims = serde_json::from_value(claims).map_err(|_| JwtError::Malformed)?;
         let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
         if claims.aud.iter().any(|a| wanted.contains(a)) { Ok(claims) } else { Err(TokenError::Audience) }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
+use sampan_clock::{Clock, Reading};
 use sampan_store::{Compare, Op, RangeRequest, Revision, Storage, StorageError, Txn};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
@@ -43,18 +44,19 @@ pub(super) async fn run(
     leading: Option<tokio::sync::watch::Receiver<bool>>,
     shutdown: CancellationToken,
 ) {
+    let clock = Clock::default();
     while tokio::time::timeout(PERIOD, shutdown.cancelled()).await.is_err() {
         if leading.as_ref().is_some_and(|leading| !*leading.borrow()) {
             continue;
         }
-        if let Err(error) = sweep(&*storage, Timestamp::now()).await {
+        if let Err(error) = sweep(&*storage, &clock.read()).await {
             tracing::debug!(%error, "failed to delete expired events; retrying");
         }
     }
 }
 
 /// Removes what has expired by `now`; says how many events that were.
-async fn sweep(storage: &dyn Storage, now: Timestamp) -> Result<usize, StorageError> {
+async fn sweep(storage: &dyn Storage, now: &Reading) -> Result<usize, StorageError> {
     let mut start = Bytes::from_static(PREFIX);
     let mut removed = 0;
     loop {
@@ -82,7 +84,7 @@ pub(super) fn removal(key: Bytes, revision: Revision) -> Txn {
     }
 }
 
-fn has_expired(event: &[u8], now: Timestamp) -> bool {
+fn has_expired(event: &[u8], now: &Reading) -> bool {
     let Ok(times) = serde_json::from_slice::<Times>(event) else { return true };
     let seen = [
         times.metadata.creation_timestamp,
@@ -90,7 +92,7 @@ fn has_expired(event: &[u8], now: Timestamp) -> bool {
         times.event_time,
         times.series.and_then(|series| series.last_observed_time),
     ];
-    seen.into_iter().flatten().max().is_none_or(|last| now.duration_since(last) > TTL)
+    seen.into_iter().flatten().all(|time| now.age(time) > TTL)
 }
 
 #[cfg(test)]
@@ -115,10 +117,10 @@ mod tests {
         let series = json!({"count": 2, "lastObservedTime": "2026-01-01T00:45:00.000000Z"});
         put(&storage, "series", &json!({"metadata": created, "series": series})).await;
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
-        assert_eq!(sweep(&storage, at("2026-01-01T00:59:00Z")).await.unwrap(), 0);
-        assert_eq!(sweep(&storage, at("2026-01-01T01:01:00Z")).await.unwrap(), 1);
-        assert_eq!(sweep(&storage, at("2026-01-01T01:31:00Z")).await.unwrap(), 1);
-        assert_eq!(sweep(&storage, at("2026-01-01T02:00:00Z")).await.unwrap(), 1);
+        assert_eq!(sweep(&storage, &Reading::from(at("2026-01-01T00:59:00Z"))).await.unwrap(), 0);
+        assert_eq!(sweep(&storage, &Reading::from(at("2026-01-01T01:01:00Z"))).await.unwrap(), 1);
+        assert_eq!(sweep(&storage, &Reading::from(at("2026-01-01T01:31:00Z"))).await.unwrap(), 1);
+        assert_eq!(sweep(&storage, &Reading::from(at("2026-01-01T02:00:00Z"))).await.unwrap(), 1);
     }
 
     #[tokio::test]
@@ -127,6 +129,6 @@ mod tests {
         for number in 0..(PAGE + 3) {
             put(&storage, &format!("e{number}"), &json!({"metadata": {}})).await;
         }
-        assert_eq!(sweep(&storage, Timestamp::UNIX_EPOCH).await.unwrap(), PAGE + 3);
+        assert_eq!(sweep(&storage, &Timestamp::UNIX_EPOCH.into()).await.unwrap(), PAGE + 3);
     }
 }

@@ -92,9 +92,13 @@ pub(super) async fn serve(
     }
 }
 
-/// Renews certificates while the server runs.
+/// Renews certificates while the server runs, and as soon as the clock is set.
 async fn renew(pki: Arc<Pki>, shutdown: CancellationToken) {
-    while timeout(pki.check_interval(), shutdown.cancelled()).await.is_err() {
+    let mut jumps = sampan_clock::Jumps::default();
+    // The first check is at once: the clock may have been set since the certificates were loaded.
+    let mut pause = Duration::ZERO;
+    while shutdown.run_until_cancelled(jumps.within(pause)).await.is_some() {
+        pause = pki.check_interval();
         match pki.renew_due(pki.now()) {
             Ok(true) => tracing::info!("certificates were renewed"),
             Ok(false) => {}

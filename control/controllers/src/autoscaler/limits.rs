@@ -42,9 +42,9 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Drops the entries that no autoscaler needs any more.
+    /// Drops the entries that no autoscaler needs any more, and those from before the clock was set back.
     pub(super) fn forget(&mut self, now: Timestamp) {
-        let recent = |(at, _): &(Timestamp, i32)| now.duration_since(*at) <= LONGEST;
+        let recent = |(at, _): &(Timestamp, i32)| *at <= now && now.duration_since(*at) <= LONGEST;
         self.recommended.retain(recent);
         self.changes.retain(recent);
     }

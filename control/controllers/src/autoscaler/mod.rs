@@ -131,7 +131,8 @@ fn rated(reading: Reading, is_empty: bool, history: &mut History) -> Result<Read
         return Err("no pod reported a request count".to_owned());
     }
     let now = Counted { at: Timestamp::now(), pods };
-    let rate = requests::rate(history.counted.as_ref(), &now);
+    // After the clock was set back, the time since the last count is unknown.
+    let rate = requests::rate(history.counted.as_ref().filter(|before| before.at <= now.at), &now);
     history.counted = Some(now);
     Ok(Reading::One(rate))
 }

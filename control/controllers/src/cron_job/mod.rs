@@ -32,6 +32,7 @@ const WORKERS: usize = 4;
 const UNSEEN: Duration = Duration::from_secs(1);
 
 struct Controller {
+    clock: sampan_clock::Clock,
     client: kube::Client,
     recorder: Recorder,
     cron_jobs: Reader<CronJob>,
@@ -55,6 +56,7 @@ pub(crate) fn run(
         controller_key::<CronJob>(&change.object().metadata).into_iter().for_each(|key| sender.add(key));
     });
     let controller = Arc::new(Controller {
+        clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "cronjob-controller", ""),
         client,
         cron_jobs: informers.reader(),
@@ -88,7 +90,7 @@ impl Controller {
             return Ok(Next::After(UNSEEN));
         }
         let jobs = self.jobs.owned_by(cron_job.metadata.uid.as_deref().unwrap_or_default());
-        let plan = plan(Observed { cron_job: &cron_job, jobs, now: Timestamp::now() });
+        let plan = plan(Observed { cron_job: &cron_job, jobs, clock: self.clock.read() });
         let again = plan.again;
         self.act(&key, &cron_job, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))

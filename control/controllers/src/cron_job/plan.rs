@@ -10,6 +10,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_api::cron::{Schedule, time_zone};
+use sampan_clock::{Reading, is_set};
 
 use crate::pod_control::reference;
 
@@ -22,13 +23,19 @@ const LOOK: Duration = Duration::from_secs(60);
 /// More missed times than this at once are worth an event.
 const MANY_MISSED: usize = 100;
 
+/// After a smaller jump back, times whose jobs have run are not repeated; cron(8) has the same limit.
+const REPEATED: SignedDuration = SignedDuration::from_hours(3);
+
+/// After a smaller jump forward, one job makes up for the times between, as after a machine was off.
+const MADE_UP: SignedDuration = SignedDuration::from_hours(30 * 24);
+
 /// The state that a plan is based on.
 #[derive(Clone, Debug)]
 pub(super) struct Observed<'a> {
     pub(super) cron_job: &'a CronJob,
     /// The jobs that it controls.
     pub(super) jobs: Vec<Arc<Job>>,
-    pub(super) now: Timestamp,
+    pub(super) clock: Reading,
 }
 
 /// An event to record.
@@ -73,21 +80,35 @@ fn end(job: &Job) -> Option<&str> {
 }
 
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
-    let Observed { cron_job, jobs, now } = observed;
+    let Observed { cron_job, jobs, clock } = observed;
+    let now = clock.now();
     let Some(spec) = &cron_job.spec else { return Plan::default() };
     let mut plan = Plan::default();
     let mut status = cron_job.status.clone().unwrap_or_default();
-    follow(&jobs, &mut status, &mut plan);
-    plan.delete = history(spec, &jobs);
+    follow(&jobs, &mut status, &mut plan, now);
+    plan.delete = history(spec, &jobs, now);
     if cron_job.metadata.deletion_timestamp.is_none() && spec.suspend != Some(true) {
-        start(cron_job, spec, &jobs, &mut status, &mut plan, now);
+        start(cron_job, spec, &jobs, &mut status, &mut plan, &clock);
     }
     plan.status = (cron_job.status.as_ref() != Some(&status)).then_some(status);
     plan
 }
 
+/// The order of past events. Those with a date in the future are from before the clock was set back, and so the oldest.
+fn order(time: Option<&Time>, now: Timestamp) -> Option<(bool, Timestamp)> {
+    time.map(|time| (time.0.duration_since(now) < REPEATED, time.0))
+}
+
+/// The time after which the schedule continues.
+fn continues_after(last: Timestamp, clock: &Reading) -> Timestamp {
+    let corrected = clock.correct(last);
+    // A clock that is not set yet has nothing to say about a real date: the jobs wait for it.
+    let waits = is_set(last) && !is_set(clock.now());
+    if waits || (-REPEATED..MADE_UP).contains(&corrected.duration_since(last)) { last } else { corrected }
+}
+
 /// Notes which jobs run, and when one last succeeded.
-fn follow(jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &mut Plan) {
+fn follow(jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &mut Plan, now: Timestamp) {
     let before = status.active.take().unwrap_or_default();
     let was_active: HashSet<_> = before.iter().filter_map(|job| job.uid.as_ref()).collect();
     let mut active: Vec<ObjectReference> = Vec::new();
@@ -102,7 +123,7 @@ fn follow(jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &mut Plan) {
             None | Some(_) => {}
         }
         let completed = job.status.as_ref().and_then(|status| status.completion_time.as_ref());
-        if completed.map(|time| time.0) > status.last_successful_time.as_ref().map(|time| time.0) {
+        if order(completed, now) > order(status.last_successful_time.as_ref(), now) {
             status.last_successful_time = completed.cloned();
         }
     }
@@ -119,7 +140,7 @@ fn follow(jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &mut Plan) {
 }
 
 /// Jobs that have ended beyond those that are kept: the oldest.
-fn history(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
+fn history(spec: &CronJobSpec, jobs: &[Arc<Job>], now: Timestamp) -> Vec<Arc<Job>> {
     let mut surplus = Vec::new();
     for (kind, limit) in
         [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)]
@@ -128,7 +149,7 @@ fn history(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
         let kept = |job: &&Arc<Job>| end(job) == Some(kind) && job.metadata.deletion_timestamp.is_none();
         let mut ended: Vec<_> = jobs.iter().filter(kept).cloned().collect();
         let started =
-            |job: &Job| job.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
+            |job: &Job| order(job.status.as_ref().and_then(|status| status.start_time.as_ref()), now);
         ended.sort_by_key(|job| (started(job), job.metadata.name.clone()));
         ended.truncate(ended.len().saturating_sub(limit));
         surplus.extend(ended);
@@ -143,8 +164,9 @@ fn start(
     jobs: &[Arc<Job>],
     status: &mut CronJobStatus,
     plan: &mut Plan,
-    now: Timestamp,
+    clock: &Reading,
 ) {
+    let now = clock.now();
     let zone = match &spec.time_zone {
         None => TimeZone::UTC,
         Some(name) => match time_zone(name) {
@@ -166,7 +188,7 @@ fn start(
         }
     };
     let last = status.last_schedule_time.as_ref().or(cron_job.metadata.creation_timestamp.as_ref());
-    let last = last.map_or(now, |time| time.0);
+    let last = last.map_or(now, |time| continues_after(time.0, clock));
     let allowed = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     let earliest =
         allowed.and_then(|allowed| now.checked_sub(allowed).ok()).map_or(last, |earliest| earliest.max(last));

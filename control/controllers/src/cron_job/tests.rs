@@ -26,7 +26,7 @@ fn job(name: &str, end: Option<&str>, minute: u8) -> Arc<Job> {
 }
 
 fn decide(cron_job: &CronJob, jobs: Vec<Arc<Job>>, now: &str) -> Plan {
-    plan(Observed { cron_job, jobs, now: now.parse().unwrap() })
+    plan(Observed { cron_job, jobs, clock: now.parse::<Timestamp>().unwrap().into() })
 }
 
 fn at(text: &str) -> Option<Timestamp> {
@@ -106,4 +106,42 @@ fn jobs_that_people_started_do_not_stand_in_the_way() {
     let forbid = cron_job(json!({"concurrencyPolicy": "Forbid"}), json!({}));
     let plan = decide(&forbid, vec![Arc::new(manual)], "2026-01-01T01:00:00Z");
     assert!(plan.start.is_some() && plan.status.is_none());
+}
+
+#[test]
+fn no_job_runs_for_the_years_that_a_clock_jumps_and_none_waits_for_them() {
+    use std::time::Duration;
+    let time = |text: &str| format!("{text}:00Z").parse::<Timestamp>().unwrap();
+    // The last run, the clock before and after its jump, and the first job within the next hour.
+    for (last, before, after, first) in [
+        ("1970-01-01T00:00", "1970-01-01T00:00", "2027-03-01T12:10", Some("2027-03-01T13:00")),
+        ("2047-03-01T12:00", "2047-03-01T12:00", "2027-03-01T12:10", Some("2027-03-01T13:00")),
+        ("2047-03-01T12:00", "2027-03-01T12:10", "2027-03-01T12:10", Some("2027-03-01T13:00")),
+        ("2027-03-01T12:00", "2027-03-01T12:00", "2047-03-01T12:10", Some("2047-03-01T13:00")),
+        // The machine was off for a night.
+        ("2027-02-28T20:00", "1970-01-01T00:00", "2027-03-01T12:10", Some("2027-03-01T12:00")),
+        ("2027-02-28T20:00", "2027-02-28T20:00", "2027-03-01T12:10", Some("2027-03-01T12:00")),
+        ("2027-02-28T20:00", "1970-01-01T00:10", "1970-01-01T00:10", None),
+        ("2027-03-01T12:00", "2027-03-01T12:00", "2027-03-01T11:10", None),
+    ] {
+        let hourly = cron_job(json!({}), json!({"lastScheduleTime": time(last)}));
+        let mut timeline = sampan_clock::Timeline::new(time(before), Duration::ZERO);
+        let started = (0..60).find_map(|minute| {
+            let passed = Duration::from_secs(60 * minute);
+            timeline.observe(time(after) + passed, passed);
+            plan(Observed { cron_job: &hourly, jobs: vec![], clock: timeline.reading(Duration::ZERO) }).start
+        });
+        assert_eq!(started, first.map(time), "{last} {before} {after}");
+    }
+}
+
+#[test]
+fn jobs_with_a_date_in_the_future_leave_the_history_first() {
+    let mut future = Job::clone(&job("future", Some("Failed"), 1));
+    future.status.as_mut().unwrap().start_time.as_mut().unwrap().0 = at("2046-01-01T00:00:00Z").unwrap();
+    let jobs = vec![Arc::new(future), job("recent", Some("Failed"), 2)];
+    assert_eq!(
+        names(&decide(&cron_job(json!({}), json!({})), jobs, "2026-01-01T00:30:00Z").delete),
+        ["future"]
+    );
 }

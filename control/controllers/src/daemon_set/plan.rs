@@ -213,7 +213,7 @@ impl<'a> View<'a> {
     fn replace(&self, node: &str, pod: &Arc<CachedPod>, plan: &mut Plan) {
         if let Some((failures, last)) = self.observed.failures.get(node) {
             let pause = PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE);
-            let waited = Duration::try_from(self.observed.now.duration_since(*last)).unwrap_or_default();
+            let waited = sampan_clock::elapsed(*last, self.observed.now);
             if let Some(rest) = pause.checked_sub(waited).filter(|rest| !rest.is_zero()) {
                 plan.again = plan.again.into_iter().chain([rest]).min();
                 return;

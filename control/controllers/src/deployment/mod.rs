@@ -19,7 +19,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
@@ -48,6 +47,7 @@ struct Pending {
 }
 
 struct Controller {
+    clock: sampan_clock::Clock,
     client: kube::Client,
     recorder: Recorder,
     deployments: Reader<Deployment>,
@@ -81,6 +81,7 @@ pub(crate) fn run(
         }
     });
     let controller = Arc::new(Controller {
+        clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "deployment-controller", ""),
         client,
         deployments: informers.reader(),
@@ -142,7 +143,7 @@ impl Controller {
             pods.iter().any(|pod| !pods::has_ended(pod))
         });
         let running: HashSet<String> = running.collect();
-        let plan = plan(Observed { deployment: &deployment, sets, running, now: Timestamp::now() });
+        let plan = plan(Observed { deployment: &deployment, sets, running, clock: self.clock.read() });
         let again = plan.again;
         let acted = self.act(&key, &deployment, plan).await;
         acted.inspect_err(|_| self.note(&key, |pending| pending.is_unsure = true))?;

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
+use sampan_clock::Reading;
 
 use super::limits::Limits;
 use super::scale;
@@ -22,7 +22,7 @@ pub(super) struct Observed<'a> {
     pub(super) sets: Vec<Arc<ReplicaSet>>,
     /// UIDs of those that have pods which have not ended.
     pub(super) running: HashSet<String>,
-    pub(super) now: Timestamp,
+    pub(super) clock: Reading,
 }
 
 /// What to do, in this order.
@@ -41,7 +41,7 @@ pub(super) struct Plan {
 }
 
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
-    let Observed { deployment, sets, running, now } = observed;
+    let Observed { deployment, sets, running, clock } = observed;
     let Some(spec) = &deployment.spec else { return Plan::default() };
     let limits = Limits::of(deployment);
     let mut old: Vec<Set> = sets.into_iter().map(Set::of).collect();
@@ -91,7 +91,7 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
         }
         plan.delete = history_to_forget(deployment, &old);
     }
-    let (new_status, again) = status(deployment, &limits, stage, newest.as_ref(), &old, now);
+    let (new_status, again) = status(deployment, &limits, stage, newest.as_ref(), &old, &clock);
     plan.again = again;
     plan.status = (deployment.status.as_ref() != Some(&new_status)).then_some(new_status);
     let revision = newest.as_ref().and_then(|set| set.annotations.get(REVISION)).cloned();

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use sampan_clock::Reading;
 
 use super::limits::Limits;
 use super::sets::{REVISION, Set};
@@ -35,7 +35,7 @@ pub(super) fn status(
     stage: Stage,
     newest: Option<&Set>,
     old: &[Set],
-    now: Timestamp,
+    clock: &Reading,
 ) -> (DeploymentStatus, Option<Duration>) {
     let all = || newest.into_iter().chain(old);
     let sum = |count: fn(&Set) -> i32| all().map(count).sum::<i32>();
@@ -53,7 +53,8 @@ pub(super) fn status(
         collision_count: before.collision_count,
         conditions: before.conditions.clone(),
     };
-    let mut conditions = Conditions { all: before.conditions.clone().unwrap_or_default(), now };
+    let mut conditions =
+        Conditions { all: before.conditions.clone().unwrap_or_default(), clock: clock.clone() };
     if available >= limits.min_available() {
         conditions.set(AVAILABLE, "True", "MinimumReplicasAvailable", "Deployment has minimum availability.");
     } else {
@@ -173,7 +174,7 @@ impl Progress<'_> {
 /// Conditions as they are being changed.
 struct Conditions {
     all: Vec<DeploymentCondition>,
-    now: Timestamp,
+    clock: Reading,
 }
 
 impl Conditions {
@@ -197,7 +198,7 @@ impl Conditions {
 
     /// Sets a condition, and in any case the time of its last update.
     fn replace(&mut self, kind: &str, status: &str, reason: &str, message: &str) {
-        let now = Some(Time(self.now));
+        let now = Some(Time(self.clock.now()));
         let since = self.all.iter().find(|held| held.type_ == kind && held.status == status);
         let condition = DeploymentCondition {
             type_: kind.to_owned(),
@@ -232,8 +233,8 @@ impl Conditions {
         if matches!(held.reason.as_deref(), Some(TIMED_OUT | NEW_AVAILABLE)) {
             return None;
         }
-        let since = held.last_update_time.as_ref().map_or(self.now, |time| time.0);
-        let waited = Duration::try_from(self.now.duration_since(since)).unwrap_or_default();
+        let since = held.last_update_time.as_ref().map_or(self.clock.now(), |time| time.0);
+        let waited = Duration::try_from(self.clock.age(since)).unwrap_or_default();
         Some(deadline.saturating_sub(waited))
     }
 }

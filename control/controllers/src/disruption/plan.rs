@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -170,9 +170,7 @@ fn evicted(
 
 /// How long something that began at `since` still counts; nothing once it is over.
 pub(super) fn left_of(since: Timestamp, now: Timestamp) -> Option<Duration> {
-    let whole = SignedDuration::try_from(DELETION).unwrap_or_default();
-    let left = whole.saturating_sub(now.duration_since(since));
-    Duration::try_from(left).ok().filter(|left| !left.is_zero()).map(|left| left.min(DELETION))
+    DELETION.checked_sub(sampan_clock::elapsed(since, now)).filter(|left| !left.is_zero())
 }
 
 fn is_healthy(pod: &CachedPod, evicted: &Evicted) -> bool {

@@ -18,7 +18,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams};
 use sampan_client::workqueue::{Next, run_workers};
@@ -53,6 +52,7 @@ enum Task {
 impl Owner for Job {}
 
 struct Controller {
+    clock: sampan_clock::Clock,
     client: kube::Client,
     recorder: Recorder,
     jobs: Reader<Job>,
@@ -81,6 +81,7 @@ pub(crate) fn run(
         concerned(change, &jobs).into_iter().for_each(|task| sender.add(task));
     });
     let controller = Arc::new(Controller {
+        clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "job-controller", ""),
         client,
         jobs: informers.reader(),
@@ -148,7 +149,7 @@ impl Controller {
             return Ok(Next::After(UNSEEN));
         }
         let Some(pods) = self.claim(&key, &job).await? else { return Ok(Next::After(UNSEEN)) };
-        let plan = plan(Observed { job: &job, pods, now: Timestamp::now() });
+        let plan = plan(Observed { job: &job, pods, clock: self.clock.read() });
         let again = plan.again;
         self.act(&key, &job, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_client::CachedPod;
+use sampan_clock::Reading;
 
 use super::pod::{Failures, ended_at, index, is_held, is_terminating, pause, replaces_only_ended};
 use super::tally::Tally;
@@ -24,7 +25,7 @@ pub(super) struct Observed<'a> {
     pub(super) job: &'a Job,
     /// The pods that it controls.
     pub(super) pods: Vec<Arc<CachedPod>>,
-    pub(super) now: Timestamp,
+    pub(super) clock: Reading,
 }
 
 /// An event to record.
@@ -98,11 +99,12 @@ impl Default for Plan {
 }
 
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
-    let Observed { job, pods, now } = observed;
+    let Observed { job, pods, clock } = observed;
+    let now = clock.now();
     let Some(spec) = &job.spec else { return Plan::default() };
     let mut status = job.status.clone().unwrap_or_default();
     if let Some(ended) = verdict::ended(&status) {
-        return after_the_end(spec, ended, pods, now);
+        return after_the_end(spec, clock.correct(ended), pods, now);
     }
     let mut plan = Plan::default();
     let suspended = spec.suspend == Some(true);
@@ -113,7 +115,7 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
     let mut verdict = verdict::given(&status);
     let mut tally = Tally::new(job, &pods, verdict.as_ref().map(|verdict| verdict.end));
     if verdict.is_none() {
-        verdict = verdict::find(job, &status, &pods, active.len(), &tally, now);
+        verdict = verdict::find(job, &status, &pods, active.len(), &tally, &clock);
         if let Some(verdict) = &verdict {
             tally = Tally::new(job, &pods, Some(verdict.end));
         }
@@ -127,7 +129,7 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
             needs.decide(&mut plan);
             let condition = verdict::suspended(&mut status, suspended, now);
             plan.notices.extend(condition);
-            plan.again = earlier(plan.again, verdict::deadline(spec, &status, now));
+            plan.again = earlier(plan.again, verdict::deadline(spec, &status, &clock));
         }
     }
     count_running(&mut status, &pods, &active, &plan);

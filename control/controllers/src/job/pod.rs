@@ -100,6 +100,6 @@ pub(super) fn ended_at(pod: &CachedPod) -> Option<Timestamp> {
 pub(super) fn pause(failures: u32, last: Timestamp, now: Timestamp) -> Option<Duration> {
     let doublings = failures.checked_sub(1)?.min(16);
     let pause = PAUSE.saturating_mul(1 << doublings).min(LONGEST_PAUSE);
-    let waited = Duration::try_from(now.duration_since(last)).unwrap_or_default();
+    let waited = sampan_clock::elapsed(last, now);
     pause.checked_sub(waited).filter(|rest| !rest.is_zero())
 }

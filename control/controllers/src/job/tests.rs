@@ -36,7 +36,7 @@ impl World {
     fn partly(&mut self, steps: usize) -> Plan {
         self.now += SignedDuration::from_secs(1);
         let pods = self.pods.iter().cloned().map(Arc::new).collect();
-        let plan = plan(Observed { job: &self.job, pods, now: self.now });
+        let plan = plan(Observed { job: &self.job, pods, clock: self.now.into() });
         let among = |pods: &[Arc<CachedPod>], pod: &CachedPod| {
             pods.iter().any(|one| one.metadata.uid == pod.metadata.uid)
         };
@@ -298,4 +298,24 @@ fn a_job_that_has_ended_goes_after_its_time() {
     assert!(!plan.remove && plan.again.unwrap().as_secs() > 20);
     world.now += SignedDuration::from_secs(30);
     assert!(world.step().remove);
+}
+
+#[test]
+fn a_jump_of_the_clock_neither_fails_nor_deletes_a_job() {
+    use std::time::Duration;
+    let right: Timestamp = "2027-03-01T12:00:00Z".parse().unwrap();
+    for (before, after) in [(Timestamp::UNIX_EPOCH, right), ("2047-03-01T12:00:00Z".parse().unwrap(), right)]
+    {
+        let mut timeline = sampan_clock::Timeline::new(before, Duration::ZERO);
+        timeline.observe(after, Duration::from_secs(40));
+        let done = json!([{"type": "Complete", "status": "True", "lastTransitionTime": before}]);
+        for status in [json!({"startTime": before}), json!({"conditions": done})] {
+            let spec = json!({"template": {}, "activeDeadlineSeconds": 100, "ttlSecondsAfterFinished": 100});
+            let job =
+                serde_json::from_value(json!({"metadata": {"name": "j"}, "spec": spec, "status": status}));
+            let clock = timeline.reading(Duration::ZERO);
+            let plan = plan(Observed { job: &job.unwrap(), pods: Vec::new(), clock });
+            assert_eq!((plan.remove, plan.again), (false, Some(Duration::from_secs(60))), "{status}");
+        }
+    }
 }

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_client::CachedPod;
+use sampan_clock::Reading;
 
 use super::plan::Notice;
 use super::pod::has_failed;
@@ -59,13 +60,13 @@ pub(super) fn find(
     pods: &[Arc<CachedPod>],
     active: usize,
     tally: &Tally,
-    now: Timestamp,
+    clock: &Reading,
 ) -> Option<Verdict> {
     let spec = job.spec.as_ref()?;
     failed_by_policy(job, pods)
         .or_else(|| exhausted(spec, pods, tally))
         .or_else(|| {
-            let late = deadline(spec, status, now).is_some_and(|rest| rest.is_zero());
+            let late = deadline(spec, status, clock).is_some_and(|rest| rest.is_zero());
             late.then(|| Verdict::failed("DeadlineExceeded", "Job was active longer than specified deadline"))
         })
         .or_else(|| failed_by_indexes(spec, tally))
@@ -121,10 +122,10 @@ fn failed_by_indexes(spec: &JobSpec, tally: &Tally) -> Option<Verdict> {
 }
 
 /// How long the job may still take; nothing if it may take any time.
-pub(super) fn deadline(spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<Duration> {
+pub(super) fn deadline(spec: &JobSpec, status: &JobStatus, clock: &Reading) -> Option<Duration> {
     let limit = SignedDuration::from_secs(spec.active_deadline_seconds?);
     let begun = status.start_time.as_ref().filter(|_| spec.suspend != Some(true))?.0;
-    Some(Duration::try_from(limit - now.duration_since(begun)).unwrap_or_default())
+    Some(Duration::try_from(limit.saturating_sub(clock.age(begun))).unwrap_or_default())
 }
 
 /// Notes whether the job is suspended; returns an event where that is new.

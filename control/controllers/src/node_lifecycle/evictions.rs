@@ -11,6 +11,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
+use sampan_clock::{Clock, Reading};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +52,7 @@ pub(super) fn run(
         config,
         nodes: informers.reader(),
         pods: informers.reader(),
-        began: Timestamp::now(),
+        clock: Clock::default(),
         outage: Mutex::default(),
     });
     async move {
@@ -82,8 +83,7 @@ struct Evictor {
     config: super::NodeLifecycleConfig,
     nodes: Reader<Node>,
     pods: Reader<CachedPod>,
-    /// Time that passed before does not count.
-    began: Timestamp,
+    clock: Clock,
     /// When an outage was seen last.
     outage: Mutex<Option<Instant>>,
 }
@@ -95,8 +95,8 @@ impl Evictor {
         };
         let node = node_of(&pod).and_then(|name| self.nodes.get(&ObjectKey::new("", name)));
         let Some(node) = node else { return Ok(Next::Wait) };
-        let now = Timestamp::now();
-        let left = executing(&node).filter_map(|taint| self.time_left(&pod, &node, taint, now)).min();
+        let now = self.clock.read();
+        let left = executing(&node).filter_map(|taint| self.time_left(&pod, &node, taint, &now)).min();
         match left {
             None => Ok(Next::Wait),
             Some(left) if !left.is_zero() => Ok(Next::After(left)),
@@ -105,10 +105,11 @@ impl Evictor {
     }
 
     /// How long a pod may stay yet in spite of a taint; `None`: for ever.
-    fn time_left(&self, pod: &CachedPod, node: &Node, taint: &Taint, now: Timestamp) -> Option<Duration> {
+    fn time_left(&self, pod: &CachedPod, node: &Node, taint: &Taint, now: &Reading) -> Option<Duration> {
         let Stay::For(stay) = stay_on(node, pod, taint) else { return None };
-        let since = stay_begins(pod, taint, now).max(self.began).min(now);
-        let passed = Duration::try_from(now.duration_since(since)).unwrap_or_default();
+        // Time that passed before this server led, or before its clock was set, does not count.
+        let since = now.correct(stay_begins(pod, taint, now.now())).max(now.began());
+        let passed = Duration::try_from(now.now().duration_since(since)).unwrap_or_default();
         // By then it would have been noticed that other nodes are silent, too. It also slows down a workload whose
         // pods name an unreachable node and tolerate nothing.
         let settled = self.config.grace / 4;

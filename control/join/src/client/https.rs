@@ -368,7 +368,7 @@ mod tests {
         let now = UnixTime::now();
         assert_eq!(within(&der, now).unwrap(), now);
         // A clock that starts in 1970, and one a century ahead.
-        assert_eq!(within(&der, at(0)).unwrap(), at(946_684_800));
+        assert_eq!(within(&der, at(0)).unwrap(), at(0));
         let end = pki.life().as_secs().unsigned_abs() + now.as_secs();
         let late = within(&der, at(now.as_secs() + 100 * 365 * 86_400)).unwrap();
         assert!(late.as_secs().abs_diff(end) < 60);

@@ -234,8 +234,14 @@ pub fn prepare_server(dir: &Path, pki: &Pki, name: &str, roles: &[MachineRole]) 
         tracing::info!(was = found.name, name, "this server's name or roles have changed");
     }
     let trust = pki.trust().borrow().clone();
+    // Earlier versions issued certificates that end before they begin if the clock was not set.
+    let is_dated = |found: &Joined| {
+        found.certificates.iter().all(|one| sampan_pki::not_after(&one.pem).is_ok_and(sampan_clock::is_set))
+    };
     let (cluster_id, servers, settings) = match found {
-        Some(found) if found.complete && found.name == name && found.roles == roles => return Ok(found),
+        Some(found) if found.complete && found.name == name && found.roles == roles && is_dated(&found) => {
+            return Ok(found);
+        }
         Some(found) => (found.cluster_id, found.servers, found.settings),
         None => Default::default(),
     };

@@ -20,6 +20,8 @@ const LONGEST: Duration = Duration::from_secs(3600);
 const SHORTEST: Duration = Duration::from_secs(1);
 /// The time between two attempts of a machine that has lost a file.
 const INCOMPLETE: Duration = Duration::from_secs(10);
+/// The first pause while certificates are due even after a check; it doubles up to the usual one.
+const STILL_DUE: Duration = Duration::from_secs(10);
 
 /// Where new certificates come from.
 #[derive(Clone)]
@@ -74,13 +76,14 @@ impl Renewer {
         Self { longest: 6 * LONGEST, ..self }
     }
 
-    /// Checks from time to time, until `shutdown`. Failed renewals are tried again; until then the
+    /// Checks from time to time and when the clock is set, until `shutdown`. Failed renewals are tried again; until then the
     /// machine uses what it has.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut changes = match &self.from {
             RenewFrom::Own(pki) => pki.trust(),
             RenewFrom::Servers(_) => watch::Sender::new(Default::default()).subscribe(),
         };
+        let (mut jumps, mut retry) = (sampan_clock::Jumps::default(), STILL_DUE);
         loop {
             if let Err(error) = self.look().await {
                 let why = chain(&error);
@@ -90,8 +93,17 @@ impl Renewer {
                     tracing::warn!(why, "failed to renew certificates; retrying later");
                 }
             }
+            let mut pause = self.pause();
+            // The server's clock may be set a moment after ours, and until then it issues certificates that are too old.
+            if is_due(&self.joined, &self.joined.client_pem, (self.clock)()).unwrap_or(false) {
+                pause = pause.min(retry);
+                retry = retry.saturating_mul(2);
+            } else {
+                retry = STILL_DUE;
+            }
             tokio::select! {
-                () = tokio::time::sleep(self.pause()) => {}
+                () = tokio::time::sleep(pause) => {}
+                () = jumps.next() => retry = STILL_DUE,
                 () = changed(&mut changes) => {}
                 () = shutdown.cancelled() => return,
             }

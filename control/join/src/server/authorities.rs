@@ -83,6 +83,8 @@ pub(super) async fn reconcile(inner: &Inner) -> Result<Revision, Status> {
                 if newer == Newer::Stored {
                     inner.config.pki.adopt(stored).map_err(internal)?;
                     tracing::info!("the cluster's CAs have changed; this server uses the new ones");
+                    // They are newer than the store's again if they had expired.
+                    continue;
                 }
                 newer
             }
@@ -117,15 +119,23 @@ pub(super) async fn follow(inner: &Inner, shutdown: CancellationToken) {
 }
 
 async fn follow_once(inner: &Inner) -> Result<(), Status> {
+    // This server renews the certificates of CAs that expire.
+    let mut ours = inner.config.pki.trust();
     let from = Revision(reconcile(inner).await?.0.saturating_add(1));
     let request = WatchRequest { start: key().into(), end: None, from };
     let mut watch = inner.records.storage().watch(request).await.map_err(records::unavailable)?;
-    while let Some(batch) = watch.next().await {
-        if !batch.map_err(records::unavailable)?.events.is_empty() {
+    loop {
+        let has_changed = tokio::select! {
+            batch = watch.next() => match batch {
+                Some(batch) => !batch.map_err(records::unavailable)?.events.is_empty(),
+                None => return Ok(()),
+            },
+            Ok(()) = ours.changed() => true,
+        };
+        if has_changed {
             reconcile(inner).await?;
         }
     }
-    Ok(())
 }
 
 /// Begins a change of authorities.

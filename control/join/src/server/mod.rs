@@ -127,6 +127,7 @@ pub(crate) struct Inner {
     records: Records,
     revoked: Arc<Revoked>,
     strangers: Limiter,
+    clock: sampan_clock::Clock,
     /// Held while a machine is admitted with a token that has options.
     token_turn: Mutex<()>,
     /// Held while a part of the pod address range is allocated: concurrent allocations would all choose the same.
@@ -149,6 +150,7 @@ impl JoinService {
             revoked: Revoked::new(records.clone(), Arc::clone(&config.pki)),
             records,
             strangers: Limiter::new(),
+            clock: sampan_clock::Clock::default(),
             token_turn: Mutex::default(),
             range_turn: Mutex::default(),
             config,
@@ -167,6 +169,7 @@ impl JoinService {
         let inner = &self.inner;
         tokio::join!(
             sweep(inner, shutdown.clone()),
+            redate(inner, shutdown.clone()),
             authorities::follow(inner, shutdown.clone()),
             authorities::step_by_step(inner, shutdown.clone()),
             inner.revoked.follow(shutdown),
@@ -321,20 +324,41 @@ impl Inner {
     async fn past(&self) -> Timestamp {
         let Moment { floor, likely } = (self.config.time)();
         let alone = members::list(self).await.is_ok_and(|members| members.len() < 2);
-        if alone { likely } else { floor }
+        let time = if alone { likely } else { floor };
+        let doubtful = self.clock.read().recent_advance();
+        time.saturating_sub(doubtful).unwrap_or(time)
     }
 }
 
 async fn sweep(inner: &Inner, shutdown: CancellationToken) {
     // The first sweep is not at the start: a server only learns the time of other machines' clocks once it runs.
     while tokio::time::timeout(inner.config.sweep_every, shutdown.cancelled()).await.is_err() {
-        match inner.tokens.sweep(inner.past().await).await {
+        // A token whose times are wrong must not count as expired.
+        let swept = async {
+            inner.tokens.redate(inner.now()).await?;
+            inner.tokens.sweep(inner.past().await).await
+        };
+        match swept.await {
             Ok(0) => {}
             Ok(swept) => tracing::info!(swept, "expired join tokens were deleted"),
             Err(status) => {
                 tracing::debug!(why = status.message, "failed to delete expired join tokens")
             }
         }
+    }
+}
+
+/// Corrects the times of tokens at the start, when the clock jumps, and now and then for the other servers' jumps.
+async fn redate(inner: &Inner, shutdown: CancellationToken) {
+    let (mut jumps, mut pause) = (sampan_clock::Jumps::default(), Duration::ZERO);
+    while shutdown.run_until_cancelled(jumps.within(pause)).await.is_some() {
+        pause = match inner.tokens.redate(inner.now()).await {
+            Ok(()) => inner.config.sweep_every,
+            Err(status) => {
+                tracing::debug!(why = status.message, "failed to correct the times of join tokens");
+                inner.config.step_every
+            }
+        };
     }
 }
 

@@ -3,6 +3,9 @@
 //! Tokens with options are stored under another prefix, where older servers, which would ignore the options, do not find
 //! them.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp};
 use sampan_api::names::{is_label_value, is_qualified_name};
 use sampan_api::status::Status;
@@ -24,6 +27,11 @@ const MAX_TTL: u64 = 100 * 365 * 24 * 3600;
 const MAX_DESCRIPTION: usize = 256;
 /// How long after its end an expired token is still distinguished from one that never existed.
 const REMEMBERED: SignedDuration = SignedDuration::from_hours(24);
+/// How far a token's time of creation may be off before it is corrected, in seconds.
+const TOLERANCE: i64 = 60;
+/// Earlier versions dated tokens from [`sampan_clock::BUILT`] on while no clock was set. Those that they created within so
+/// many seconds count as undated.
+const FIRST_HOUR: i64 = 3600;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Stored {
@@ -38,6 +46,20 @@ struct Stored {
     /// How many machines have joined; counted only for tokens with options.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     uses: Option<u32>,
+    /// Whether no clock was set when the token was created: `created` is then only a lower bound.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    undated: bool,
+}
+
+/// The age of a token that this process has dated.
+#[derive(Clone, Copy, Debug)]
+struct Dated {
+    /// The stored time of creation. If the store has another, another server has dated the token since.
+    created: i64,
+    /// The machine's uptime at the creation.
+    uptime: Duration,
+    /// The sum of the clock's jumps at the creation; `None` once the times were corrected.
+    offset: Option<SignedDuration>,
 }
 
 /// A token that is valid for a machine, as it was read.
@@ -94,6 +116,29 @@ impl Stored {
             uses: self.uses,
             waiting: 0,
         }
+    }
+
+    /// The token with its times moved, if the clock was wrong at its creation: a token lives for its TTL whatever the clock
+    /// does. `age` is known for tokens that this process has dated; `clock` is what the system's clock shows.
+    fn redated(&self, age: Option<Duration>, now: Timestamp, clock: Timestamp) -> Option<Self> {
+        let (now, built) = (now.as_second(), sampan_clock::BUILT_SECONDS);
+        let is_wrong = self.undated
+            || (built..built + FIRST_HOUR).contains(&self.created)
+            || self.created > now + FIRST_HOUR;
+        let created = match age {
+            _ if !sampan_clock::is_set(clock) => return None,
+            Some(age) => now.saturating_sub_unsigned(age.as_secs()),
+            None if is_wrong => now,
+            None => return None,
+        };
+        let shift = created.saturating_sub(self.created);
+        let expires = Some(self.expires?.saturating_add(shift));
+        (shift.saturating_abs() > TOLERANCE).then(|| Self {
+            created,
+            expires,
+            undated: false,
+            ..self.clone()
+        })
     }
 
     fn check_uses(&self) -> Result<(), Refusal> {
@@ -173,11 +218,49 @@ fn validate(role: TokenRole, options: &TokenOptions) -> Result<(), String> {
 /// Keeps tokens.
 pub(crate) struct Tokens {
     records: Records,
+    /// By ID; only tokens that expire.
+    dated: std::sync::Mutex<HashMap<String, Dated>>,
+    clock: sampan_clock::Clock,
 }
 
 impl Tokens {
     pub(crate) fn new(records: Records) -> Self {
-        Self { records }
+        Self { records, dated: Default::default(), clock: Default::default() }
+    }
+
+    fn dated(&self) -> std::sync::MutexGuard<'_, HashMap<String, Dated>> {
+        self.dated.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// The token's age, if this process has dated it and the clock has jumped since.
+    fn age(&self, id: &str, stored: &Stored) -> Option<Duration> {
+        let dated = self.dated().get(id).copied().filter(|dated| dated.created == stored.created)?;
+        let has_jumped = dated.offset != Some(self.clock.read().offset());
+        has_jumped.then(|| sampan_clock::uptime().saturating_sub(dated.uptime))
+    }
+
+    /// The token as [`Self::redate`] stores it: a machine may ask to join in the moment after the clock was set.
+    fn current(&self, id: &str, stored: &Stored, now: Timestamp) -> Stored {
+        stored.redated(self.age(id, stored), now, Timestamp::now()).unwrap_or_else(|| stored.clone())
+    }
+
+    /// Corrects the times of tokens that were created while the clock was wrong.
+    pub(crate) async fn redate(&self, now: Timestamp) -> Result<(), Status> {
+        let all = self.all().await?;
+        for (id, stored) in &all {
+            let age = self.age(id, stored);
+            let Some(next) = stored.redated(age, now, Timestamp::now()) else { continue };
+            let Some(record) = self.read(id).await? else { continue };
+            let Some(held) = record.get::<Stored>()?.filter(|held| held.created == stored.created) else {
+                continue;
+            };
+            let next = Stored { uses: held.uses, ..next };
+            if self.records.change(vec![record.unchanged()], vec![records::put(&record.key, &next)?]).await? {
+                let uptime = sampan_clock::uptime().saturating_sub(age.unwrap_or_default());
+                self.dated().insert(id.clone(), Dated { created: next.created, uptime, offset: None });
+            }
+        }
+        Ok(())
     }
 
     /// Makes a token for the cluster with this authority.
@@ -211,6 +294,7 @@ impl Tokens {
                 expires: (ttl > 0).then(|| now.as_second().saturating_add_unsigned(ttl)),
                 options: options.clone(),
                 uses: (!options.is_default()).then_some(0),
+                undated: ttl > 0 && !sampan_clock::is_set(Timestamp::now()),
             };
             // Another token may have or have had the same id: then again.
             let [plain, restricted] = keys(&token.id);
@@ -219,6 +303,11 @@ impl Tokens {
             let free = vec![records::absent(&plain), records::absent(&restricted), records::absent(&revoked)];
             let key = if options.is_default() { plain } else { restricted };
             if self.records.change(free, vec![records::put(&key, &stored)?]).await? {
+                if ttl > 0 {
+                    let (uptime, offset) = (sampan_clock::uptime(), Some(self.clock.read().offset()));
+                    let dated = Dated { created: stored.created, uptime, offset };
+                    self.dated().insert(token.id.clone(), dated);
+                }
                 return Ok(CreatedToken { token: token.to_string(), info: stored.info(&token.id) });
             }
         }
@@ -228,7 +317,8 @@ impl Tokens {
     pub(crate) async fn list(&self, now: Timestamp) -> Result<Vec<TokenInfo>, Status> {
         let all = self.all().await?;
         let holds = |stored: &Stored| stored.expires.is_none_or(|end| now.as_second() < end);
-        Ok(all.iter().filter(|(_, stored)| holds(stored)).map(|(id, stored)| stored.info(id)).collect())
+        let all = all.iter().map(|(id, stored)| (id, self.current(id, stored, now)));
+        Ok(all.filter(|(_, stored)| holds(stored)).map(|(id, stored)| stored.info(id)).collect())
     }
 
     /// Deletes a token, and stores the entry that says so.
@@ -247,6 +337,7 @@ impl Tokens {
             let record = self.read(id).await?.ok_or_else(missing)?;
             let stored: Stored = record.get()?.ok_or_else(missing)?;
             if self.records.change(vec![record.unchanged()], revocation(id, entry)?).await? {
+                self.dated().remove(id);
                 return Ok(stored.info(id));
             }
         }
@@ -266,6 +357,7 @@ impl Tokens {
     ) -> Result<Peeked, Status> {
         for key in keys(&shown.id) {
             let Some(stored) = self.records.peek::<Stored>(&key).await? else { continue };
+            let stored = self.current(&shown.id, &stored, now);
             return match judge(Some(&stored), shown, roles, now).and_then(|()| stored.check_uses()) {
                 Ok(()) => Ok(Peeked::Usable(stored.options)),
                 Err(Refusal::Unknown) => Err(Refusal::Unknown.into()),
@@ -285,7 +377,7 @@ impl Tokens {
     ) -> Result<Valid, Status> {
         let record = self.read(&shown.id).await?.ok_or(Refusal::Unknown)?;
         let stored: Stored = record.get()?.ok_or(Refusal::Unknown)?;
-        judge(Some(&stored), shown, roles, now)?;
+        judge(Some(&self.current(&shown.id, &stored, now)), shown, roles, now)?;
         Ok(Valid { record, stored })
     }
 
@@ -314,6 +406,7 @@ impl Tokens {
 
     /// Deletes a token with its requests for approval, unless it has changed; returns whether it had not.
     async fn delete(&self, id: &str, record: &Record) -> Result<bool, Status> {
+        self.dated().remove(id);
         let changes = vec![records::delete(&record.key), approvals::delete_all(id)];
         self.records.change(vec![record.unchanged()], changes).await
     }
@@ -427,5 +520,38 @@ mod tests {
             .await
             .err();
         assert_eq!(refusal.unwrap().code, 400);
+    }
+
+    #[test]
+    fn a_token_lives_for_its_ttl_whatever_the_clock_said_at_its_creation() {
+        const YEAR: i64 = 365 * 86_400;
+        let built = sampan_clock::BUILT.as_second();
+        let now = built + 2 * YEAR;
+        let secret = JoinToken::generate(AUTHORITY, TokenRole::Agent).unwrap().seal().unwrap();
+        for (what, created, undated, age, clock, expires) in [
+            ("the clock was right", now - 500, false, Some(500), now, None),
+            ("an earlier run, long ago", now - YEAR, false, None, now, None),
+            ("the clock was behind", now - YEAR, false, Some(100), now, Some(now + 900)),
+            ("the clock was ahead", now + YEAR, false, Some(100), now, Some(now + 900)),
+            ("an earlier run without a clock", now - YEAR, true, None, now, Some(now + 1000)),
+            ("an earlier version without a clock", built + 3, false, None, now, Some(now + 1000)),
+            ("an earlier run in the future", now + YEAR, false, None, now, Some(now + 1000)),
+            ("the clock is not set now", now + YEAR, false, None, 30, None),
+        ] {
+            let stored = Stored {
+                role: TokenRole::Agent,
+                secret: secret.clone(),
+                description: String::new(),
+                created,
+                expires: Some(created + 1000),
+                options: TokenOptions::default(),
+                uses: None,
+                undated,
+            };
+            let [now, clock] = [now, clock].map(|second| Timestamp::from_second(second).unwrap());
+            let redated = stored.redated(age.map(Duration::from_secs), now, clock);
+            assert_eq!(redated.as_ref().and_then(|stored| stored.expires), expires, "{what}");
+            assert!(redated.is_none_or(|stored| stored.redated(None, now, clock).is_none()), "{what}: once");
+        }
     }
 }

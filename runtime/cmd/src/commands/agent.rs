@@ -83,6 +83,7 @@ async fn run_as(settings: &AgentSettings, joined: Joined, stop: &mut Stop) -> Re
     settings.node.health.set_link(agent.link());
     let mut components = Components::default();
     settings.node.supervisor.start_components(&mut components);
+    machine.follow_clocks(&mut components, &joined, agent.link());
     machine.renew(&mut components, joined, agent.link());
     let api = node::Api::remote(&agent);
     let router = agent.router().clone();
@@ -200,6 +201,20 @@ impl Machine {
         );
         config.local_port = Some(settings.local_port);
         config
+    }
+
+    /// Keeps the time of the server to which this machine is connected current.
+    fn follow_clocks(&self, components: &mut Components, joined: &Joined, link: watch::Receiver<LinkState>) {
+        let (clock, given, dir) = (Arc::clone(&self.clock), self.given.clone(), joined.dir.clone());
+        let servers = move || {
+            let link = link.borrow().clone();
+            let urls = server_urls::among(&given, &link, servers_to_ask(&link, &[]));
+            // The file has the CAs as they were last renewed.
+            let ca_pem = sampan_util::bounded::read_small_string(&dir.join("server-ca.crt")).ok()?;
+            Some(crate::peer_clocks::Servers { urls: vec![(link.connected?.key, urls)], ca_pem })
+        };
+        let follow = |shutdown| crate::peer_clocks::follow(clock, servers, shutdown);
+        components.start("servers' clocks", STOP_TIMEOUT, follow);
     }
 
     /// Renews the machine's certificate: servers issue it after a proof of the machine's key.

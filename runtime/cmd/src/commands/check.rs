@@ -137,10 +137,12 @@ fn kernel() -> Finding {
 
 /// A machine without a battery-backed clock starts in 1970, when certificates are not valid yet.
 fn clock(now: SystemTime) -> Finding {
-    const BUILT_AFTER: Duration = Duration::from_secs(1_763_000_000);
     match now.duration_since(SystemTime::UNIX_EPOCH) {
-        Ok(since) if since > BUILT_AFTER => good("clock", "is set"),
-        _ => less("clock", "is in the past; set it, or clients will find certificates not valid yet"),
+        Ok(since) if since > sampan_transport::BUILT => good("clock", "is set"),
+        _ => less(
+            "clock",
+            "is in the past; set it, or CronJobs may wait and registries' certificates are not valid yet",
+        ),
     }
 }
 

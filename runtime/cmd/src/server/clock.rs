@@ -5,8 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use sampan_transport::{Clock, FloorFile};
+use sampan_transport::{Clock, FloorFile, KeyId};
 use tokio_util::sync::CancellationToken;
+
+use super::STOP_TIMEOUT;
+use super::setup::ServerSetup;
+use crate::components::Components;
+use crate::peer_clocks::{self, Servers};
 
 /// How often the clock is checked.
 const LOOK: Duration = Duration::from_secs(60);
@@ -30,6 +35,21 @@ impl NodeClock {
             clock.get().map_or(SignedDuration::ZERO, |clock| sampan_agent::behind(clock.clock_skew()))
         })
     }
+}
+
+/// Keeps the other servers' times current.
+pub(super) fn follow_others(components: &mut Components, setup: &ServerSetup, clock: &Arc<FloorFile>) {
+    let (store, pki, clock) = (Arc::clone(&setup.store), Arc::clone(&setup.pki), Arc::clone(clock));
+    let servers = move || {
+        let others =
+            store.members().into_iter().map(|status| status.member).filter(|member| member.id != store.id());
+        let urls = others.map(|member| {
+            (KeyId(member.key), member.addresses.iter().map(|address| format!("https://{address}")).collect())
+        });
+        Some(Servers { urls: urls.collect(), ca_pem: pki.ca_pem() })
+    };
+    components
+        .start("servers' clocks", STOP_TIMEOUT, |shutdown| peer_clocks::follow(clock, servers, shutdown));
 }
 
 /// Logs a warning while the clock is wrong, until `shutdown`.

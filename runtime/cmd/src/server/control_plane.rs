@@ -111,6 +111,7 @@ impl ControlPlane {
         if let Some(machines) = &setup.machines {
             let clock = Arc::clone(&machines.clock);
             components.start("clock", STOP_TIMEOUT, |shutdown| super::clock::watch(clock, shutdown));
+            super::clock::follow_others(components, setup, &machines.clock);
         }
         let service = setup.facts.service_cidr.at(1).next().unwrap_or(IpAddr::from([0; 4]));
         let service = api_service::of(&setup.store, service, advertised);

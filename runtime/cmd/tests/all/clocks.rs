@@ -1,14 +1,18 @@
-//! Machines whose clocks are wrong by years, in a network that blocks UDP.
+//! Machines whose clocks are wrong by years, also in a network that blocks UDP, and clocks that are set while they run.
 
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use kube::api::Api;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde_json::json;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::agents::until;
+use crate::agents::{create, joining, node_ready, ready, until};
+use crate::cluster::{range, services};
 use crate::machine::{Machine, first};
 
 /// The address that the server advertises: only TCP reaches it, through [`forward`].
@@ -74,7 +78,7 @@ async fn nodes_whose_clocks_are_wrong_by_years_join_and_return_over_tcp() {
     assert_eq!(clock_of(&nodes, slow).await, "the clock is about 6 years behind the servers'");
     assert_eq!(clock_of(&nodes, fast).await, "the clock is about 6 years ahead of the servers'");
     // This machine joined with a correct clock: by its present clock all certificates have expired.
-    crate::agents::node_ready(&server.client().await, right, "True").await;
+    node_ready(&server.client().await, right, "True").await;
     right.stop();
     right.set_clock(&library, 20 * YEAR);
     right.spawn();
@@ -100,4 +104,57 @@ async fn a_server_reports_its_own_wrong_clock() {
     fast.start().await;
     let message = clock_of(&Api::all(first.client().await), &fast).await;
     assert!(message.contains("ahead of the servers'"), "{message}");
+}
+
+/// A server and an agent first start with clocks that are off by so many seconds, which are then corrected.
+async fn first_start_with_a_wrong_clock(off_by: i64) {
+    let directory = tempfile::tempdir().unwrap();
+    let (library, path) = (clock_library(&directory), directory.path().join("offset"));
+    let file = std::fs::File::create(&path).unwrap();
+    let set_clocks = |off_by: i64| file.write_all_at(&off_by.to_ne_bytes(), 0).unwrap();
+    let wrong = || vec![("LD_PRELOAD", library.clone().into()), ("CLOCK_FILE", path.clone().into())];
+    set_clocks(off_by);
+    let cidr = range();
+    let mut server = Machine::server(
+        "s1",
+        &["--cluster-init", "--cluster-cidr", &cidr, "--service-cidr", &services(&cidr)],
+    );
+    server.set_environment(wrong());
+    server.start().await;
+    // The client keeps its copy of the first kubeconfig, and the second agent its token.
+    let (client, mut early, mut late) =
+        (server.client().await, joining("early", &server), joining("late", &server));
+    early.set_environment(wrong());
+    early.spawn();
+    node_ready(&client, &early, "True").await;
+
+    set_clocks(0);
+    late.spawn();
+    for agent in [&early, &late] {
+        node_ready(&client, agent, "True").await;
+        let spec =
+            json!({"nodeName": agent.name, "containers": [{"name": "c", "image": "sampan/hello-http"}]});
+        create(&client, agent, json!({"metadata": {"name": agent.name}, "spec": spec})).await;
+        ready(&client, agent, &agent.name).await;
+    }
+    // Its certificate ends in a day, by the right time.
+    let kubeconfig =
+        server.ok(&["kubeconfig", "--user", "jane", "--group", "system:masters", "--ttl", "24h"]);
+    let file = directory.path().join("jane.yaml");
+    std::fs::write(&file, kubeconfig).unwrap();
+    let kubeconfig = Kubeconfig::read_from(file).unwrap();
+    let config =
+        kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
+    let jane = Api::<Node>::all(kube::Client::try_from(config).unwrap());
+    until("a new certificate is accepted", &server, || async { jane.get("late").await.ok() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_first_starts_in_1970_works_once_its_clocks_are_set() {
+    first_start_with_a_wrong_clock(30 - jiff::Timestamp::now().as_second()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_first_starts_in_the_future_works_once_its_clocks_are_set_back() {
+    first_start_with_a_wrong_clock(20 * YEAR).await;
 }

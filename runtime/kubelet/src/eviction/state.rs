@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_clock::elapsed;
 
 use super::thresholds::{Eviction, Signal, Threshold};
 use crate::node::machine::{Disk, Memory};
@@ -135,10 +136,6 @@ impl State {
         let short = free < limit.saturating_add(more);
         short.then_some(Shortage { signal: threshold.signal, limit, free, grace: Duration::ZERO })
     }
-}
-
-fn elapsed(since: Timestamp, now: Timestamp) -> Duration {
-    Duration::try_from(now.duration_since(since)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 pub mod admission;
 pub mod backoff;
+mod clock;
 pub mod conditions;
 pub mod container_status;
 pub mod ephemeral;

@@ -148,7 +148,7 @@ fn check_deadline(pod: &Pod, state: &mut PodState, now: Timestamp, plan: &mut Pl
     if state.is_ending() || state.settled || state.halting.is_some() || spec::is_deleted(pod) {
         return;
     }
-    let deadline = later(state.started_at, Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+    let deadline = later(state.active_since, Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
     if now < deadline {
         plan.wake_at(deadline);
         return;

@@ -115,7 +115,7 @@ pub struct Share {
     /// Whether a change is in progress.
     busy: bool,
     /// Why the last change failed, and when to try again.
-    failure: Option<(String, Timestamp)>,
+    pub(super) failure: Option<(String, Timestamp)>,
 }
 
 impl Share {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use sampan_cri::{ContainerId, SandboxId};
 
 use super::backoff::Backoff;
@@ -376,6 +376,10 @@ pub enum Removal {
 /// The node's state of a pod.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PodState {
+    /// The [`sampan_clock::Reading::offset`] to which the deadlines in this state belong.
+    pub clock_offset: SignedDuration,
+    /// The time from which `activeDeadlineSeconds` counts: the pod's start, moved by the jumps of the clock.
+    pub active_since: Timestamp,
     /// When the node first saw the pod.
     pub started_at: Timestamp,
     /// Its sandbox.
@@ -416,6 +420,8 @@ impl PodState {
     /// The state of a pod that is new to the node.
     pub fn new(started_at: Timestamp) -> Self {
         Self {
+            clock_offset: SignedDuration::ZERO,
+            active_since: started_at,
             started_at,
             sandbox: Sandbox::Absent,
             former_sandboxes: Vec::new(),

@@ -9,6 +9,7 @@ use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, T
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
 use kube::api::{Api, PostParams};
 use parking_lot::Mutex;
+use sampan_clock::{Clock, Reading};
 
 use crate::pod::spec;
 
@@ -33,11 +34,14 @@ pub struct Token {
     pub renew_at: Timestamp,
     /// When it expires.
     pub expires_at: Timestamp,
+    /// The sum of the clock's jumps when it was requested; after another jump its dates are likely wrong.
+    clock_offset: SignedDuration,
 }
 
-/// When to renew a token: after four fifths of its lifetime, or after a day.
-pub fn renew_at(issued: Timestamp, expires: Timestamp) -> Timestamp {
-    let life = expires.duration_since(issued);
+/// When to renew a token: after four fifths of its lifetime, or after a day. If it seems to live longer than the
+/// `requested` seconds, our clock is behind the server's.
+pub fn renew_at(issued: Timestamp, expires: Timestamp, requested: i64) -> Timestamp {
+    let life = expires.duration_since(issued).min(SignedDuration::from_secs(requested));
     let due = SignedDuration::from_secs(life.as_secs() / 5 * 4).min(MAX_AGE);
     issued.checked_add(due).unwrap_or(expires)
 }
@@ -53,6 +57,7 @@ pub struct Tokens {
     client: kube::Client,
     /// The lifetime that is requested in place of [`ADMISSION_SECONDS`].
     usual_seconds: i64,
+    clock: Clock,
     held: Mutex<HashMap<String, HashMap<Key, Token>>>,
 }
 
@@ -65,7 +70,7 @@ impl std::fmt::Debug for Tokens {
 impl Tokens {
     /// No tokens yet.
     pub fn new(client: kube::Client) -> Self {
-        Self { client, usual_seconds: ADMISSION_SECONDS, held: Mutex::default() }
+        Self { client, usual_seconds: ADMISSION_SECONDS, clock: Clock::default(), held: Mutex::default() }
     }
 
     /// The same for a metered node, which renews tokens rarely.
@@ -81,12 +86,15 @@ impl Tokens {
         source: &ServiceAccountTokenProjection,
     ) -> Result<Token, String> {
         let key = Key { volume: volume.into(), path: source.path.clone() };
-        let now = Timestamp::now();
+        let clock = self.clock.read();
+        let now = clock.now();
         let held = self.held.lock().get(spec::uid(pod)).and_then(|tokens| tokens.get(&key)).cloned();
-        if let Some(token) = held.as_ref().filter(|token| now < token.renew_at) {
+        if let Some(token) =
+            held.as_ref().filter(|token| now < token.renew_at && token.clock_offset == clock.offset())
+        {
             return Ok(token.clone());
         }
-        match self.request(pod, source, now).await {
+        match self.request(pod, source, &clock).await {
             Ok(token) => {
                 let mut all = self.held.lock();
                 all.entry(spec::uid(pod).to_owned()).or_default().insert(key, token.clone());
@@ -113,8 +121,9 @@ impl Tokens {
         &self,
         pod: &Pod,
         source: &ServiceAccountTokenProjection,
-        now: Timestamp,
+        clock: &Reading,
     ) -> Result<Token, String> {
+        let now = clock.now();
         let account = spec::spec(pod)
             .and_then(|spec| spec.service_account_name.clone())
             .filter(|name| !name.is_empty())
@@ -152,7 +161,12 @@ impl Tokens {
         let expires_at = status.expiration_timestamp.0;
         // The response may come from a cache and be old: the next request waits for at least `RETRY`.
         let soonest = now.checked_add(RETRY).unwrap_or(now);
-        Ok(Token { text: status.token, renew_at: renew_at(now, expires_at).max(soonest), expires_at })
+        Ok(Token {
+            text: status.token,
+            renew_at: renew_at(now, expires_at, seconds).max(soonest),
+            expires_at,
+            clock_offset: clock.offset(),
+        })
     }
 }
 
@@ -163,8 +177,9 @@ mod tests {
     #[test]
     fn tokens_are_renewed_when_four_fifths_of_their_life_are_over() {
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
-        assert_eq!(renew_at(at(0), at(3600)), at(2880));
-        assert_eq!(renew_at(at(0), at(600)), at(480));
-        assert_eq!(renew_at(at(0), at(31_536_000)), at(86_400), "after a day at the latest");
+        assert_eq!(renew_at(at(0), at(3600), 3600), at(2880));
+        assert_eq!(renew_at(at(0), at(600), 3600), at(480));
+        assert_eq!(renew_at(at(0), at(1_800_000_000), 3600), at(2880), "our clock is not set");
+        assert_eq!(renew_at(at(0), at(31_536_000), 31_536_000), at(86_400), "after a day at the latest");
     }
 }

@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use crate::api::{Release, escape, optional};
 use crate::health::{self, Blame, Exit, Restarts, Sample};
-use crate::state::elapsed;
 use crate::workloads::{is, text};
 
 /// Kinds that are always ready, and may be large.
@@ -97,7 +96,7 @@ impl Release {
             let ended =
                 health::last_exit(pod).and_then(|exit| sampan_api::time::parse(text(exit, "/finishedAt")));
             Restarts::of(pod).last == Exit::Crash
-                && ended.is_some_and(|ended| elapsed(ended, Timestamp::now()) < AFTER_CRASH)
+                && ended.is_some_and(|ended| sampan_clock::elapsed(ended, Timestamp::now()) < AFTER_CRASH)
         };
         Ok(!readiness(&live, &pods).is_ready() || pods.iter().any(has_crashed))
     }
