@@ -36,6 +36,7 @@ mod mounts;
 mod node;
 mod node_name;
 mod output;
+mod peer_clocks;
 mod plans;
 mod pod_settings;
 mod registries;

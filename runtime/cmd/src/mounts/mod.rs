@@ -12,7 +12,6 @@ use std::time::Duration;
 use sampan_util::bounded;
 use sha2::{Digest as _, Sha256};
 
-use crate::components::Components;
 use crate::error::{CommandError, Doing};
 use crate::settings::NodeSettings;
 use crate::standalone;
@@ -55,8 +54,6 @@ pub(crate) async fn wait(settings: &NodeSettings, stop: &mut Stop) -> Result<Wai
         remember(&settings.data_dir);
         return Ok(Waited::Mounted);
     };
-    let mut components = Components::default();
-    settings.supervisor.start_components(&mut components);
     let mounted = async {
         loop {
             tracing::warn!("{why}");
@@ -75,7 +72,6 @@ pub(crate) async fn wait(settings: &NodeSettings, stop: &mut Stop) -> Result<Wai
         mounted = mounted => mounted.and_then(|()| start_again()),
         () = stop.asked() => Ok(()),
     };
-    components.stop().await;
     outcome.map(|()| Waited::Stopped)
 }
 
