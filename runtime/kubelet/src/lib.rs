@@ -15,6 +15,7 @@ pub mod disk;
 pub mod env;
 pub mod eviction;
 pub mod image_collection;
+mod isolated;
 mod kubelet;
 pub mod manager;
 pub mod node;
