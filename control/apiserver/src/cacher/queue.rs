@@ -75,7 +75,14 @@ pub(crate) enum Next<T> {
 /// Makes an empty queue for items of about `bytes` in all.
 pub(crate) fn new<T>(bytes: usize) -> (Sender<T>, Receiver<T>) {
     let spare = isize::try_from(bytes).unwrap_or(isize::MAX);
-    let state = State { items: VecDeque::new(), spare, waiting: None, is_closed: false, has_rung: false, warned: None };
+    let state = State {
+        items: VecDeque::new(),
+        spare,
+        waiting: None,
+        is_closed: false,
+        has_rung: false,
+        warned: None,
+    };
     let shared = Arc::new(Shared(Mutex::new(state)));
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }

@@ -77,8 +77,11 @@ pub(super) async fn delete_collection(
         .work(cost::write(Footprint::default(), largest.unwrap_or_default()), Urgency::Essential)
         .await?;
     let objects = target.registry.delete_all(&write, objects, &deletion).await?;
-    let objects =
-        if target.registry.converts() { target.registry.converted(target.resource, objects).await? } else { objects };
+    let objects = if target.registry.converts() {
+        target.registry.converted(target.resource, objects).await?
+    } else {
+        objects
+    };
     let listing = Listing { revision: call.state.caches.progress(), objects, ..Listing::default() };
     let writer = ListWriter::new(&renderer, listing);
     let bytes = writer.cost(&renderer);

@@ -278,12 +278,13 @@ impl Handle {
         let registered = registered.as_ref().ok_or(Errno::NOMEM)?;
         loop {
             let mut ready = registered.ready(interest).await?;
+            let was_closed = ready.ready().is_read_closed() || ready.ready().is_write_closed();
             match call() {
                 Err(error) if is_transient(&error) => ready.clear_ready(),
                 result => return result,
             }
             // tokio never forgets that the other end was closed, although a named pipe can get another one.
-            if ready.ready().is_read_closed() || ready.ready().is_write_closed() {
+            if was_closed {
                 tokio::time::sleep(RETRY).await;
             }
         }

@@ -155,31 +155,31 @@ macro_rules! for_version {
 
         fn define_changes(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             change(instance, "set-size", |_, (this, size): (This, u64)| {
-                Ok((this, Box::new(move |file| file.resize(size))))
+                Ok((this, operation(move |file| file.resize(size))))
             })?;
             change(instance, "create-directory-at", |_, (this, path): (This, String)| {
-                Ok((this, Box::new(move |directory| directory.create_directory(path.as_ref()))))
+                Ok((this, operation(move |directory| directory.create_directory(path.as_ref()))))
             })?;
             change(instance, "remove-directory-at", |_, (this, path): (This, String)| {
-                Ok((this, Box::new(move |directory| directory.remove_directory(path.as_ref()))))
+                Ok((this, operation(move |directory| directory.remove_directory(path.as_ref()))))
             })?;
             change(instance, "unlink-file-at", |_, (this, path): (This, String)| {
-                Ok((this, Box::new(move |directory| directory.remove_file(path.as_ref()))))
+                Ok((this, operation(move |directory| directory.remove_file(path.as_ref()))))
             })?;
             change(instance, "symlink-at", |_, (this, target, path): (This, String, String)| {
-                Ok((this, Box::new(move |directory| directory.symlink(target.as_ref(), path.as_ref()))))
+                Ok((this, operation(move |directory| directory.symlink(target.as_ref(), path.as_ref()))))
             })?;
             change(instance, "rename-at", |guest, (this, path, to, new): (This, String, This, String)| {
                 let to = guest.handle(&to)?;
-                Ok((this, Box::new(move |directory| directory.rename(path.as_ref(), &to, new.as_ref()))))
+                Ok((this, operation(move |directory| directory.rename(path.as_ref(), &to, new.as_ref()))))
             })?;
             type Link = (This, types::PathFlags, String, This, String);
             change(instance, "link-at", |guest, (this, lookup, path, to, new): Link| {
                 let (to, follows) = (guest.handle(&to)?, lookup.contains(types::PathFlags::SYMLINK_FOLLOW));
                 if follows {
-                    return Ok((this, Box::new(|_| Err(Errno::INVAL.into()))));
+                    return Ok((this, operation(|_| Err(Errno::INVAL.into()))));
                 }
-                Ok((this, Box::new(move |directory| directory.link(path.as_ref(), &to, new.as_ref()))))
+                Ok((this, operation(move |directory| directory.link(path.as_ref(), &to, new.as_ref()))))
             })
         }
 
@@ -209,6 +209,10 @@ type This = Resource<Descriptor>;
 type Operation = Box<dyn FnOnce(&Handle) -> io::Result<()> + Send>;
 /// Turns the arguments of a method into its receiver and its operation.
 type Prepare<A> = fn(&Guest, A) -> wasmtime::Result<(This, Operation)>;
+
+fn operation(call: impl FnOnce(&Handle) -> io::Result<()> + Send + 'static) -> Operation {
+    Box::new(call)
+}
 
 /// The name under which a method of descriptors is imported.
 fn method(name: &str) -> String {

@@ -19,7 +19,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::DescriptorFlags;
 use wasmtime_wasi::{FsPerms, OpenMode, WasiView as _};
 use wiggle::{GuestMemory, GuestPtr};
 
-use super::{entry, file_of, not_directory, p2, stand_in};
+use super::{entry, file_of, not_directory, operation, p2, stand_in};
 use crate::account::reserve_descriptor;
 use crate::fs::handle::{FileKind, Handle, MAX_WRITE, Position};
 use crate::fs::{OpenFlags, Volume};
@@ -295,7 +295,8 @@ macro_rules! define {
             |mut caller: Caller<'_, CoreGuest>, ($($argument,)*): ($($type,)*)| {
                 Box::new(async move {
                     let $call = &mut Call::of(&mut caller)?;
-                    $body
+                    let code: wasmtime::Result<i32> = $body;
+                    code
                 })
             },
         )?
@@ -319,9 +320,9 @@ macro_rules! delegate {
 macro_rules! change {
     ($linker:ident, $name:ident($($argument:ident),*), |$call:ident| $prepare:block) => {
         define!($linker, $name($($argument: i32),*), |$call| {
-            let changed = async {
-                let (directory, operation): (Arc<Handle>, super::Operation) = $prepare;
-                directory.run(operation).await.map_err(errno)
+            let changed = async move {
+                let (directory, work) = $prepare;
+                directory.run(work).await.map_err(errno)
             };
             lower(changed.await)
         })
@@ -443,24 +444,24 @@ fn define_data(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
 fn define_changes(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
     change!(linker, path_create_directory(fd, path, length), |call| {
         let path = call.string(path, length)?;
-        (call.directory(fd)?, Box::new(move |directory| directory.create_directory(path.as_ref())))
+        (call.directory(fd)?, operation(move |directory| directory.create_directory(path.as_ref())))
     });
     change!(linker, path_remove_directory(fd, path, length), |call| {
         let path = call.string(path, length)?;
-        (call.directory(fd)?, Box::new(move |directory| directory.remove_directory(path.as_ref())))
+        (call.directory(fd)?, operation(move |directory| directory.remove_directory(path.as_ref())))
     });
     change!(linker, path_unlink_file(fd, path, length), |call| {
         let path = call.string(path, length)?;
-        (call.directory(fd)?, Box::new(move |directory| directory.remove_file(path.as_ref())))
+        (call.directory(fd)?, operation(move |directory| directory.remove_file(path.as_ref())))
     });
     change!(linker, path_symlink(target, target_length, fd, path, length), |call| {
         let (target, path) = (call.string(target, target_length)?, call.string(path, length)?);
-        (call.directory(fd)?, Box::new(move |directory| directory.symlink(target.as_ref(), path.as_ref())))
+        (call.directory(fd)?, operation(move |directory| directory.symlink(target.as_ref(), path.as_ref())))
     });
     change!(linker, path_rename(fd, path, length, to, new, new_length), |call| {
         let (path, to, new) =
             (call.string(path, length)?, call.directory(to)?, call.string(new, new_length)?);
-        (call.directory(fd)?, Box::new(move |directory| directory.rename(path.as_ref(), &to, new.as_ref())))
+        (call.directory(fd)?, operation(move |directory| directory.rename(path.as_ref(), &to, new.as_ref())))
     });
     change!(linker, path_link(fd, lookup, path, length, to, new, new_length), |call| {
         let (path, to, new) =
@@ -468,7 +469,7 @@ fn define_changes(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
         if Lookupflags::try_from(lookup)?.contains(Lookupflags::SYMLINK_FOLLOW) {
             return Err(Errno::Inval.into());
         }
-        (call.directory(fd)?, Box::new(move |directory| directory.link(path.as_ref(), &to, new.as_ref())))
+        (call.directory(fd)?, operation(move |directory| directory.link(path.as_ref(), &to, new.as_ref())))
     });
     Ok(())
 }

@@ -10,7 +10,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{self, ErrorCode, HostDescri
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
 
 use super::streams::{CHUNK, Input, Output};
-use super::{Prepare, This, for_version, method, not_directory};
+use super::{Prepare, This, for_version, method, not_directory, operation};
 use crate::account::reserve_descriptor;
 use crate::fs::handle::Position;
 use crate::guest::Guest;
@@ -82,11 +82,10 @@ fn change<A: ComponentNamedList + Lift + Send + 'static>(
 ) -> wasmtime::Result<()> {
     instance.func_wrap_async(&method(name), move |store: Store<'_>, arguments: A| {
         let guest = store.data();
-        let prepared =
-            prepare(guest, arguments).and_then(|(this, operation)| Ok((guest.handle(&this)?, operation)));
+        let prepared = prepare(guest, arguments).and_then(|(this, work)| Ok((guest.handle(&this)?, work)));
         Box::new(async move {
-            let (handle, operation) = prepared?;
-            Ok((handle.run(operation).await.map_err(code),))
+            let (handle, work) = prepared?;
+            Ok((handle.run(work).await.map_err(code),))
         })
     })
 }

@@ -24,7 +24,7 @@ use wasmtime_wasi::p3::bindings::filesystem::types::{
 };
 
 use super::streams::CHUNK;
-use super::{Prepare, This, for_version, method, not_directory};
+use super::{Prepare, This, for_version, method, not_directory, operation};
 use crate::account::reserve_descriptor;
 use crate::fs::handle::{FileKind, Handle, Position};
 use crate::guest::Guest;
@@ -111,9 +111,9 @@ fn change<A: ComponentNamedList + Lift + Send + 'static>(
 ) -> wasmtime::Result<()> {
     instance.func_wrap_concurrent(&method(name), move |accessor: &Accessor<Guest>, arguments: A| {
         Box::pin(async move {
-            let (this, operation) = accessor.with(|mut store| prepare(store.data_mut(), arguments))?;
+            let (this, work) = accessor.with(|mut store| prepare(store.data_mut(), arguments))?;
             let handle = accessor.with(|mut store| store.data_mut().handle(&this))?;
-            Ok((handle.run(operation).await.map_err(code),))
+            Ok((handle.run(work).await.map_err(code),))
         })
     })
 }
@@ -170,7 +170,7 @@ fn chunks(file: Arc<Handle>, offset: u64) -> BoxStream<'static, Result<BytesMut,
     let next = |(file, offset): (Arc<Handle>, u64)| async move {
         let bytes = file.read(offset, READ_BYTES).await.map_err(code)?;
         let offset = offset.saturating_add(bytes.len() as u64);
-        Ok((!bytes.is_empty()).then(|| (Bytes::from(bytes).into(), (file, offset))))
+        Ok::<_, ErrorCode>((!bytes.is_empty()).then(|| (BytesMut::from(Bytes::from(bytes)), (file, offset))))
     };
     stream::try_unfold((file, offset), next).boxed()
 }
@@ -183,12 +183,12 @@ fn entries(directory: Arc<Handle>) -> BoxStream<'static, Result<DirectoryEntry, 
             let read = directory.run(|directory| {
                 directory.check_directory()?;
                 let mut listing = listing.map_or_else(|| cap_primitives::fs::read_base_dir(directory), Ok)?;
-                let batch = listing.by_ref().take(ENTRIES).map(describe).collect();
+                let batch: Batch = listing.by_ref().take(ENTRIES).map(describe).collect();
                 Ok((Some(listing), batch))
             });
             (listing, batch) = read.await.map_err(code)?;
         }
-        Ok(batch.pop_front().transpose()?.map(|entry| (entry, (directory, listing, batch))))
+        Ok::<_, ErrorCode>(batch.pop_front().transpose()?.map(|entry| (entry, (directory, listing, batch))))
     };
     stream::try_unfold((directory, None, Batch::new()), next).boxed()
 }
@@ -216,7 +216,12 @@ struct Reader<T> {
 }
 
 impl<T> Reader<T> {
-    fn poll(&mut self, cx: &mut Context<'_>, finish: bool, deliver: impl FnOnce(T)) -> Poll<StreamResult> {
+    fn poll_item(
+        &mut self,
+        cx: &mut Context<'_>,
+        finish: bool,
+        deliver: impl FnOnce(T),
+    ) -> Poll<StreamResult> {
         Poll::Ready(match self.items.poll_next_unpin(cx) {
             Poll::Ready(Some(Ok(item))) => {
                 deliver(item);
@@ -241,7 +246,7 @@ impl StreamProducer<Guest> for Reader<BytesMut> {
         mut destination: Destination<'a, u8, BytesMut>,
         finish: bool,
     ) -> Poll<wasmtime::Result<StreamResult>> {
-        self.poll(cx, finish, |bytes| destination.set_buffer(bytes)).map(Ok)
+        self.poll_item(cx, finish, |bytes| destination.set_buffer(bytes)).map(Ok)
     }
 }
 
@@ -259,7 +264,7 @@ impl StreamProducer<Guest> for Reader<DirectoryEntry> {
         if destination.remaining(&mut store) == Some(0) {
             return Poll::Ready(Ok(StreamResult::Completed));
         }
-        self.poll(cx, finish, |entry| destination.set_buffer(Some(entry))).map(Ok)
+        self.poll_item(cx, finish, |entry| destination.set_buffer(Some(entry))).map(Ok)
     }
 }
 
