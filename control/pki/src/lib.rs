@@ -579,7 +579,7 @@ mod tests {
         let leaf = ca.issue(&subject, Timestamp::UNIX_EPOCH, Life::default().0).unwrap().certificate_pem;
         assert_eq!(not_after(&leaf).unwrap(), sampan_clock::BUILT + Life::default().0);
         assert_eq!(not_after(ca.certificate_pem()).unwrap().as_second(), Timestamp::MAX.as_second());
-        for pem in [&leaf, ca.certificate_pem()] {
+        for pem in [leaf.as_str(), ca.certificate_pem()] {
             let der = authority::certificate_der(pem).unwrap();
             assert_eq!(authority::parse(&der).unwrap().validity().not_before.timestamp(), 0);
         }
