@@ -40,6 +40,7 @@ kind: PersistentVolumeClaim
 metadata:
   name: readings
 spec:
+  storageClassName: local-path-sized
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 100Mi}}
 ---

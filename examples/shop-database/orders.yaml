@@ -45,6 +45,7 @@ spec:
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
+        storageClassName: local-path-sized
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 100Mi}}
 ---

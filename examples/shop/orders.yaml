@@ -4,6 +4,7 @@ kind: PersistentVolumeClaim
 metadata:
   name: orders
 spec:
+  storageClassName: local-path-sized
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 100Mi}}
 ---

@@ -2,6 +2,12 @@
 
 /// The provisioner of folders of nodes, by the name that charts and k3s know.
 pub const LOCAL_PATH: &str = "rancher.io/local-path";
+/// The built-in class whose claims may outgrow their size, and the default one.
+pub const DEFAULT_CLASS: &str = "local-path";
+/// The built-in class whose claims' size is enforced.
+pub const SIZED_CLASS: &str = "local-path-sized";
+/// The parameter of a class that makes nodes enforce the size of its volumes: `"true"` or `"false"`.
+pub const ENFORCE_SIZE_PARAMETER: &str = "enforceSize";
 /// Says that volumes of a class are made by people.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
@@ -21,6 +27,8 @@ pub const OLD_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-pro
 pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// On volumes: the node whose directory it is, under the name that k3s' provisioner gives it.
 pub const VOLUME_NODE: &str = "local.path.provisioner/selected-node";
+/// On volumes: `"true"` if WebAssembly containers cannot write more than the capacity.
+pub const ENFORCE_SIZE: &str = "sampan.dev/enforce-size";
 /// On nodes: the folder in which folders for claims are made.
 pub const STORAGE_PATH: &str = "sampan.dev/storage-path";
 

@@ -213,6 +213,16 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         None
     }
 
+    /// The bytes and inodes of the files that were deleted in a directory, and that containers still have open, as far as
+    /// the runtime knows them. Blocks.
+    fn unlinked_usage(&self, _directory: &std::path::Path) -> (u64, u64) {
+        (0, 0)
+    }
+
+    /// Sets, changes or removes the size of the volume in `directory`, a path without links, if the runtime sees its
+    /// containers' writes. The first call must precede their creation; a change also applies to those that run.
+    fn limit_volume(&self, _directory: &std::path::Path, _limit: Option<crate::VolumeLimit>) {}
+
     /// Connects to a port at the sandbox's own loopback address, if it has one;
     /// `None` if the port can only be reached at the pod's address.
     async fn connect(&self, _sandbox: &SandboxId, _port: u16) -> std::io::Result<Option<TcpStream>> {

@@ -103,6 +103,15 @@ pub struct MemoryVolumes {
     pub limit_bytes: Option<u64>,
 }
 
+/// The size of a volume that containers cannot exceed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeLimit {
+    /// The name of its claim, for events.
+    pub claim: String,
+    /// The size in bytes.
+    pub bytes: u64,
+}
+
 /// A device of the node that a container may use, because its resource limits ask for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {

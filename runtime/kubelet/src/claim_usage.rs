@@ -1,15 +1,18 @@
-//! The usage of claims' directories, for metrics. They have no enforced size limit: an event names each pod whose claim
-//! uses more than its capacity.
+//! The usage of claims' directories, for metrics, and for the event that names each pod whose claim uses more than its
+//! capacity. That happens where the size is not enforced: in the default class, and for Linux containers.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use sampan_client::EventType;
+use sampan_util::bounded::ByteSize;
 use tokio_util::sync::CancellationToken;
 
+use crate::isolated::{self, Purpose};
 use crate::manager::{Manager, Slot};
 use crate::node::machine::{self, Disk};
 use crate::pod::spec;
@@ -20,13 +23,28 @@ use crate::volumes::usage::{self, Taken};
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// How long a scrape waits for measurements; slower ones appear in a later scrape.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A directory skips one period of the checks for each so many files,
+const FILES_PER_PERIOD: u64 = 500;
+/// but at most so many periods.
+const MAX_PERIODS: u32 = 30;
+/// After this time an event has expired, and is recorded again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long a check waits for a volume's present capacity.
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last measurements of claims' directories.
 #[derive(Debug, Default)]
 pub(crate) struct Measurements {
-    by_path: Mutex<HashMap<String, (Instant, Taken)>>,
-    /// Held while directories are measured.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    by_path: Mutex<HashMap<String, Measurement>>,
+    /// When claims that exceed their capacity were reported, by pod UID and claim.
+    reported: Mutex<HashMap<(String, String), Instant>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    at: Instant,
+    taken: Taken,
+    disk: Disk,
 }
 
 /// The usage of a claim.
@@ -43,20 +61,17 @@ pub(crate) struct ClaimStats {
 /// The usage of the claims that the node's pods have mounted.
 pub(crate) async fn collect(manager: &Arc<Manager>) -> Vec<ClaimStats> {
     let claims = mounted(manager);
-    if let Ok(turn) = manager.claims.turn.clone().try_lock_owned() {
-        let paths: HashSet<String> = claims.values().map(|place| place.path.clone()).collect();
-        let manager = manager.clone();
-        let measuring = tokio::task::spawn_blocking(move || {
-            manager.claims.refresh(paths);
-            drop(turn);
-        });
-        drop(tokio::time::timeout(MEASURE_TIMEOUT, measuring).await);
-    }
+    let (measuring, places) = (manager.clone(), claims.clone());
+    let measuring = sampan_util::spawn(async move {
+        for place in places.values() {
+            measure(&measuring, place, |_| MAX_AGE).await;
+        }
+    });
+    drop(tokio::time::timeout(MEASURE_TIMEOUT, measuring).await);
     let measured = manager.claims.by_path.lock().clone();
     let stats = |((namespace, name), place): ((String, String), Place)| {
-        let (_, taken) = *measured.get(&place.path)?;
-        let disk = within_capacity(machine::disk(Path::new(&place.path)), place.capacity, taken.bytes);
-        Some(ClaimStats { namespace, name, taken, disk })
+        let Measurement { taken, disk, .. } = *measured.get(&place.path)?;
+        Some(ClaimStats { namespace, name, taken, disk: within_capacity(disk, place.capacity, taken.bytes) })
     };
     claims.into_iter().filter_map(stats).collect()
 }
@@ -65,33 +80,35 @@ pub(crate) async fn collect(manager: &Arc<Manager>) -> Vec<ClaimStats> {
 fn mounted(manager: &Manager) -> BTreeMap<(String, String), Place> {
     let mut claims = BTreeMap::new();
     for slot in manager.all() {
-        let pod = slot.pod();
-        for (volume, place) in manager.context().volumes.claims().of_pod(&slot.uid) {
-            let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-            let source = volumes.find(|listed| listed.name == volume);
-            let name = match source.and_then(|source| source.persistent_volume_claim.as_ref()) {
-                Some(source) => source.claim_name.clone(),
-                // The claim of a generic ephemeral volume.
-                None => format!("{}-{volume}", spec::name(&pod)),
-            };
-            claims.insert((spec::namespace(&pod).to_owned(), name), place);
+        for (_, place) in manager.context().volumes.claims().of_pod(&slot.uid) {
+            claims.insert((spec::namespace(&slot.pod()).to_owned(), place.claim.clone()), place);
         }
     }
     claims
 }
 
-impl Measurements {
-    /// Forgets all other paths, and measures those that are due. Raw devices are left out. Blocks.
-    fn refresh(&self, paths: HashSet<String>) {
-        self.by_path.lock().retain(|path, _| paths.contains(path));
-        for path in paths {
-            let is_recent = self.by_path.lock().get(&path).is_some_and(|(at, _)| at.elapsed() < MAX_AGE);
-            if !is_recent && Path::new(&path).is_dir() {
-                let taken = usage::taken(Path::new(&path));
-                self.by_path.lock().insert(path, (Instant::now(), taken));
+/// A claim's usage: the last measurement, unless that is older than `max_age` says or the new one takes long. Raw devices
+/// have none.
+async fn measure(
+    manager: &Arc<Manager>,
+    place: &Place,
+    max_age: impl Fn(Taken) -> Duration,
+) -> Option<Taken> {
+    let last = || manager.claims.by_path.lock().get(&place.path).copied();
+    if last().is_none_or(|last| last.at.elapsed() >= max_age(last.taken)) {
+        let (manager, path) = (manager.clone(), place.path.clone());
+        let walk = move || {
+            let directory = Path::new(&path);
+            if directory.is_dir() {
+                let taken = usage::with_unlinked(directory, &*manager.context().config.runtime);
+                let measurement = Measurement { at: Instant::now(), taken, disk: machine::disk(directory) };
+                manager.claims.by_path.lock().insert(path, measurement);
             }
-        }
+        };
+        // A slow walk stores its result for a later call.
+        drop(isolated::run(Purpose::Measure, place.path.as_ref(), walk).await);
     }
+    last().map(|last| last.taken)
 }
 
 /// A file system as a claim sees it that has a capacity of its own, and uses so many bytes.
@@ -104,51 +121,77 @@ fn within_capacity(disk: Disk, capacity: Option<u64>, used: u64) -> Disk {
     }
 }
 
-/// Measures every `period` until `shutdown`.
+/// How long a measurement lasts, so that a small claim is reported soon, and a large one is not walked all the time.
+fn lifetime(taken: Taken, period: Duration) -> Duration {
+    period * u32::try_from(taken.inodes / FILES_PER_PERIOD).unwrap_or(u32::MAX).min(MAX_PERIODS)
+}
+
+/// Checks the claims of all pods every `period` until `shutdown`.
 pub(crate) async fn run(manager: Arc<Manager>, period: Duration, shutdown: CancellationToken) {
-    let mut reported = HashSet::new();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(period) => {}
         }
-        let mut over = HashSet::new();
+        let claims = manager.context().volumes.claims();
+        manager.claims.by_path.lock().retain(|path, _| claims.uses(path));
+        manager.claims.reported.lock().retain(|_, at| at.elapsed() < REPORT_INTERVAL);
         for slot in manager.all() {
-            for (volume, place) in manager.context().volumes.claims().of_pod(&slot.uid) {
-                if slot.is_ending() || !exceeds_capacity(&place).await {
-                    continue;
-                }
-                let key = (slot.uid.clone(), volume);
-                if !reported.contains(&key) {
-                    record_event(&manager, &slot, &key.1, &place);
-                }
-                over.insert(key);
+            for (_, place) in claims.of_pod(&slot.uid) {
+                check(&manager, &slot.pod(), &place, period).await;
             }
         }
-        // A new event is recorded if it exceeds the capacity again.
-        reported = over;
     }
 }
 
-async fn exceeds_capacity(place: &Place) -> bool {
-    let Some(capacity) = place.capacity else { return false };
-    let path = std::path::PathBuf::from(&place.path);
-    let used = tokio::task::spawn_blocking(move || usage::bytes(&path)).await;
-    used.is_ok_and(|used| used > capacity)
+/// Checks the claims of a pod that has ended, in the background: it may have filled the disk, and been evicted for that,
+/// between two regular checks.
+pub(crate) fn check_at_end(manager: &Arc<Manager>, slot: &Slot) {
+    for (_, place) in manager.context().volumes.claims().of_pod(&slot.uid) {
+        let (manager, pod) = (manager.clone(), slot.pod());
+        sampan_util::spawn(async move {
+            check(&manager, &pod, &place, manager.context().config.periods.volume_usage).await;
+        });
+    }
 }
 
-fn record_event(manager: &Manager, slot: &Slot, volume: &str, place: &Place) {
-    let capacity = place.capacity.unwrap_or_default();
-    let message = format!(
-        "Volume \"{volume}\" holds more than the {capacity} bytes that its claim requested, in {}",
-        place.path
-    );
-    manager.context().record_event(&slot.pod(), None, EventType::Warning, "ClaimExceeded", message);
+/// Records an event if a claim holds more than its capacity, unless there is one already.
+async fn check(manager: &Arc<Manager>, pod: &Pod, place: &Place, period: Duration) {
+    let Some(capacity) = place.capacity else { return };
+    let Some(taken) = measure(manager, place, |taken| lifetime(taken, period)).await else { return };
+    let (key, reported) = ((spec::uid(pod).to_owned(), place.claim.clone()), &manager.claims.reported);
+    if taken.bytes <= capacity {
+        // A new event is recorded if it exceeds the capacity again.
+        reported.lock().remove(&key);
+        return;
+    }
+    if reported.lock().contains_key(&key) {
+        return;
+    }
+    let present = manager.context().volumes.claims().read_capacity(&place.volume);
+    let capacity = tokio::time::timeout(CAPACITY_TIMEOUT, present).await.ok().flatten().unwrap_or(capacity);
+    if taken.bytes > capacity && reported.lock().insert(key, Instant::now()).is_none() {
+        let message = format!(
+            "The claim \"{}\" of the pod \"{}\" holds {}, more than its size of {}, in {}",
+            place.claim,
+            spec::name(pod),
+            ByteSize(taken.bytes),
+            ByteSize(capacity),
+            place.path
+        );
+        manager.context().record_event(pod, None, EventType::Warning, "ClaimExceeded", message);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claims_with_many_files_are_measured_less_often() {
+        let lifetime = |inodes| lifetime(Taken { bytes: 0, inodes }, Duration::from_secs(10)).as_secs();
+        assert_eq!([3, 2000, u64::MAX].map(lifetime), [0, 40, 300]);
+    }
 
     #[test]
     fn a_claim_has_the_room_that_both_its_capacity_and_its_disk_leave() {

@@ -38,10 +38,6 @@ use crate::{claim_usage, image_collection, server};
 /// The time limit for reporting to the API server that the node stops.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Claims' folders may be large, and no pod is evicted for them: they are measured this many times less often
-/// than other volumes.
-const CLAIM_USAGE: u32 = 30;
-
 /// Why the agent could not start or run.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeletError {
@@ -99,7 +95,7 @@ impl Kubelet {
         } else {
             (Tokens::new(config.client.clone()), Pace::Immediate)
         };
-        let asked = (tokens, Claims::new(config.client.clone(), directories));
+        let asked = (tokens, Claims::new(config.client.clone(), directories, config.runtime.clone()));
         let context = Context {
             recorder: Recorder::with_pace(config.client.clone(), "kubelet", &config.node_name, pace),
             statuses: StatusManager::with_pace(config.client.clone(), pace),
@@ -194,8 +190,11 @@ impl Kubelet {
         sampan_util::spawn(background.clone().run_until_cancelled_owned(manager.clone().run_timers()));
         sampan_util::spawn(background.clone().run_until_cancelled_owned(manager.clone().run_probes()));
         sampan_util::spawn(storage::run(manager.clone(), config.periods.volume_usage, background.clone()));
-        let now_and_then = config.periods.volume_usage.saturating_mul(CLAIM_USAGE);
-        sampan_util::spawn(claim_usage::run(manager.clone(), now_and_then, background.clone()));
+        sampan_util::spawn(claim_usage::run(
+            manager.clone(),
+            config.periods.volume_usage,
+            background.clone(),
+        ));
         let addresses = crate::status::follow_addresses(manager.clone());
         sampan_util::spawn(background.clone().run_until_cancelled_owned(addresses));
         let images = image_collection::run(manager.context().clone());

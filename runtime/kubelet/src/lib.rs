@@ -14,6 +14,7 @@ pub mod devices;
 pub mod env;
 pub mod eviction;
 pub mod image_collection;
+mod isolated;
 mod kubelet;
 pub mod manager;
 pub mod node;

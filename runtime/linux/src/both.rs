@@ -388,6 +388,14 @@ impl ContainerRuntime for Both {
         self.of(&id.0).own_files_usage(id).await
     }
 
+    fn unlinked_usage(&self, directory: &std::path::Path) -> (u64, u64) {
+        self.wasm.unlinked_usage(directory)
+    }
+
+    fn limit_volume(&self, directory: &std::path::Path, limit: Option<sampan_cri::VolumeLimit>) {
+        self.wasm.limit_volume(directory, limit);
+    }
+
     async fn connect(&self, sandbox: &SandboxId, port: u16) -> std::io::Result<Option<TcpStream>> {
         match self.linux_of(sandbox) {
             Some(linux) => self.linux.connect(&linux, port).await,

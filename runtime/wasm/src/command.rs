@@ -13,6 +13,7 @@ use crate::container::Container;
 use crate::cpu::Metered;
 use crate::engine::FUEL_YIELD_INTERVAL;
 use crate::exit::{Ended, classify};
+use crate::fs::wasi::CoreFiles;
 use crate::guest::{CoreGuest, Guest};
 use crate::launch::{Launch, Stdio};
 use crate::profile::Sampler;
@@ -65,7 +66,7 @@ pub(crate) async fn call(
 ) -> Ended {
     let call = async {
         let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-        let wasi = launch.wasi(container, &account, streams)?;
+        let wasi = launch.wasi(container, &account, streams).await?;
         execute(pre, Start { container, launch, account, wasi }).await
     };
     // A panic of the host must end the container, not leave it in the running state.
@@ -99,7 +100,9 @@ fn limited_store<T: Accounted>(
 }
 
 async fn core(pre: &wasmtime::InstancePre<CoreGuest>, mut start: Start<'_>) -> wasmtime::Result<()> {
-    let guest = CoreGuest { wasi: start.wasi.build_p1(), account: start.account };
+    let mut wasi = start.wasi.build_p1();
+    let files = CoreFiles::new(&mut wasi, &start.launch.volumes);
+    let guest = CoreGuest { wasi, files, account: start.account };
     let mut store = limited_store(pre.module().engine(), guest, start.container)?;
     let instance = pre.instantiate_async(&mut store).await?;
     store.data_mut().account.started();

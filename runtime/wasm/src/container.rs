@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use sampan_cri::{
@@ -13,12 +13,13 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use crate::account::Account;
+use crate::account::heap::Owner;
 use crate::application::Grants;
 use crate::cpu::{CpuAccount, Turns};
 use crate::exec::commands::Commands;
 use crate::exec::terminal::Terminal;
 use crate::exit::Ended;
-use crate::fs::{self, NameFiles, Plan};
+use crate::fs::{self, FileThreads, NameFiles, Plan, Volumes, Writer};
 use crate::handler::Router;
 use crate::host::HostState;
 use crate::launch::{Launch, Stdio, defaults};
@@ -35,6 +36,8 @@ use crate::traffic::Traffic;
 
 /// After the end of a container that has used so many bytes, free pages are returned to the kernel at once.
 const LARGE_PEAK: u64 = 8 << 20;
+/// How long a container's end waits until its copies of single files are written back to volumes, which may hang.
+const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A container of this run of the node.
 pub(crate) struct Container {
@@ -69,8 +72,13 @@ pub(crate) struct Container {
     state: Mutex<ContainerState>,
     /// The commands that run in it beside its own program.
     pub commands: Commands,
+    /// The threads for its blocking calls.
+    pub threads: FileThreads,
+    volumes: Arc<Volumes>,
     plan: Plan,
     name_files: NameFiles,
+    /// Held while its files are created: that goes on when the request or the command that began it has ended.
+    materialising: Arc<Mutex<()>>,
     program: Mutex<Option<Arc<Program>>>,
     /// One for each component of its image.
     launches: Box<[OnceCell<Arc<Launch>>]>,
@@ -100,6 +108,10 @@ pub(crate) struct Making {
     pub plan: Plan,
     /// Its pod's files in `/etc`.
     pub name_files: NameFiles,
+    /// The threads for its blocking calls.
+    pub threads: FileThreads,
+    /// The node's volumes.
+    pub volumes: Arc<Volumes>,
     /// The node's scheduler of CPU turns.
     pub turns: Arc<Turns>,
     /// Its account.
@@ -134,6 +146,9 @@ impl Container {
             ended: CancellationToken::new(),
             listening: CancellationToken::new(),
             state: Mutex::new(ContainerState::Created),
+            threads: making.threads,
+            volumes: making.volumes,
+            materialising: Arc::default(),
             plan: making.plan,
             name_files: making.name_files,
             commands: Commands::default(),
@@ -258,19 +273,24 @@ impl Container {
         let working_dir = crate::command_line::working_directory(&self.config, defaults(&program.config));
         let (plan, name_files, image) =
             (self.plan.clone(), self.name_files.clone(), program.config.files.clone());
-        let files = tokio::task::spawn_blocking(move || {
+        let (volumes, threads, materialising) =
+            (self.volumes.clone(), self.threads.clone(), self.materialising.clone());
+        let writer: Arc<dyn Writer> = self.account.clone();
+        let files = self.threads.run(move || {
+            let _alone = materialising.lock();
             let files = fs::materialise(&plan, &working_dir, &own, image.as_deref())?;
-            name_files.write(&plan, &files, &own).map(|()| files)
+            name_files.write(&plan, &files, &own)?;
+            volumes.mount(&files, &own, &threads, &writer).map(|volumes| (files, volumes))
         });
-        let files = files.await.map_err(io::Error::other)??;
-        let mut launch = Launch::new(&self.config, &program.config, self.net.hostname(), files);
+        let (files, threads) = (Owner::NODE.poll(files).await?, self.threads.clone());
+        let mut launch = Launch::new(&self.config, &program.config, self.net.hostname(), files, threads);
         let Some(permissions) = program.config.permissions.clone() else { return Ok(Arc::new(launch)) };
         let log = self.log.clone();
-        let granted = tokio::task::spawn_blocking(move || {
+        let granted = self.threads.run(move || {
             launch.grants = Some(Arc::new(Grants::resolve(permissions, &launch, log)?));
             Ok(Arc::new(launch))
         });
-        granted.await.map_err(io::Error::other)?
+        Owner::NODE.poll(granted).await
     }
 
     /// The data that the instances of its own program were started with.
@@ -302,11 +322,28 @@ impl Container {
             record.exit = Some((&exit).into());
             record.clone()
         };
-        let records = records.clone();
+        let has_copies = launches.iter().any(|launch| launch.files.has_copies());
+        if has_copies {
+            let (records, id) = (records.clone(), record.id.clone());
+            let written = self.threads.start(move || {
+                // Each component has its own copy of a file; that of the first one is written last.
+                launches.iter().rev().for_each(|launch| fs::write_back(&launch.files));
+                records.remove_files(&id);
+                Ok(())
+            });
+            if tokio::time::timeout(WRITE_BACK_TIMEOUT, written).await.is_err() {
+                tracing::warn!(
+                    container = self.config.name,
+                    "a container's files are still being written back at its end"
+                );
+            }
+        }
+        let (records, account) = (records.clone(), self.account.clone());
         let saved = tokio::task::spawn_blocking(move || {
-            // Each component has its own copy of a file; that of the first one is written last.
-            launches.iter().rev().for_each(|launch| fs::write_back(&launch.files));
-            records.remove_files(&record.id);
+            if !has_copies {
+                records.remove_files(&record.id);
+            }
+            account.release_files();
             records.save_container(&record)
         });
         if let Ok(Err(error)) = saved.await {

@@ -10,6 +10,7 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 use crate::account::{Accounted, InstanceAccount};
 use crate::application::Depth;
 use crate::container::Container;
+use crate::fs::wasi::{CoreFiles, Files};
 use crate::launch::Launch;
 use crate::net::PodNet;
 use crate::outgoing::Outgoing;
@@ -21,6 +22,8 @@ const MAX_RESOURCES: usize = 65_536;
 pub(crate) struct Guest {
     wasi: WasiCtx,
     table: ResourceTable,
+    /// Its open files. They are dropped after the table, whose entries share them.
+    pub files: Files,
     http: WasiHttpCtx,
     /// What it was started with.
     pub launch: Arc<Launch>,
@@ -45,7 +48,16 @@ impl Guest {
         table.set_max_capacity(MAX_RESOURCES);
         let outgoing =
             Outgoing { container, grants: launch.grants.clone(), next: None, depth: Depth::default() };
-        Self { wasi, table, http: WasiHttpCtx::new(), launch, outgoing, account, ports: Default::default() }
+        Self {
+            wasi,
+            table,
+            files: Files::default(),
+            http: WasiHttpCtx::new(),
+            launch,
+            outgoing,
+            account,
+            ports: Default::default(),
+        }
     }
 
     /// The guest's container.
@@ -88,6 +100,8 @@ impl WasiHttpView for Guest {
 pub(crate) struct CoreGuest {
     /// Preview 1.
     pub wasi: WasiP1Ctx,
+    /// Its open files. They are dropped after the context, whose entries share them.
+    pub files: CoreFiles,
     /// What it holds.
     pub account: InstanceAccount,
 }

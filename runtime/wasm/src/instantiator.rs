@@ -72,12 +72,12 @@ impl Instantiator {
     ///
     /// # Errors
     /// When a directory cannot be opened.
-    pub(crate) fn start<'a>(
+    pub(crate) async fn start<'a>(
         &'a self,
         launch: &'a Arc<Launch>,
         account: InstanceAccount,
     ) -> wasmtime::Result<Start<'a>> {
-        let wasi = launch.wasi(&self.container, &account, self.container.streams(Stdin::closed()))?;
+        let wasi = launch.wasi(&self.container, &account, self.container.streams(Stdin::closed())).await?;
         Ok(Start { container: &self.container, launch, account, wasi })
     }
 
@@ -89,7 +89,7 @@ impl Instantiator {
         let launch = self.launch().await?;
         let account = self.wait_for_room(&launch).await;
         let Some(pre) = &self.program.fastest().pre else { wasmtime::bail!("the module is not a component") };
-        let mut store = self.start(&launch, account)?.into_store(pre.engine())?;
+        let mut store = self.start(&launch, account).await?.into_store(pre.engine())?;
         let instance = pre.instantiate_async(&mut store).await?;
         store.data_mut().account.started();
         Ok((store, instance))

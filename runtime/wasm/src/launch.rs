@@ -12,7 +12,7 @@ use crate::application::Grants;
 use crate::command_line::{ImageDefaults, arguments, environment, working_directory};
 use crate::container::Container;
 use crate::exec::commands::MAIN;
-use crate::fs::Materialised;
+use crate::fs::{FileThreads, Materialised, Preopen, Volume};
 use crate::stdin::Stdin;
 use sampan_images::ImageConfig;
 
@@ -35,6 +35,10 @@ pub(crate) struct Launch {
     working_dir: String,
     /// The container's files on disk.
     pub files: Materialised,
+    /// One for each of its preopened directories.
+    pub volumes: Arc<[Arc<Volume>]>,
+    /// The threads for its blocking calls.
+    pub threads: FileThreads,
     /// What a component of a Spin application may use; `None` for other programs, which may use everything.
     pub grants: Option<Arc<Grants>>,
 }
@@ -57,7 +61,8 @@ impl Launch {
         config: &ContainerConfig,
         image: &ImageConfig,
         hostname: &str,
-        files: Materialised,
+        (files, volumes): (Materialised, Arc<[Arc<Volume>]>),
+        threads: FileThreads,
     ) -> Self {
         let image = defaults(image);
         let working_dir = working_directory(config, image);
@@ -72,6 +77,8 @@ impl Launch {
             environment,
             working_dir,
             files,
+            volumes,
+            threads,
             grants: None,
         }
     }
@@ -88,6 +95,8 @@ impl Launch {
             environment,
             working_dir: self.working_dir.clone(),
             files: self.files.clone(),
+            volumes: self.volumes.clone(),
+            threads: self.threads.clone(),
             grants: None,
         }
     }
@@ -118,11 +127,20 @@ impl Launch {
         self.files.preopens.len() as u64
     }
 
+    /// Runs blocking work on its files.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> std::io::Result<T> + Send + 'static,
+    ) -> std::io::Result<T> {
+        let launch = self.clone();
+        self.threads.run(move || work(&launch)).await
+    }
+
     /// A fresh WASI context.
     ///
     /// # Errors
     /// When a directory cannot be opened.
-    pub(crate) fn wasi(
+    pub(crate) async fn wasi(
         &self,
         container: &Container,
         account: &InstanceAccount,
@@ -139,10 +157,6 @@ impl Launch {
             .stdin(streams.stdin)
             .stdout(streams.stdout)
             .stderr(streams.stderr);
-        for directory in &self.files.preopens {
-            let permissions = if directory.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
-            builder.preopened_dir(&directory.host, &directory.guest, permissions)?;
-        }
         let (grants, listening) = (self.grants.clone(), container.listening.clone());
         let is_granted = move |address, use_| {
             if matches!(use_, SocketAddrUse::TcpListen) {
@@ -151,6 +165,20 @@ impl Launch {
             grants.as_ref().is_none_or(|grants| grants.allows_socket(address, use_))
         };
         container.net.configure(&mut builder, account.connection_gate(), is_granted);
-        Ok(builder)
+        // Waiting for a thread would take a good part of a request's time.
+        if self.volumes.iter().all(|volume| volume.is_local()) {
+            return preopen(builder, &self.files.preopens);
+        }
+        let directories = self.files.preopens.clone();
+        Box::pin(self.threads.run(move || Ok(preopen(builder, &directories)))).await?
     }
+}
+
+/// Opens a container's directories. Blocking.
+fn preopen(mut builder: WasiCtxBuilder, directories: &[Preopen]) -> wasmtime::Result<WasiCtxBuilder> {
+    for directory in directories {
+        let permissions = if directory.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
+        builder.preopened_dir(&directory.host, &directory.guest, permissions)?;
+    }
+    Ok(builder)
 }

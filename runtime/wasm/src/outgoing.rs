@@ -137,7 +137,12 @@ impl Client {
             Arc::new(Self {
                 net: container.net.clone(),
                 proxies: Proxies::from_variables(variable),
-                certificates: Certificates::new(variable, launch.working_dir(), launch.files.clone()),
+                certificates: Certificates::new(
+                    variable,
+                    launch.working_dir(),
+                    launch.files.clone(),
+                    launch.threads.clone(),
+                ),
                 pool: Pool::new(container.account.clone(), container.ended.clone()),
             })
         };

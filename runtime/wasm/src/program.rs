@@ -9,9 +9,9 @@ use wasmtime::component;
 use wasmtime_wasi::{I32Exit, p1};
 use wasmtime_wasi_http::handler::ProxyPre;
 
-use crate::account;
 use crate::artifact::{Artifact, ArtifactKind};
 use crate::engine::{EngineClass, Engines};
+use crate::fs::wasi as files;
 use crate::guest::{CoreGuest, Guest};
 use crate::host::{self, Imports};
 use crate::mismatch::Mismatch;
@@ -211,7 +211,7 @@ fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Li
         wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
     }
     net::add_to_linker(&mut linker)?;
-    account::add_to_linker(linker.allow_shadowing(true))?;
+    files::add_to_linker(linker.allow_shadowing(true))?;
     linker.allow_shadowing(false);
     Ok(linker)
 }
@@ -224,7 +224,7 @@ fn core_linker(engine: &wasmtime::Engine) -> wasmtime::Result<wasmtime::Linker<C
     linker.func_wrap("wasi_snapshot_preview1", "proc_exit", |code: i32| -> wasmtime::Result<()> {
         Err(I32Exit(code & 0xff).into())
     })?;
-    account::add_to_core_linker(&mut linker)?;
+    files::add_to_core_linker(&mut linker)?;
     linker.allow_shadowing(false);
     Ok(linker)
 }

@@ -6,7 +6,7 @@ mod start;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, ContainerResources, ContainerRuntime, ContainerState,
     ContainerStats, ContainerStatus, EventStream, RuntimeError, SandboxConfig, SandboxId, SandboxStatus,
-    Streams,
+    Streams, VolumeLimit,
 };
 use sampan_resources::limits;
 use tokio::sync::{broadcast, watch};
@@ -30,6 +30,7 @@ use crate::container::Container;
 use crate::cpu::Turns;
 use crate::engine::Engines;
 use crate::exit::Ended;
+use crate::fs::{Abandoned, Volumes};
 use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
 use crate::layout::Layout;
 use crate::logs::Rotation;
@@ -148,6 +149,8 @@ struct Inner {
     artifacts: Arc<dyn ArtifactSource>,
     records: Records,
     threads: GuestThreads,
+    abandoned: Abandoned,
+    volumes: Arc<Volumes>,
     handler_addresses: HandlerAddresses,
     turns: Arc<Turns>,
     account: Arc<NodeAccount>,
@@ -206,6 +209,8 @@ impl WasmRuntime {
             artifacts,
             records,
             threads,
+            abandoned: Abandoned::default(),
+            volumes: Arc::default(),
             handler_addresses: HandlerAddresses::default(),
             turns: Arc::default(),
             account: Arc::new(account),
@@ -326,7 +331,7 @@ impl Inner {
         container.ended.cancelled().await;
     }
 
-    /// Runs a blocking operation outside the caller's threads.
+    /// Runs a blocking operation on the node's own files, outside the caller's threads.
     async fn blocking<T: Send + 'static>(
         &self,
         doing: &str,
@@ -504,6 +509,14 @@ impl ContainerRuntime for WasmRuntime {
 
     fn own_files(&self, id: &ContainerId) -> Option<PathBuf> {
         Some(self.inner.records.files_of(id))
+    }
+
+    fn unlinked_usage(&self, directory: &Path) -> (u64, u64) {
+        self.inner.volumes.unlinked(directory)
+    }
+
+    fn limit_volume(&self, directory: &Path, limit: Option<VolumeLimit>) {
+        self.inner.volumes.limit(directory, limit);
     }
 
     fn events(&self) -> EventStream {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// The number of threads for file operations and logs of each runtime, at most.
+/// The number of threads for logs and records of each runtime, at most. Guests' files have threads of their own.
 const BLOCKING_THREADS: usize = 32;
 
 /// Both runtimes. Dropping it abandons all running tasks.
@@ -59,7 +59,8 @@ fn runtime(name: &str, workers: usize) -> std::io::Result<Runtime> {
         .build()
 }
 
-fn lower_priority() {
+/// Gives the calling thread the priority of guests.
+pub(crate) fn lower_priority() {
     if let Err(error) = crate::system::lower_thread_priority() {
         tracing::debug!(%error, "failed to lower the priority of guest threads");
     }

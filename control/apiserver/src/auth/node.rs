@@ -96,7 +96,7 @@ fn rule<'a>(node: &str, attributes: &Attributes<'a>) -> Rule<'a> {
         ("", "serviceaccounts", "token") if verb == "create" => {
             Rule::Named { plural: resource, namespace, name }
         }
-        ("", "persistentvolumes", "") if verb == "get" => Rule::Volume(name),
+        ("", "persistentvolumes", "") if reads && !name.is_empty() => Rule::Volume(name),
         ("", "namespaces", "") if verb == "get" => Rule::Inhabited(name),
         ("", "pods", "") if verb == "get" => Rule::Own { namespace, name },
         ("", "pods", "") if reads => {
@@ -293,6 +293,7 @@ mod tests {
             assert_eq!(ask([verb, "", path, "ns", "a", "metadata.name=a"]), expected, "{verb} {path}");
         }
         assert_eq!(ask(["get", "", "persistentvolumes", "", "v", ""]), Rule::Volume("v"));
+        assert_eq!(ask(["watch", "", "persistentvolumes", "", "v", "metadata.name=v"]), Rule::Volume("v"));
         assert_eq!(ask(["get", "", "namespaces", "ns", "ns", ""]), Rule::Inhabited("ns"));
         assert_eq!(ask(["get", "", "pods", "ns", "p", ""]), Rule::Own { namespace: "ns", name: "p" });
     }

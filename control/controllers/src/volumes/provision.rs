@@ -78,8 +78,15 @@ fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Refu
     if spec.is_some_and(|spec| spec.selector.is_some()) {
         return refuse("claim.spec.selector selects only among existing volumes, and none matches");
     }
-    if let Some(name) = class.parameters.iter().flatten().next().map(|(name, _)| name) {
-        return Err(Refusal::Claim(format!("the storage class has an unknown parameter \"{name}\"")));
+    for (name, value) in class.parameters.iter().flatten() {
+        if name != names::ENFORCE_SIZE_PARAMETER {
+            return refuse(&format!("the storage class has an unknown parameter \"{name}\""));
+        }
+        if !matches!(value.as_str(), "true" | "false") {
+            return refuse(&format!(
+                "the storage class's parameter \"{name}\" is \"{value}\": expected \"true\" or \"false\""
+            ));
+        }
     }
     Ok(())
 }
@@ -129,16 +136,16 @@ fn build(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, root:
     let (name, node_name) = (format!("{}{}", directory::PREFIX, text(&meta.uid)), text(&node.metadata.name));
     let folder = directory::name(&name, &text(&meta.namespace), &text(&meta.name));
     let annotation = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+    let mut annotations = BTreeMap::from([
+        annotation(names::PROVISIONED_BY, names::LOCAL_PATH),
+        annotation(names::BOUND_BY_CONTROLLER, "yes"),
+        annotation(NODE, &node_name),
+    ]);
+    // Nodes do not read classes, and a volume outlives its class.
+    let enforces = class.parameters.as_ref().and_then(|all| all.get(names::ENFORCE_SIZE_PARAMETER));
+    annotations.extend(enforces.map(|value| annotation(names::ENFORCE_SIZE, value)));
     PersistentVolume {
-        metadata: ObjectMeta {
-            name: Some(name),
-            annotations: Some(BTreeMap::from([
-                annotation(names::PROVISIONED_BY, names::LOCAL_PATH),
-                annotation(names::BOUND_BY_CONTROLLER, "yes"),
-                annotation(NODE, &node_name),
-            ])),
-            ..ObjectMeta::default()
-        },
+        metadata: ObjectMeta { name: Some(name), annotations: Some(annotations), ..ObjectMeta::default() },
         spec: Some(PersistentVolumeSpec {
             access_modes: Some(access_modes(claim).to_vec()),
             capacity: Some(BTreeMap::from([("storage".to_owned(), Quantity(requested(claim).to_string()))])),
@@ -212,6 +219,21 @@ mod tests {
         assert_eq!(super::volume::annotation(&second, NODE), Some("n2"));
         let chosen = volume(&claim, &class, Some("n2"), &nodes, &[]).unwrap();
         assert_eq!(super::volume::annotation(&chosen, NODE), Some("n2"));
+    }
+
+    #[test]
+    fn a_class_decides_whether_the_size_is_enforced() {
+        let made = |name: &str, value: &str| {
+            let mut class = StorageClass::clone(&class("own", names::LOCAL_PATH, "Immediate"));
+            class.parameters = Some(BTreeMap::from([(name.to_owned(), value.to_owned())]));
+            volume(&claim(json!({}), json!({})), &class, None, &[node("n1")], &[])
+        };
+        for value in ["true", "false"] {
+            let made = made("enforceSize", value).unwrap();
+            assert_eq!(super::volume::annotation(&made, names::ENFORCE_SIZE), Some(value));
+        }
+        assert!(made("enforceSize", "yes").unwrap_err().to_string().contains("\"enforceSize\" is \"yes\""));
+        assert!(made("quota", "true").unwrap_err().to_string().contains("unknown parameter \"quota\""));
     }
 
     #[test]

@@ -11,10 +11,12 @@ use serde_json::Value;
 pub(super) use validation::{parameters, provisioner};
 
 use crate::strategy::{Column, Context, Strategy};
-use crate::validation::view::{list, text};
+use crate::validation::view::{list, map, text};
 
+/// The provisioner of directories on nodes.
+const LOCAL_PATH: &str = "rancher.io/local-path";
 /// The provisioners that need no installation: directories on nodes, and manually created volumes.
-const PROVISIONERS: [&str; 2] = ["rancher.io/local-path", "kubernetes.io/no-provisioner"];
+const PROVISIONERS: [&str; 2] = [LOCAL_PATH, "kubernetes.io/no-provisioner"];
 
 /// Annotations that make a class the one of claims that name none.
 const DEFAULT_CLASS: [&str; 2] =
@@ -30,6 +32,16 @@ pub fn is_default(class: &Value) -> bool {
 pub(super) fn complete(class: &mut Object) {
     fill::absent(class, "reclaimPolicy", "Delete");
     fill::absent(class, "volumeBindingMode", "Immediate");
+}
+
+/// The warning for a parameter with which the provisioner of directories refuses all claims.
+fn parameter_warning(name: &str, value: &Value) -> Option<String> {
+    let fault = match (name, value.as_str()) {
+        ("enforceSize", Some("true" | "false")) => return None,
+        ("enforceSize", _) => format!("unsupported value {value}: expected \"true\" or \"false\""),
+        _ => "unknown parameter: expected enforceSize".to_owned(),
+    };
+    Some(format!("parameters.{name}: {fault}; claims of this class stay pending"))
 }
 
 /// The strategy of storage classes.
@@ -50,6 +62,11 @@ impl Strategy for StorageClasses {
                 "provisioner: {provisioner:?} is not part of sampan: its claims stay pending until an external provisioner of that name creates their volumes, and nodes mount hostPath and local volumes only"
             ));
         }
+        if provisioner == LOCAL_PATH {
+            out.extend(
+                map(object, "parameters").iter().filter_map(|(name, value)| parameter_warning(name, value)),
+            );
+        }
         if !list(object, "mountOptions").is_empty() {
             out.push("mountOptions: have no effect on node-local directories".to_owned());
         }
@@ -68,5 +85,22 @@ impl Strategy for StorageClasses {
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         columns::cells(object, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_parameters_and_values_are_named() {
+        let warning = |name, value: &str| parameter_warning(name, &value.into());
+        assert_eq!([warning("enforceSize", "true"), warning("enforceSize", "false")], [None, None]);
+        assert!(
+            warning("enforceSize", "yes")
+                .unwrap()
+                .starts_with("parameters.enforceSize: unsupported value \"yes\"")
+        );
+        assert!(warning("quota", "true").unwrap().starts_with("parameters.quota: unknown parameter"));
     }
 }

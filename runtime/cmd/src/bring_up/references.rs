@@ -8,9 +8,13 @@ use crate::live::{items, text};
 
 /// Where the built-in kinds have the spec of a pod.
 const POD_SPECS: [&str; 3] = ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec"];
-/// The objects that every namespace gets a moment after its creation.
-const PROVIDED: [(Kind, &str); 2] =
-    [(Kind::ServiceAccount, "default"), (Kind::ConfigMap, "kube-root-ca.crt")];
+/// The objects that every namespace or cluster gets a moment after its creation.
+const PROVIDED: [(Kind, &str); 4] = [
+    (Kind::ServiceAccount, "default"),
+    (Kind::ConfigMap, "kube-root-ca.crt"),
+    (Kind::StorageClass, "local-path"),
+    (Kind::StorageClass, "local-path-sized"),
+];
 
 /// The kinds that are referred to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,6 +14,7 @@ mod api;
 mod application;
 mod auto_restore;
 mod bundles;
+mod claims;
 mod clocks;
 mod cluster;
 mod command_line;

@@ -14,6 +14,7 @@ use super::{env_files, limits, linux, mixed, termination_message};
 use crate::context::Context;
 use crate::env::build::{Built, Inputs};
 use crate::env::{self, Wanted};
+use crate::isolated::{self, Purpose};
 use crate::pod::spec;
 use crate::volumes::{Mounted, MountedVolumes, subpath};
 
@@ -57,7 +58,7 @@ pub async fn build(
     for message in &built.skipped {
         context.record_event(pod, None, EventType::Warning, "InvalidEnvironmentVariableNames", message);
     }
-    let mounts = mounts(context, request, &built)?;
+    let mounts = mounts(context, request, &built).await?;
     let relabelled = relabelled(context, request, image, &mounts);
     let memory = context.allocatable.get("memory").map_or(0, |amount| amount.value());
     let mut config = ContainerConfig {
@@ -167,10 +168,10 @@ fn block_devices(request: Request<'_>) -> Result<Vec<Device>, String> {
     devices.collect()
 }
 
-fn mounts(context: &Context, request: Request<'_>, built: &Built) -> Result<Vec<Mount>, String> {
+async fn mounts(context: &Context, request: Request<'_>, built: &Built) -> Result<Vec<Mount>, String> {
     let mut mounts = Vec::new();
     for (index, wanted) in request.container.volume_mounts.iter().flatten().enumerate() {
-        mounts.push(mount(context, request, built, wanted, index)?);
+        mounts.push(mount(context, request, built, wanted, index).await?);
     }
     let message =
         termination_message::make_room(context, request.pod, (request.container, request.attempt), &mounts);
@@ -179,7 +180,7 @@ fn mounts(context: &Context, request: Request<'_>, built: &Built) -> Result<Vec<
     Ok(mounts)
 }
 
-fn mount(
+async fn mount(
     context: &Context,
     request: Request<'_>,
     built: &Built,
@@ -197,7 +198,10 @@ fn mount(
         Some(part) => {
             let copy =
                 context.paths.subpath(spec::uid(request.pod), &wanted.name, &request.container.name, index);
-            subpath::resolve(volume, &part, &copy)?
+            let whole = volume.clone();
+            let resolved =
+                isolated::run(Purpose::Inspect, &volume.path, move || subpath::resolve(&whole, &part, &copy));
+            resolved.await.map_err(|error| error.to_string())??
         }
     };
     Ok(Mount {

@@ -46,8 +46,7 @@ fn text(volume: &Path, path: &str) -> io::Result<String> {
     if !about.is_file() || about.len() > LARGEST {
         return Err(io::Error::other("the file must be a regular file of at most 1 MiB"));
     }
-    let mut bytes = Vec::new();
-    file.take(LARGEST).read_to_end(&mut bytes)?;
+    let bytes = sampan_util::bounded::read_to_end(file.take(LARGEST), LARGEST)?;
     sampan_util::text::decode(&bytes).map_err(io::Error::other)
 }
 

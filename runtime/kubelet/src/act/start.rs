@@ -18,6 +18,8 @@ use crate::volumes::MountedVolumes;
 
 /// The time limit of a `postStart` hook. The container does not count as running before the hook has ended.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a cancelled start still waits for the runtime, which may be blocked by a volume that hangs.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a container is started from.
 #[derive(Clone, Copy, Debug)]
@@ -66,13 +68,21 @@ pub async fn start(context: &Context, start: Start<'_>, cancel: &CancellationTok
     };
     let runtime = &context.config.runtime;
     resize::resize_pod(context, start.pod, &start.sandbox.id).await;
-    let id = match runtime.create_container(&start.sandbox.id, config).await {
+    let Some(created) = unless_stuck(runtime.create_container(&start.sandbox.id, config), cancel).await
+    else {
+        return Started::Cancelled;
+    };
+    let id = match created {
         Ok(id) => id,
         Err(RuntimeError::Config { why }) => return fail(context, start, FailureKind::Config, why, None),
         Err(error) => return fail(context, start, FailureKind::Create, explain(&error), None),
     };
     record_event(context, start, EventType::Normal, "Created", "Container created");
-    if let Err(error) = runtime.start_container(&id).await {
+    let Some(started) = unless_stuck(runtime.start_container(&id), cancel).await else {
+        runtime.remove_container(&id).await.ok();
+        return Started::Cancelled;
+    };
+    if let Err(error) = started {
         let left = look(context, start.pod, &id).await;
         let ended = left.filter(|record| record.exit().is_some());
         if ended.is_none() {
@@ -103,6 +113,19 @@ pub async fn start(context: &Context, start: Start<'_>, cancel: &CancellationTok
             "the container was not found after it was started".into(),
             None,
         ),
+    }
+}
+
+/// The result of a call of the runtime; `None` if it has not returned a while after the start was cancelled.
+async fn unless_stuck<T>(call: impl Future<Output = T>, cancel: &CancellationToken) -> Option<T> {
+    let given_up = async {
+        cancel.cancelled().await;
+        tokio::time::sleep(CANCEL_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        result = call => Some(result),
+        () = given_up => None,
     }
 }
 

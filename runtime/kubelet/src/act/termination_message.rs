@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use sampan_cri::{ContainerStatus, Mount};
 
 use crate::context::Context;
+use crate::isolated::{self, Purpose};
 use crate::paths::open_beneath;
 use crate::pod::spec;
 use crate::server::cri_log;
@@ -86,12 +87,14 @@ pub(super) async fn read(context: &Context, pod: &Pod, status: &ContainerStatus)
     let from_log = container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
     let (log, from_log) = (status.log_path.clone(), from_log && exit.code != 0);
     let since = exit.started_at.and_then(|time| time.checked_sub(CLOCK_LAG));
+    // The file may lead into a volume that hangs. All runs of the container have their files in this directory.
+    let directory = file.parent().unwrap_or(&file).to_owned();
     let read = move || {
         let said = tail(&file, inside.as_deref(), since).unwrap_or_default();
         let said = String::from_utf8_lossy(&said).into_owned();
         if said.is_empty() && from_log { cri_log::last_lines(&log, LOG_LINES, LOG_BYTES) } else { said }
     };
-    joined(&exit.message, tokio::task::spawn_blocking(read).await.unwrap_or_default())
+    joined(&exit.message, isolated::run(Purpose::Inspect, &directory, read).await.unwrap_or_default())
 }
 
 fn joined(runtime: &str, own: String) -> String {
@@ -115,9 +118,7 @@ fn tail(file: &Path, inside: Option<&Path>, since: Option<SystemTime>) -> io::Re
         return Ok(Vec::new());
     }
     file.seek(SeekFrom::Start(metadata.len().saturating_sub(MESSAGE_BYTES)))?;
-    let mut text = Vec::new();
-    file.take(MESSAGE_BYTES).read_to_end(&mut text)?;
-    Ok(text)
+    sampan_util::bounded::read_to_end(file.take(MESSAGE_BYTES), MESSAGE_BYTES)
 }
 
 #[cfg(test)]

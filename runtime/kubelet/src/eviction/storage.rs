@@ -1,6 +1,6 @@
 //! Pods' usage of the node's disk, and the eviction of pods that exceed their limits.
 //!
-//! Logs, containers' writable files and emptyDir volumes count. Only pods with a limit are measured regularly.
+//! Logs, containers' writable files and emptyDir volumes count, with deleted files that are still open. Only pods with a limit are measured regularly.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ impl Held {
 /// Measures a pod's disk usage.
 pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> Held {
     let (pod, mounted) = (slot.pod(), slot.volumes());
-    let runtime = &manager.context().config.runtime;
+    let runtime = manager.context().config.runtime.clone();
     let logs = manager.context().paths.pod_logs(&pod);
     let mut containers: HashMap<String, Vec<PathBuf>> =
         spec::containers(&pod).map(|(_, container)| (container.name.clone(), Vec::new())).collect();
@@ -74,12 +74,15 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> Held {
         for (name, directories) in containers {
             let log = usage::taken(&logs.join(&name));
             held.logs = [held.logs, log].into_iter().sum();
-            let files = directories.iter().map(|path| usage::taken(path)).chain(measured.remove(&name));
+            let files = directories
+                .iter()
+                .map(|path| usage::with_unlinked(path, &*runtime))
+                .chain(measured.remove(&name));
             held.containers.insert(name, files.chain([log]).sum());
         }
         for (name, in_memory, path) in volumes {
             let of = if in_memory { &mut held.in_memory } else { &mut held.volumes };
-            of.insert(name, usage::taken(&path));
+            of.insert(name, usage::with_unlinked(&path, &*runtime));
         }
         held
     };

@@ -49,6 +49,7 @@ impl Manager {
             }
             Action::ReleaseVolumes => {
                 sampan_util::spawn(async move {
+                    crate::claim_usage::check_at_end(&manager, &slot);
                     volumes::release(&manager.context, &pod).await;
                     manager.handle_event(&slot, Event::VolumesReleased);
                 });

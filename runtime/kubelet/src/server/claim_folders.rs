@@ -8,13 +8,15 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use sampan_api::status::Status;
 
+use crate::isolated::{self, Purpose};
 use crate::manager::Manager;
 
 /// `GET /claimFolders`
 pub(super) async fn list(State(manager): State<Arc<Manager>>) -> Response {
     let directories = manager.context().volumes.claims().directories().clone();
-    let listed = tokio::task::spawn_blocking(move || Ok(serde_json::to_vec(&directories.list()?)?)).await;
-    match listed.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+    let root = &manager.context().config.storage_dir;
+    let listed = isolated::run(Purpose::Measure, root, move || Ok(serde_json::to_vec(&directories.list()?)?));
+    match listed.await.flatten() {
         Ok(body) => ([(axum::http::header::CONTENT_TYPE, "application/json")], body).into_response(),
         Err(error) => refuse(Status::internal(format!("failed to list the directories of claims: {error}"))),
     }
@@ -27,8 +29,13 @@ pub(super) async fn delete(State(manager): State<Arc<Manager>>, uri: Uri) -> Res
         options.find(|(name, _)| name == "path").map(|(_, path)| path.into_owned()).unwrap_or_default();
     let context = manager.context();
     let directories = context.volumes.claims().directories().clone();
-    let Some(folder) = directories.removable(&path) else {
-        let root = context.config.storage_dir.display();
+    let (root, known, asked) = (&context.config.storage_dir, directories.clone(), path.clone());
+    let removable = match isolated::run(Purpose::Inspect, root, move || known.removable(&asked)).await {
+        Ok(removable) => removable,
+        Err(error) => return refuse(Status::unavailable(error.to_string())),
+    };
+    let Some(folder) = removable else {
+        let root = root.display();
         return refuse(Status::bad_request(format!(
             "{path} is not a claim's directory on this node: expected a directory in {root}"
         )));
@@ -36,9 +43,13 @@ pub(super) async fn delete(State(manager): State<Arc<Manager>>, uri: Uri) -> Res
     if context.volumes.claims().uses(&folder.to_string_lossy()) {
         return refuse(Status::unavailable(format!("a pod still uses {}", path)));
     }
-    let removed = tokio::task::spawn_blocking(move || directories.remove(&folder)).await;
-    match removed.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+    match isolated::run(Purpose::Remove, &folder.clone(), move || directories.remove(&folder)).await.flatten()
+    {
         Ok(()) => StatusCode::OK.into_response(),
+        // The removal goes on, and the controller asks again.
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            refuse(Status::unavailable(format!("{path} is still being removed")))
+        }
         Err(error) => refuse(Status::internal(format!("failed to remove {}: {error}", path))),
     }
 }

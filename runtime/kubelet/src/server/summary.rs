@@ -7,6 +7,7 @@ use axum::response::Response;
 use serde_json::{Value, json};
 
 use super::stats::{ContainerUse, PodUse};
+use crate::isolated::{self, Purpose};
 use crate::manager::Manager;
 use crate::node::machine;
 use crate::volumes::usage;
@@ -21,7 +22,7 @@ pub(super) async fn get(State(manager): State<Arc<Manager>>, RawQuery(query): Ra
     for pod in &usage.pods {
         let mut stats = pod_stats(pod, &now);
         if !briefly {
-            add_volumes(&mut stats, pod, &now).await;
+            add_volumes(&manager, &mut stats, pod, &now).await;
         }
         pods.push(stats);
     }
@@ -95,16 +96,16 @@ fn container_stats(container: &ContainerUse, now: &str) -> Value {
     stats
 }
 
-async fn add_volumes(stats: &mut Value, pod: &PodUse, now: &str) {
+async fn add_volumes(manager: &Manager, stats: &mut Value, pod: &PodUse, now: &str) {
     let logs: u64 = pod.containers.iter().map(|container| container.stats.log_bytes).sum();
-    let volumes = volume_stats(pod, now).await;
+    let volumes = volume_stats(manager, pod, now).await;
     let held: u64 = volumes.iter().filter_map(|volume| volume.get("usedBytes").and_then(Value::as_u64)).sum();
     set(stats, "", "volume", volumes.into());
     set(stats, "", "ephemeral-storage", json!({ "time": now, "usedBytes": logs.saturating_add(held) }));
 }
 
 /// The pod's own volumes, without folders of the node.
-async fn volume_stats(pod: &PodUse, now: &str) -> Vec<Value> {
+async fn volume_stats(manager: &Manager, pod: &PodUse, now: &str) -> Vec<Value> {
     let volumes = pod.slot.volumes();
     let own: Vec<_> = {
         let object = pod.slot.pod();
@@ -115,13 +116,13 @@ async fn volume_stats(pod: &PodUse, now: &str) -> Vec<Value> {
             .filter_map(|volume| Some((volume.name.clone(), volumes.get(&volume.name)?.path.clone())))
             .collect()
     };
-    if own.is_empty() {
-        return Vec::new();
+    let mut stats = Vec::new();
+    for (name, path) in own {
+        let (runtime, directory) = (manager.context().config.runtime.clone(), path.clone());
+        let measured =
+            isolated::run(Purpose::Measure, &path, move || usage::with_unlinked(&directory, &*runtime));
+        stats
+            .extend(measured.await.map(|used| json!({ "name": name, "time": now, "usedBytes": used.bytes })));
     }
-    let measured = tokio::task::spawn_blocking(move || {
-        own.into_iter().map(|(name, path)| (name, usage::bytes(&path))).collect::<Vec<_>>()
-    })
-    .await
-    .unwrap_or_default();
-    measured.into_iter().map(|(name, used)| json!({ "name": name, "time": now, "usedBytes": used })).collect()
+    stats
 }

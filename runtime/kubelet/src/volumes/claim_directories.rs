@@ -209,7 +209,7 @@ mod tests {
 
     fn place(path: &Path, own: bool) -> Place {
         let (path, type_) = (path.to_str().unwrap().to_owned(), "DirectoryOrCreate".to_owned());
-        Place { volume: "pvc-1".into(), uid: "u1".into(), path, type_, own, capacity: None }
+        Place { volume: "pvc-1".into(), uid: "u1".into(), path, type_, own, ..Place::default() }
     }
 
     #[test]

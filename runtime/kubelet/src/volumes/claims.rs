@@ -3,23 +3,30 @@
 //! The API server is asked once for each volume of a pod; a mounted volume keeps its folder.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kube::api::Api;
 use parking_lot::Mutex;
+use sampan_cri::ContainerRuntime;
 use sampan_volumes::claim::is_owned_by;
 use sampan_volumes::reach::is_reachable;
 use sampan_volumes::{Binding, claims_of_pod, names, volume};
 
 use super::claim_directories::{ClaimDirectories, History};
+use super::claim_sizes::ClaimSizes;
+use crate::isolated::{self, Purpose};
 use crate::pod::spec;
 
 /// The sources of persistent volumes that nodes mount.
 const MOUNTED: &str = "hostPath and local";
 
 /// The folder of a claim.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
+    /// The name of the claim.
+    pub claim: String,
     /// The name of its persistent volume.
     pub volume: String,
     /// That volume's UID.
@@ -32,6 +39,8 @@ pub struct Place {
     pub own: bool,
     /// The requested size in bytes, if only the node can check it.
     pub capacity: Option<u64>,
+    /// Whether WebAssembly containers cannot write more than that.
+    pub enforces_size: bool,
 }
 
 /// The node's name and labels, for volumes' node affinity.
@@ -47,6 +56,7 @@ pub struct NodeLabels {
 pub struct Claims {
     client: kube::Client,
     directories: ClaimDirectories,
+    sizes: ClaimSizes,
     /// The folders that were found, by pod UID and volume.
     held: Mutex<HashMap<String, HashMap<String, Place>>>,
 }
@@ -59,8 +69,12 @@ impl std::fmt::Debug for Claims {
 
 impl Claims {
     /// An empty cache.
-    pub fn new(client: kube::Client, directories: ClaimDirectories) -> Self {
-        Self { client, directories, held: Mutex::default() }
+    pub fn new(
+        client: kube::Client,
+        directories: ClaimDirectories,
+        runtime: Arc<dyn ContainerRuntime>,
+    ) -> Self {
+        Self { sizes: ClaimSizes::new(client.clone(), runtime), client, directories, held: Mutex::default() }
     }
 
     /// The directories on the node.
@@ -68,31 +82,63 @@ impl Claims {
         &self.directories
     }
 
-    /// The folder of a volume that is a claim. The error is for the user.
-    pub async fn place(&self, pod: &Pod, volume: &Volume, node: &NodeLabels) -> Result<Place, String> {
+    /// The folder of a volume that is a claim, checked or created, and ready to be mounted. The error is for the user.
+    pub async fn open(&self, pod: &Pod, volume: &Volume, node: &NodeLabels) -> Result<Place, String> {
         let uid = spec::uid(pod);
         let held = self.held.lock().get(uid).and_then(|held| held.get(&volume.name)).cloned();
         let mut place = match held {
             Some(place) => place,
             None => self.find(pod, volume, node).await?,
         };
-        if place.own {
-            place.path = self.directories.locate(&place.path);
-        }
-        self.held.lock().entry(uid.to_owned()).or_default().insert(volume.name.clone(), place.clone());
+        let hold = |place: &Place| {
+            self.held.lock().entry(uid.to_owned()).or_default().insert(volume.name.clone(), place.clone());
+        };
+        hold(&place);
+        let (directories, history, path) =
+            (self.directories.clone(), history(pod, &volume.name), place.path.clone());
+        let opened = isolated::run(Purpose::Inspect, Path::new(&path), move || {
+            if place.own {
+                place.path = directories.locate(&place.path);
+            }
+            directories.open(&place, history)?;
+            let real = Path::new(&place.path).canonicalize();
+            let real = real.map_err(|error| format!("failed to resolve {}: {error}", place.path))?;
+            Ok::<_, String>((place, real))
+        });
+        let (place, real) = opened.await.map_err(|error| error.to_string())??;
+        hold(&place);
+        self.sizes.enforce(&place, real);
         Ok(place)
     }
 
     /// Forgets a pod.
     pub fn forget(&self, uid: &str) {
-        self.held.lock().remove(uid);
+        let mut held = self.held.lock();
+        for gone in held.remove(uid).into_iter().flat_map(HashMap::into_values) {
+            if !held.values().flat_map(HashMap::values).any(|place| place.volume == gone.volume) {
+                self.sizes.forget(&gone.volume);
+            }
+        }
     }
 
     /// The folders of a pod's claims, by volume.
     pub fn of_pod(&self, uid: &str) -> Vec<(String, Place)> {
         let held = self.held.lock();
         let places = held.get(uid).into_iter().flatten();
-        places.map(|(volume, place)| (volume.clone(), place.clone())).collect()
+        let current = |place: &Place| Place {
+            capacity: self.sizes.of(&place.volume).or(place.capacity),
+            ..place.clone()
+        };
+        places.map(|(volume, place)| (volume.clone(), current(place))).collect()
+    }
+
+    /// Reads the capacity of a persistent volume again, since it may have been expanded.
+    pub async fn read_capacity(&self, volume: &str) -> Option<u64> {
+        let bytes = capacity(&Api::<PersistentVolume>::all(self.client.clone()).get(volume).await.ok()?)?;
+        let mut held = self.held.lock();
+        let places = held.values_mut().flat_map(HashMap::values_mut);
+        places.filter(|place| place.volume == volume).for_each(|place| place.capacity = Some(bytes));
+        Some(bytes)
     }
 
     /// Whether a pod of the node uses the folder.
@@ -116,12 +162,12 @@ impl Claims {
             return Err(format!("persistentvolume \"{volume}\" is bound to another claim than \"{name}\""));
         }
         check_mode(pod, &wanted.name, &found)?;
-        place(&found, node)
+        Ok(Place { claim: name, ..place(&found, node)? })
     }
 }
 
 /// Whether a container of the pod has run with this volume.
-pub fn history(pod: &Pod, volume: &str) -> History {
+fn history(pod: &Pod, volume: &str) -> History {
     let lists =
         pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
     let have_run = lists.flatten().flatten().filter(|status| status.container_id.is_some());
@@ -161,6 +207,11 @@ fn volume_of<'a>(pod: &Pod, name: &str, claim: &'a PersistentVolumeClaim) -> Res
     }
 }
 
+/// The size of a persistent volume in bytes, if it is above zero.
+pub(super) fn capacity(volume: &PersistentVolume) -> Option<u64> {
+    u64::try_from(volume::capacity(volume).value()).ok().filter(|bytes| *bytes > 0)
+}
+
 /// The folder of a persistent volume on this node.
 fn place(found: &PersistentVolume, node: &NodeLabels) -> Result<Place, String> {
     let name = found.metadata.name.as_deref().unwrap_or_default();
@@ -172,26 +223,27 @@ fn place(found: &PersistentVolume, node: &NodeLabels) -> Result<Place, String> {
     let spec = found.spec.clone().unwrap_or_default();
     let device = is_block(found).then(|| "BlockDevice".to_owned());
     let own = volume::annotation(found, names::PROVISIONED_BY) == Some(names::LOCAL_PATH);
-    let capacity = u64::try_from(volume::capacity(found).value()).ok().filter(|bytes| own && *bytes > 0);
-    let (volume, uid) = (name.to_owned(), found.metadata.uid.clone().unwrap_or_default());
+    let enforces_size = volume::annotation(found, names::ENFORCE_SIZE) == Some("true");
+    let common = Place {
+        volume: name.to_owned(),
+        uid: found.metadata.uid.clone().unwrap_or_default(),
+        capacity: capacity(found).filter(|_| own || enforces_size),
+        enforces_size,
+        ..Place::default()
+    };
     if let Some(source) = spec.host_path {
         return Ok(Place {
-            volume,
-            uid,
             path: source.path,
             type_: device.or(source.type_).unwrap_or_default(),
             own,
-            capacity,
+            ..common
         });
     }
     if let Some(source) = spec.local {
         return Ok(Place {
-            volume,
-            uid,
             path: source.path,
             type_: device.unwrap_or_else(|| "Directory".to_owned()),
-            own: false,
-            capacity,
+            ..common
         });
     }
     let source = source_name(found);

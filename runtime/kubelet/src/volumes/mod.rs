@@ -6,6 +6,7 @@
 
 pub mod atomic;
 pub mod claim_directories;
+mod claim_sizes;
 pub mod claims;
 pub mod empty_dir;
 mod group;

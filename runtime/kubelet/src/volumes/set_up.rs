@@ -7,8 +7,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ProjectedVolumeSource, Volume};
 
-use super::claim_directories::{ClaimDirectories, History};
-use super::claims::{self, Claims, NodeLabels, Place};
+use super::claims::{Claims, NodeLabels, Place};
 use super::payload::{self, DEFAULT_MODE, Payload};
 use super::tokens::Tokens;
 use super::{
@@ -16,6 +15,7 @@ use super::{
 };
 use crate::env::field::PodFacts;
 use crate::env::{Refs, Wanted};
+use crate::isolated::{self, Purpose};
 use crate::objects::Objects;
 use crate::paths::Paths;
 use crate::pod::resources::Amounts;
@@ -51,9 +51,9 @@ pub struct Outcome {
 enum Work {
     EmptyDir { memory: bool, size: Option<u64> },
     HugePages { options: String },
-    HostPath { path: String, type_: String },
+    HostPath { path: PathBuf },
     Image { files: PathBuf },
-    Claim { place: Place, history: History, read_only: bool },
+    Claim { place: Place, read_only: bool },
     Files { payload: Payload, plugin: &'static str, secret: bool, content: Content },
 }
 
@@ -120,9 +120,7 @@ impl Volumes {
             return Ok(Outcome::default());
         }
         let (paths, uid) = (self.paths.clone(), spec::uid(pod).to_owned());
-        let claims = self.claims.directories().clone();
-        let written =
-            tokio::task::spawn_blocking(move || carry_out(&paths, &claims, &uid, work, group)).await;
+        let written = tokio::task::spawn_blocking(move || carry_out(&paths, &uid, work, group)).await;
         let mut outcome = written.unwrap_or_else(|error| {
             Err(VolumeError { volume: String::new(), why: format!("volume setup was interrupted: {error}") })
         })?;
@@ -150,10 +148,9 @@ impl Volumes {
         (node, images): (&NodeLabels, &ImageFiles),
     ) -> Result<(Work, Option<Timestamp>), String> {
         if source::is_claim(volume) {
-            let place = self.claims.place(pod, volume, node).await?;
+            let place = self.claims.open(pod, volume, node).await?;
             let read_only = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only);
-            let history = claims::history(pod, &volume.name);
-            return Ok((Work::Claim { place, history, read_only: read_only == Some(true) }, None));
+            return Ok((Work::Claim { place, read_only: read_only == Some(true) }, None));
         }
         if let Some(name) = source::unsupported(volume) {
             return Err(format!("volume source \"{name}\" is not supported by this node"));
@@ -167,8 +164,12 @@ impl Volumes {
             return Ok((Work::EmptyDir { memory, size }, None));
         }
         if let Some(source) = &volume.host_path {
-            let type_ = source.type_.clone().unwrap_or_default();
-            return Ok((Work::HostPath { path: source.path.clone(), type_ }, None));
+            let (path, type_) = (source.path.clone(), source.type_.clone().unwrap_or_default());
+            let checked = isolated::run(Purpose::Inspect, source.path.as_ref(), move || {
+                host_path::check(&path, &type_)
+            });
+            checked.await.map_err(|error| error.to_string())??;
+            return Ok((Work::HostPath { path: source.path.clone().into() }, None));
         }
         if volume.image.is_some() {
             let files = images.get(&volume.name).ok_or("the volume's image has not been pulled yet")?;
@@ -277,10 +278,9 @@ pub fn used_volumes(pod: &Pod) -> BTreeSet<&str> {
     spec::mounted_volumes(pod).chain(spec::device_volumes(pod)).collect()
 }
 
-/// Carries out the work on the disk.
+/// Carries out the work on the disk. Paths that users chose have been checked already.
 fn carry_out(
     paths: &Paths,
-    claims: &ClaimDirectories,
     uid: &str,
     work: Vec<(String, Work)>,
     group: Option<u32>,
@@ -296,16 +296,10 @@ fn carry_out(
             Work::HugePages { options } => {
                 mount_pages(paths.volume(uid, huge_pages::PLUGIN, &volume), &options)
             }
-            Work::HostPath { path, type_ } => host_path::check(&path, &type_).map(|()| Mounted {
-                path: PathBuf::from(path),
-                read_only: false,
-                content: Content::Written,
-            }),
-            Work::Claim { place, history, read_only } => claims.open(&place, history).map(|()| Mounted {
-                path: PathBuf::from(place.path),
-                read_only,
-                content: Content::Written,
-            }),
+            Work::HostPath { path } => Ok(Mounted { path, read_only: false, content: Content::Written }),
+            Work::Claim { place, read_only } => {
+                Ok(Mounted { path: PathBuf::from(place.path), read_only, content: Content::Written })
+            }
             Work::Image { files } => image::show(paths, uid, &volume, &files)
                 .map(|()| Mounted { path: files, read_only: true, content: Content::Written })
                 .map_err(|error| format!("cannot mount the image's files: {error}")),

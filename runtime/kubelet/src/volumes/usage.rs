@@ -5,6 +5,11 @@ use std::iter::Sum;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use sampan_cri::ContainerRuntime;
+
+/// What an entry without blocks is taken to cost, in bytes: an empty file has an inode and a name.
+const MIN_ENTRY_BYTES: u64 = 1 << 10;
+
 /// The usage of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
@@ -33,19 +38,19 @@ pub fn taken(directory: &Path) -> Taken {
         for entry in entries.flatten() {
             let Ok(meta) = entry.metadata() else { continue };
             total.inodes = total.inodes.saturating_add(1);
+            total.bytes = total.bytes.saturating_add(meta.blocks().saturating_mul(512).max(MIN_ENTRY_BYTES));
             if meta.is_dir() {
                 todo.push(entry.path());
-            } else {
-                total.bytes = total.bytes.saturating_add(meta.blocks().saturating_mul(512));
             }
         }
     }
     total
 }
 
-/// The blocks of all files in a directory, in bytes; see [`taken`].
-pub fn bytes(directory: &Path) -> u64 {
-    taken(directory).bytes
+/// The same with the files that were deleted there, and that containers still have open.
+pub fn with_unlinked(directory: &Path, runtime: &dyn ContainerRuntime) -> Taken {
+    let (bytes, inodes) = runtime.unlinked_usage(directory);
+    [taken(directory), Taken { bytes, inodes }].into_iter().sum()
 }
 
 #[cfg(test)]
@@ -62,6 +67,15 @@ mod tests {
         let used = taken(dir.path());
         assert!((150_000..300_000).contains(&used.bytes), "{used:?}");
         assert_eq!(used.inodes, 5);
-        assert_eq!(bytes(&dir.path().join("nowhere")), 0);
+        assert_eq!(taken(&dir.path().join("nowhere")), Taken::default());
+    }
+
+    #[test]
+    fn empty_files_count_and_holes_do_not() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in 0..100 {
+            fs::File::create(dir.path().join(name.to_string())).unwrap().set_len(name << 20).unwrap();
+        }
+        assert_eq!(taken(dir.path()), Taken { bytes: 100 << 10, inodes: 100 });
     }
 }

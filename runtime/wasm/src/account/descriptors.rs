@@ -9,20 +9,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sampan_resources::{Lease, Share};
-use wasmtime::component::{Accessor, Linker, Resource};
-use wasmtime::{AsContextMut as _, Caller, Extern, StoreContextMut};
-use wasmtime_wasi::filesystem::{Descriptor, WasiFilesystem, WasiFilesystemView as _};
-use wasmtime_wasi::p1::wasi_snapshot_preview1::{self, WasiSnapshotPreview1 as _};
-use wasmtime_wasi::p2::bindings::filesystem::types as p2;
+use wasmtime::StoreContextMut;
+use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p2::bindings::sockets::udp::{IncomingDatagramStream, OutgoingDatagramStream};
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, ReaddirIterator};
-use wasmtime_wasi::p3::bindings::filesystem::types as p3;
-use wasmtime_wasi::{p1, sockets};
+use wasmtime_wasi::sockets;
 
 use super::instance::{Accounted, InstanceAccount};
 use super::{DESCRIPTOR_BYTES, Shortage};
-use crate::guest::{CoreGuest, Guest};
-use crate::net::{P2_VERSION, P3_VERSION};
 
 /// The least and the most host calls between two censuses; within these, as many as the instance has resources.
 const CENSUS_INTERVAL: (u64, u64) = (64, 256);
@@ -153,80 +147,4 @@ pub(crate) fn reserve_descriptor<T: Accounted>(store: &mut StoreContextMut<'_, T
         store.data_mut().accounted().0.container().report(Shortage::Descriptors);
     }
     is_allowed
-}
-
-/// Replaces the functions of WASI 0.2 and 0.3 that open files. Neither has an error code for too many open files.
-///
-/// # Errors
-/// When the linker does not allow shadowing.
-pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
-    type P2 = (Resource<Descriptor>, p2::PathFlags, String, p2::OpenFlags, p2::DescriptorFlags);
-    type P3 = (Resource<Descriptor>, p3::PathFlags, String, p3::OpenFlags, p3::DescriptorFlags);
-    const OPEN_AT: &str = "[method]descriptor.open-at";
-    linker.instance(&format!("wasi:filesystem/types@{P2_VERSION}"))?.func_wrap_async(
-        OPEN_AT,
-        |mut store: StoreContextMut<'_, Guest>, (directory, lookup, path, open, access): P2| {
-            Box::new(async move {
-                if !reserve_descriptor(&mut store) {
-                    return Ok((Err(p2::ErrorCode::InsufficientMemory),));
-                }
-                let mut files = store.data_mut().filesystem();
-                match p2::HostDescriptor::open_at(&mut files, directory, lookup, path, open, access).await {
-                    Ok(file) => Ok((Ok(file),)),
-                    Err(error) => Ok((Err(error.downcast()?),)),
-                }
-            })
-        },
-    )?;
-    if !linker.engine().get_concurrency_support() {
-        return Ok(());
-    }
-    linker.instance(&format!("wasi:filesystem/types@{P3_VERSION}"))?.func_wrap_concurrent(
-        OPEN_AT,
-        |accessor: &Accessor<Guest>, (directory, lookup, path, open, access): P3| {
-            Box::pin(async move {
-                if !accessor.with(|mut store| reserve_descriptor(&mut store.as_context_mut())) {
-                    return Ok((Err(p3::ErrorCode::InsufficientMemory),));
-                }
-                let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
-                let open_at = <WasiFilesystem as p3::HostDescriptorWithStore<Guest>>::open_at;
-                match open_at(&files, directory, lookup, path, open, access).await {
-                    Ok(file) => Ok((Ok(file),)),
-                    Err(error) => Ok((Err(error.downcast()?),)),
-                }
-            })
-        },
-    )
-}
-
-/// Replaces the function of preview 1 that opens files.
-///
-/// # Errors
-/// When the linker does not allow shadowing.
-pub(crate) fn add_to_core_linker(linker: &mut wasmtime::Linker<CoreGuest>) -> wasmtime::Result<()> {
-    type Arguments = (i32, i32, i32, i32, i32, i64, i64, i32, i32);
-    linker.func_wrap_async(
-        "wasi_snapshot_preview1",
-        "path_open",
-        |mut caller: Caller<'_, CoreGuest>, arguments: Arguments| {
-            Box::new(async move {
-                if !reserve_descriptor(&mut caller.as_context_mut()) {
-                    return Ok(i32::from(u16::from(p1::types::Errno::Mfile)));
-                }
-                let Some(Extern::Memory(memory)) = caller.get_export("memory") else {
-                    wasmtime::bail!("the module exports no memory");
-                };
-                let fuel = caller.as_context_mut().hostcall_fuel();
-                let (memory, guest) = memory.data_and_store_mut(&mut caller);
-                let (wasi, memory) = (&mut guest.wasi, &mut wiggle::GuestMemory::Unshared(memory));
-                wasi.set_hostcall_fuel(fuel);
-                let (directory, lookup, path, length, open, rights, inherited, flags, result) = arguments;
-                wasi_snapshot_preview1::path_open(
-                    wasi, memory, directory, lookup, path, length, open, rights, inherited, flags, result,
-                )
-                .await
-            })
-        },
-    )?;
-    Ok(())
 }

@@ -2,7 +2,7 @@
 //! so they count once in the node's account, and against the limit of the whole pod, as in Kubernetes.
 //!
 //! They are directories of a tmpfs that others use, too, or have a tmpfs each. They are only walked when the usage of these
-//! file systems has changed.
+//! file systems has changed. Deleted files count until they are closed.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use sampan_cri::MemoryVolumes;
 
 use super::{NodeAccount, OutOfMemory};
+use crate::fs::Volumes;
 
 /// The least change of the file system's usage for which the volumes are measured again, in bytes.
 const STEP: u64 = 256 << 10;
@@ -23,6 +24,7 @@ const INODE_BYTES: u64 = 1 << 10;
 pub(crate) struct MemoryFiles {
     node: Arc<NodeAccount>,
     volumes: MemoryVolumes,
+    mounted: Arc<Volumes>,
     measured: Mutex<Measured>,
 }
 
@@ -36,8 +38,8 @@ struct Measured {
 
 impl MemoryFiles {
     /// Counts the volumes from now on.
-    pub(crate) fn new(node: Arc<NodeAccount>, volumes: MemoryVolumes) -> Self {
-        Self { node, volumes, measured: Mutex::default() }
+    pub(crate) fn new(node: Arc<NodeAccount>, volumes: MemoryVolumes, mounted: Arc<Volumes>) -> Self {
+        Self { node, volumes, mounted, measured: Mutex::default() }
     }
 
     /// Whether the volumes have more than the pod's limit, or more than the node has left.
@@ -65,7 +67,9 @@ impl MemoryFiles {
         if file_system.abs_diff(measured.file_system) < STEP.max(measured.bytes / 64) {
             return Ok(());
         }
-        let bytes = size(self.volumes.directories.clone());
+        let unlinked = self.volumes.directories.iter().map(|directory| self.mounted.unlinked(directory));
+        let unlinked: u64 = unlinked.map(|(bytes, files)| bytes + files * INODE_BYTES).sum();
+        let bytes = size(self.volumes.directories.clone()) + unlinked;
         let before = std::mem::replace(&mut *measured, Measured { file_system, bytes }).bytes;
         self.node.record(before, bytes);
         if bytes > before && bytes > self.cap() {

@@ -23,7 +23,7 @@ const BASE_BYTES: u64 = 48 << 10;
 const MAX_STACK_BYTES: usize = 512 << 10;
 /// Changes of the heap and of the stack's depth are recorded in steps of so many bytes.
 const STEP: u64 = 16 << 10;
-/// The host calls between two checks of volumes in memory: each can write 64 KiB.
+/// The host calls between two checks of volumes in memory, for new and deleted files. Writes have their own check.
 const FILES_INTERVAL: u64 = 16;
 /// How far a guest may take the node beyond its budget while another container ends.
 const MAX_OVERDRAFT: u64 = 2 << 20;
@@ -302,7 +302,7 @@ impl InstanceAccount {
     /// Ends the container if its pod's volumes in memory have grown too large.
     fn check_files(&mut self) -> wasmtime::Result<()> {
         let Some(files) = &self.account.files else { return Ok(()) };
-        files.check().inspect_err(|error| self.account.kill(error.to_string()))?;
+        self.account.check_files()?;
         self.descriptors.hasten_census(if files.are_full() { 1 } else { FILES_INTERVAL });
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! | linear memories, tables, stacks | [`instance`], before they grow |
 //! | what the host allocates for a guest | [`heap`], checked after each host call |
 //! | descriptors, and an estimate of their buffers | [`descriptors`] |
-//! | a pod's volumes in memory | [`files`], checked with the descriptors |
+//! | a pod's volumes in memory | [`files`], checked after each write and with the descriptors |
 //! | the connections of an HTTP handler | a heap of their own, and an allowance |
 //!
 //! Limits, statistics and eviction read this account. The buffers of a handler's connections count as its usage, but
@@ -21,12 +21,13 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use sampan_cri::{ContainerConfig, ContainerResources};
+use sampan_cri::{ContainerConfig, ContainerResources, VolumeLimit};
 use sampan_resources::{Lease, Share};
+use sampan_util::bounded::ByteSize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::descriptors::{add_to_core_linker, add_to_linker, reserve_descriptor};
+pub(crate) use self::descriptors::reserve_descriptor;
 pub(crate) use self::files::MemoryFiles;
 use self::heap::{Heap, Owner};
 pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce};
@@ -264,6 +265,18 @@ impl Account {
         self.killed.1.get().is_some()
     }
 
+    /// Measures its pod's volumes in memory if they have changed, and ends the container if they have grown too large.
+    fn check_files(&self) -> Result<(), OutOfMemory> {
+        let Some(files) = &self.files else { return Ok(()) };
+        files.check().inspect_err(|error| self.kill(error.to_string()))
+    }
+
+    /// Returns the memory of the deleted files that were closed at its end to the node's account. Blocking.
+    pub(crate) fn release_files(&self) {
+        // The container has ended already.
+        let _ = self.check_files();
+    }
+
     fn kill(&self, reason: String) {
         self.killed.1.get_or_init(|| reason);
         self.killed.0.cancel();
@@ -288,6 +301,20 @@ impl Account {
         self.node.record(std::mem::replace(&mut usage.charged, used), used);
         usage.peak = usage.peak.max(used);
         used
+    }
+}
+
+impl crate::fs::Writer for Account {
+    fn wrote_to_memory(&self) -> std::io::Result<()> {
+        self.check_files().map_err(|_| rustix::io::Errno::NOSPC.into())
+    }
+
+    fn report_full(&self, VolumeLimit { claim, bytes }: &VolumeLimit) {
+        let size = ByteSize(*bytes);
+        self.event(
+            "ClaimFull",
+            &format!("the claim \"{claim}\" is full at its size of {size}; delete files, or expand it"),
+        );
     }
 }
 

@@ -34,10 +34,10 @@ pub(crate) async fn prepare(components: &[Arc<Instantiator>]) -> Result<(), Stri
     }
     let launch = first.launch().await.map_err(|error| format!("{error:#}"))?;
     let required = application.required_variables.clone();
-    let checked = host::blocking(move || {
+    let checked = launch.blocking(move |launch| {
         required
             .iter()
-            .try_for_each(|name| host::config::resolve(&launch, &format!("{{{{{name}}}}}")).map(drop))
+            .try_for_each(|name| host::config::resolve(launch, &format!("{{{{{name}}}}}")).map(drop))
     });
     checked.await.map_err(|error| error.to_string())
 }

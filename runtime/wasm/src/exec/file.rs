@@ -2,8 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
 
+use bytes::Bytes;
 use cap_primitives::fs::{OpenOptions, OpenOptionsExt as _};
+use sampan_resources::{Budget, Consumer, Lease};
+use sampan_util::bounded;
 
 use super::base_name;
 use crate::fs::Preopen;
@@ -19,9 +23,29 @@ const FIRST_LINE: usize = 256;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Executable {
     /// A module.
-    Module(Vec<u8>),
+    Module(Bytes),
     /// A script: its interpreter's command line, to which the script's path and arguments are added.
     Script(Vec<String>),
+}
+
+/// A module's bytes, which are in the node's budget until it is compiled.
+struct Leased(Vec<u8>, #[expect(dead_code, reason = "it counts the bytes until it is dropped")] Lease);
+
+impl AsRef<[u8]> for Leased {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+fn read_module(file: &File) -> io::Result<Bytes> {
+    let size = file.metadata()?.len();
+    if size > MAX_MODULE_SIZE {
+        return Err(bounded::too_large(MAX_MODULE_SIZE));
+    }
+    let lease = Budget::default().try_acquire(Consumer::Files, size).map_err(io::Error::other)?;
+    let mut bytes = vec![0; size as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    Ok(Bytes::from_owner(Leased(bytes, lease)))
 }
 
 /// Reads the program at a path of the container; `None`: there is no such file. Links out of a volume
@@ -42,11 +66,9 @@ pub(crate) fn read(preopens: &[Preopen], working_dir: &str, path: &str) -> io::R
     if !file.metadata()?.is_file() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "permission denied"));
     }
-    let mut bytes = Vec::new();
-    (&file).take(FIRST_LINE as u64).read_to_end(&mut bytes)?;
+    let bytes = bounded::read_to_end((&file).take(FIRST_LINE as u64), FIRST_LINE as u64)?;
     if bytes.starts_with(MODULE) {
-        (&file).take(MAX_MODULE_SIZE).read_to_end(&mut bytes)?;
-        return Ok(Some(Executable::Module(bytes)));
+        return Ok(Some(Executable::Module(read_module(&file)?)));
     }
     match interpreter(&bytes) {
         Some(command) => Ok(Some(Executable::Script(command))),
@@ -145,8 +167,8 @@ mod tests {
         std::os::unix::fs::symlink("../secret", volume.join("outside")).unwrap();
         let all = [preopen("/v", &volume)];
         let read = |path: &str| read(&all, "/", path);
-        assert_eq!(read("/v/module").unwrap(), Some(Executable::Module(module.clone())));
-        assert_eq!(read("/v/inside").unwrap(), Some(Executable::Module(module)));
+        assert_eq!(read("/v/module").unwrap(), Some(Executable::Module(module.clone().into())));
+        assert_eq!(read("/v/inside").unwrap(), Some(Executable::Module(module.into())));
         assert_eq!(read("/v/none").unwrap(), None);
         assert_eq!(read("/else").unwrap(), None);
         assert_eq!(read("/v/text").unwrap_err().to_string(), "exec format error");

@@ -1,12 +1,15 @@
 //! Opens a container's files on its behalf. Like the guest's own calls, no link leads out of a mount. Blocking.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::Arc;
 
-use cap_primitives::fs::{self, DirOptions, OpenOptions, OpenOptionsExt as _};
+use cap_primitives::fs::{self, OpenOptions, OpenOptionsExt as _};
+use sampan_util::bounded;
 
-use super::{Materialised, Preopen};
+use super::{Handle, Materialised, Preopen};
+use crate::launch::Launch;
 
 /// The mount that contains a path of the container, and the path within it.
 pub(crate) fn locate<'a>(files: &'a Materialised, path: &'a Path) -> io::Result<(&'a Preopen, &'a Path)> {
@@ -22,27 +25,36 @@ pub(crate) fn directory(files: &Materialised, path: &Path) -> io::Result<Option<
     open(&File::open(&mount.host)?, &rest.join("."), libc::O_DIRECTORY)
 }
 
-/// Creates a directory and its parents, durably, unless they exist.
-fn create_directory(files: &Materialised, path: &Path) -> io::Result<()> {
-    let (mount, rest) = locate(files, path)?;
-    if mount.read_only {
+/// The directory of the mount that contains a path, and the path within it.
+fn mount<'a>(launch: &'a Launch, path: &'a Path) -> io::Result<(Handle, &'a Path)> {
+    let (found, rest) = locate(&launch.files, path)?;
+    let mut mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
+    let (_, volume) = mounts.find(|(mount, _)| std::ptr::eq(*mount, found)).ok_or(ErrorKind::NotFound)?;
+    Ok((Handle::of_mount(volume, File::open(&found.host)?.into()), rest))
+}
+
+/// Makes a handle of a file that was opened in the directory with this path, so that it can outlast a blocking call.
+pub(crate) fn keep(launch: &Launch, directory: &Path, file: File) -> io::Result<Arc<Handle>> {
+    mount(launch, directory)?.0.adopt(file).map(Arc::new)
+}
+
+/// Opens a directory in order to change it. Creates it and its parents, durably, unless they exist.
+pub(crate) fn writable_directory(launch: &Launch, path: &Path) -> io::Result<Handle> {
+    let (mut parent, rest) = mount(launch, path)?;
+    if parent.volume.read_only {
         return Err(ErrorKind::ReadOnlyFilesystem.into());
     }
-    let mut parent = File::open(&mount.host)?;
+    if let Some(existing) = open(&parent, &rest.join("."), libc::O_DIRECTORY)? {
+        return parent.adopt(existing);
+    }
     for name in rest.iter().map(Path::new) {
-        match fs::create_dir(&parent, name, &DirOptions::new()) {
+        match parent.create_directory(name) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             created => created.and_then(|()| parent.sync_all())?,
         }
-        parent = open(&parent, name, libc::O_DIRECTORY)?.ok_or(ErrorKind::NotFound)?;
+        parent = parent.adopt(open(&parent, name, libc::O_DIRECTORY)?.ok_or(ErrorKind::NotFound)?)?;
     }
-    Ok(())
-}
-
-/// The same; returns the directory.
-pub(crate) fn writable_directory(files: &Materialised, path: &Path) -> io::Result<File> {
-    create_directory(files, path)?;
-    Ok(directory(files, path)?.ok_or(ErrorKind::NotFound)?)
+    Ok(parent)
 }
 
 /// Opens a regular file for reading; `None` if the directory has none of this name.
@@ -54,19 +66,13 @@ pub(crate) fn file(directory: &File, name: &str) -> io::Result<Option<File>> {
     Ok(file.metadata()?.is_file().then_some(file))
 }
 
-/// Creates an empty file; fails if the directory has an entry of this name.
-pub(crate) fn create_file(directory: &File, name: &str) -> io::Result<File> {
-    fs::open(directory, name.as_ref(), OpenOptions::new().read(true).write(true).create_new(true))
-}
-
 /// Reads a regular file of at most `limit` bytes; `None` if the directory has none of this name.
 pub(crate) fn read(directory: &File, name: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let Some(file) = file(directory, name)? else { return Ok(None) };
-    let mut bytes = Vec::new();
-    if file.take(limit as u64 + 1).read_to_end(&mut bytes)? > limit {
-        return Err(io::Error::other(format!("the file {name} is larger than {limit} bytes")));
-    }
-    Ok(Some(bytes))
+    bounded::read_to_end(file, limit as u64).map(Some).map_err(|error| match error.kind() {
+        ErrorKind::FileTooLarge => io::Error::other(format!("the file {name} is larger than {limit} bytes")),
+        _ => error,
+    })
 }
 
 /// The names in a directory that are UTF-8.

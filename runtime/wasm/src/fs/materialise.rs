@@ -28,6 +28,15 @@ pub(crate) struct Materialised {
     pub preopens: Vec<Preopen>,
     /// Copies of writable files that are written back when the container ends: paths in the guest and on the node.
     copies: Vec<(PathBuf, PathBuf)>,
+    /// The writable single files: where each was placed, and its source without links.
+    pub(super) writable_files: Vec<(PathBuf, PathBuf)>,
+}
+
+impl Materialised {
+    /// Whether [`write_back`] has something to do.
+    pub(crate) fn has_copies(&self) -> bool {
+        !self.copies.is_empty()
+    }
 }
 
 /// Creates the directories of `plan` under `own`, the container's private directory;
@@ -196,6 +205,9 @@ fn place(
     // The files of a volume are behind symbolic links; the guest gets the file itself.
     let host = fs::canonicalize(&file.host).map_err(|error| named(&file.host, &error))?;
     let exposed = file.read_only && !directory_read_only;
+    if !file.read_only {
+        made.writable_files.push((target.clone(), host.clone()));
+    }
     if target.exists() {
         if !file.read_only && !same_file(&host, &target) {
             made.copies.push((file.guest.clone().into(), host));

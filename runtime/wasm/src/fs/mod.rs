@@ -7,13 +7,26 @@
 //! nested mounts need no special handling. Mounted single files under the same parent path share a directory,
 //! with a hard link to each file (or, across file systems, a
 //! copy that is written back when the container ends).
+//!
+//! Guests ([`wasi`]) and the host's interfaces ([`inside`]) use files through a [`Handle`], which counts what they write,
+//! and blocks only the container's own [`threads`].
 
 mod etc;
+mod handle;
 pub(crate) mod inside;
 pub(crate) mod lock;
 mod materialise;
+mod names;
 mod plan;
+mod quota;
+mod threads;
+mod volume;
+pub(crate) mod wasi;
 
 pub(crate) use self::etc::NameFiles;
+pub(crate) use self::handle::Handle;
 pub(crate) use self::materialise::{Materialised, Preopen, materialise, write_back};
+pub(crate) use self::names::OpenFlags;
 pub(crate) use self::plan::{Kind, Plan, plan};
+pub(crate) use self::threads::{Abandoned, FileThreads, Workload};
+pub(crate) use self::volume::{Volume, Volumes, Writer};

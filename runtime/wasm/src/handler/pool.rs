@@ -169,7 +169,7 @@ impl Pool {
             let (Run::Handler(pre), Some(linked)) = (&program.run, &program.pre) else {
                 return Err(wasmtime::Error::msg("the image is not an HTTP handler"));
             };
-            let mut store = self.component.start(launch, account)?.into_store(linked.engine())?;
+            let mut store = self.component.start(launch, account).await?.into_store(linked.engine())?;
             let proxy = pre.instantiate_async(&mut store).await?;
             store.data_mut().account.started();
             Ok((store, proxy))

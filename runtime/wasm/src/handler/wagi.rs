@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body::Body as _;
-use http_body_util::{BodyExt as _, Limited};
+use sampan_util::bounded;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
@@ -44,7 +44,7 @@ impl Bodies {
             return None;
         }
         let mut reserved = self.0.acquire_many(u32::try_from(parts(most)).ok()?).await.ok()?;
-        let body = Limited::new(body, usize::try_from(most).ok()?).collect().await.ok()?.to_bytes();
+        let body = bounded::collect(body, most).await.ok()?;
         let used = reserved.split(usize::try_from(parts(body.len() as u64)).ok()?)?;
         Some((body, used))
     }
@@ -117,7 +117,7 @@ impl Wagi {
         );
         launch.grants.clone_from(&own.grants);
         let (launch, output) = (Arc::new(launch), MemoryOutputPipe::new(limit));
-        let mut start = component.start(&launch, account)?;
+        let mut start = component.start(&launch, account).await?;
         start.wasi.stdin(MemoryInputPipe::new(body)).stdout(output.clone());
         let Run::Command(pre) = &component.program.fastest().run else {
             wasmtime::bail!("the component is not a command");

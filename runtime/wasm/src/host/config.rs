@@ -13,7 +13,6 @@ use wasmtime::component::{Accessor, HasSelf};
 use super::bindings::compat::fermyon::spin::variables::{self as spin_v2, Error as SpinError};
 use super::bindings::compat::spin::variables::variables as spin_v3;
 use super::bindings::sdk::wasi::config::store::{self, Error};
-use super::blocking;
 use crate::fs::inside;
 use crate::guest::Guest;
 use crate::launch::Launch;
@@ -133,8 +132,7 @@ pub(crate) fn resolve(launch: &Launch, template: &str) -> io::Result<String> {
 
 /// The present value of a key.
 pub(crate) async fn get(launch: &Arc<Launch>, key: String) -> io::Result<Option<String>> {
-    let launch = launch.clone();
-    blocking(move || Sources::of(&launch)?.get(&key)).await
+    launch.blocking(move |launch| Sources::of(launch)?.get(&key)).await
 }
 
 async fn variable(launch: &Arc<Launch>, name: String) -> Result<String, SpinError> {
@@ -148,8 +146,7 @@ impl store::Host for Guest {
     }
 
     async fn get_all(&mut self) -> Result<Result<Vec<(String, String)>, Error>> {
-        let launch = self.launch.clone();
-        Ok(blocking(move || Sources::of(&launch)?.all()).await.map_err(Error::from))
+        Ok(self.launch.blocking(|launch| Sources::of(launch)?.all()).await.map_err(Error::from))
     }
 }
 

@@ -16,17 +16,15 @@ mod store;
 mod tls;
 mod toolbox;
 
-use std::io;
 use std::sync::Arc;
 
 use sampan_cri::ContainerEvent;
-use tokio::sync::{broadcast, oneshot};
+use tokio::sync::broadcast;
 use wasmtime::component::{Component, HasSelf, Linker, LinkerInstance, Resource};
 
 use self::bindings::compat::{self, fermyon, spin};
 use self::bindings::data;
 use self::bindings::sdk::{sampan, wasi};
-use crate::account::heap::Owner;
 use crate::guest::Guest;
 use crate::program::Program;
 
@@ -177,15 +175,4 @@ fn give<T: Send + 'static, E>(
         Ok(value) => Ok(guest.table().push(value)?),
         Err(error) => Err(error),
     })
-}
-
-/// Runs blocking work outside the guests' threads; the guest is charged for what it allocates.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let ((done, result), owner) = (oneshot::channel(), Owner::current());
-    // Boxed, so that tokio's code for a task is compiled once for all callers.
-    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(done.send(owner.run(work))));
-    tokio::task::spawn_blocking(work);
-    result.await.map_err(io::Error::other)?
 }

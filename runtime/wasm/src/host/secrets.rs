@@ -8,7 +8,7 @@ use wasmtime::component::{Accessor, HasSelf, Resource};
 
 use super::bindings::data::wasmcloud::secrets0_1_0_draft::store::{SecretValue, SecretsError};
 use super::bindings::data::wasmcloud::{secrets0_1_0_draft as v1, secrets2_1_0 as v2};
-use super::{blocking, config, delete, give};
+use super::{config, delete, give};
 use crate::fs::inside;
 use crate::guest::Guest;
 use crate::launch::Launch;
@@ -30,9 +30,8 @@ fn read(launch: &Launch, key: &str) -> io::Result<Option<Vec<u8>>> {
 }
 
 async fn get(launch: Arc<Launch>, key: String) -> Result<Secret, SecretsError> {
-    let (own, name, failed) =
-        (launch.clone(), key.clone(), |error: io::Error| SecretsError::Io(error.to_string()));
-    let value = match blocking(move || read(&own, &name)).await.map_err(failed)? {
+    let (name, failed) = (key.clone(), |error: io::Error| SecretsError::Io(error.to_string()));
+    let value = match launch.blocking(move |launch| read(launch, &name)).await.map_err(failed)? {
         Some(bytes) => String::from_utf8(bytes),
         None => Ok(config::get(&launch, key).await.map_err(failed)?.ok_or(SecretsError::NotFound)?),
     };

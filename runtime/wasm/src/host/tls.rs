@@ -1,6 +1,6 @@
 //! `sampan:tls/client`: the client's side of TLS without I/O. The guest carries the bytes over its own socket.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
 
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -36,7 +36,7 @@ fn exchange(
     let (mut decrypted, mut outgoing) = (Vec::new(), Vec::new());
     while !received.is_empty() && tls.read_tls(&mut received)? > 0 {
         tls.process_new_packets().map_err(io::Error::other)?;
-        match tls.reader().read_to_end(&mut decrypted) {
+        match io::copy(&mut tls.reader(), &mut decrypted) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
             _ => {}
         }

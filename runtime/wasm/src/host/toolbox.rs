@@ -2,14 +2,14 @@
 //! affects only the guest's own container.
 
 use std::io;
+use std::sync::Arc;
 
 use wasmtime::Result;
 
 use super::bindings::toolbox::sampan::toolbox::container::{self, Facts, Mount, Tls};
-use super::blocking;
 use crate::container::Container;
 use crate::exec::commands::MAIN;
-use crate::fs::Preopen;
+use crate::fs::{Preopen, Volume};
 use crate::guest::Guest;
 use crate::outgoing::NextRequest;
 use crate::tls::Settings;
@@ -34,16 +34,18 @@ fn facts(container: &Container) -> io::Result<Facts> {
 }
 
 /// `None` if the directory has been removed. Blocking.
-fn mount(directory: &Preopen) -> Option<Mount> {
+fn mount((directory, volume): (&Preopen, &Arc<Volume>)) -> Option<Mount> {
     let disk = rustix::fs::statvfs(&directory.host).ok()?;
     let block = disk.f_frsize;
+    let whole = (disk.f_blocks * block, disk.f_blocks.saturating_sub(disk.f_bfree) * block);
+    let (size, used) = volume.usage().unwrap_or(whole);
     Some(Mount {
         path: directory.guest.clone(),
         read_only: directory.read_only,
         in_memory: crate::system::is_in_memory(&directory.host),
-        size: disk.f_blocks * block,
-        used: disk.f_blocks.saturating_sub(disk.f_bfree) * block,
-        available: disk.f_bavail * block,
+        size,
+        used,
+        available: (disk.f_bavail * block).min(size.saturating_sub(used)),
     })
 }
 
@@ -69,7 +71,11 @@ impl container::Host for Guest {
 
     async fn mounts(&mut self) -> Result<Vec<Mount>> {
         let launch = self.container().launched()?.clone();
-        Ok(blocking(move || Ok(launch.files.preopens.iter().filter_map(mount).collect())).await?)
+        Ok(launch
+            .blocking(|launch| {
+                Ok(launch.files.preopens.iter().zip(launch.volumes.iter()).filter_map(mount).collect())
+            })
+            .await?)
     }
 
     async fn end(&mut self, number: u32, signal: u8) -> Result<bool> {

@@ -14,7 +14,6 @@ use wasmtime_wasi_http::Error as DialError;
 use super::{Broker, Error, Variables};
 use crate::container::Container;
 use crate::fs::inside;
-use crate::host;
 use crate::launch::Launch;
 use crate::net::PodNet;
 use crate::outgoing::Client;
@@ -36,10 +35,9 @@ pub(super) async fn open(
     if !broker.has_tls() {
         return Ok((Box::new(stream), remote));
     }
-    let launch = launch.clone();
     let handshake = async {
         // The files are read for each connection, so that a renewed Secret needs no restart.
-        let settings = host::blocking(move || tls_settings(&launch)).await?;
+        let settings = launch.blocking(tls_settings).await?;
         let config = Arc::new(Client::of(container)?.tls_config(&settings).await.map_err(io::Error::other)?);
         let name = ServerName::try_from(broker.host.trim_matches(['[', ']']).to_owned());
         TlsConnector::from(config).connect(name.map_err(io::Error::other)?, stream).await

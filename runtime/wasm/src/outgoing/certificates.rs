@@ -13,8 +13,7 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::account::heap::Owner;
-use crate::fs::{Materialised, inside};
-use crate::host::blocking;
+use crate::fs::{FileThreads, Materialised, inside};
 use crate::tls::Settings;
 
 const SERVICE_ACCOUNT_CA: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
@@ -39,6 +38,7 @@ static MACHINE: LazyLock<Trust> = LazyLock::new(|| {
 /// Where a container's CA certificates are.
 pub(super) struct Certificates {
     sources: Arc<Sources>,
+    threads: FileThreads,
     /// The address of the API server in its environment.
     api_server: Option<String>,
     defaults: Mutex<Option<Defaults>>,
@@ -66,12 +66,14 @@ impl Certificates {
         variable: impl Fn(&str) -> Option<String>,
         working_dir: &str,
         files: Materialised,
+        threads: FileThreads,
     ) -> Self {
         let path = |path: &str| (!path.is_empty()).then(|| Path::new(working_dir).join(path));
         let file = variable("SSL_CERT_FILE").as_deref().and_then(path);
         let directories = variable("SSL_CERT_DIR").unwrap_or_default().split(':').filter_map(path).collect();
         Self {
             sources: Arc::new(Sources { files, file, directories }),
+            threads,
             api_server: variable("KUBERNETES_SERVICE_HOST"),
             defaults: Mutex::default(),
         }
@@ -97,7 +99,7 @@ impl Certificates {
         }
         if self.is_api_server(host) {
             let sources = self.sources.clone();
-            let pem = blocking(move || sources.read(Path::new(SERVICE_ACCOUNT_CA))).await;
+            let pem = self.threads.run(move || sources.read(Path::new(SERVICE_ACCOUNT_CA))).await;
             if let Ok(Some(pem)) = pem {
                 let authorities = Authorities::from_pem(&pem);
                 return configure(
@@ -130,7 +132,7 @@ impl Certificates {
         }
         let trust = if has_own {
             let sources = self.sources.clone();
-            let read = blocking(move || sources.authorities()).await;
+            let read = self.threads.run(move || sources.authorities()).await;
             Trust::from(
                 read.map_err(|error| format!("the container's SSL_CERT_FILE or SSL_CERT_DIR: {error}"))?,
             )

@@ -208,16 +208,15 @@ impl Inner {
         };
         let cannot = |why: String| RuntimeError::Start { why: format!("exec {name:?}: {why}") };
         if name.contains('/') || name.ends_with(".wasm") {
-            let (launch, path) = (surroundings.clone(), name.clone());
-            let read = tokio::task::spawn_blocking(move || {
+            let path = name.clone();
+            let read = surroundings.blocking(move |launch| {
                 let found = file::read(&launch.files.preopens, launch.working_dir(), &path)?;
                 Ok::<_, std::io::Error>(found.map(|found| match found {
-                    Executable::Module(module) => Ok((Digest::of(&module), Bytes::from(module))),
+                    Executable::Module(module) => Ok((Digest::of(&module), module)),
                     Executable::Script(interpreter) => Err(interpreter),
                 }))
             });
-            let read = read.await.map_err(std::io::Error::other).flatten();
-            match read.map_err(|error| cannot(error.to_string()))? {
+            match read.await.map_err(|error| cannot(error.to_string()))? {
                 Some(Ok((digest, module))) => {
                     return Ok((self.module(digest, module).await.map_err(cannot)?, command));
                 }

@@ -2,18 +2,21 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::BoxFuture;
-use sampan_cri::{ContainerConfig, ContainerEvent, ContainerId, Mount, PodRef, RuntimeError, SandboxId};
+use sampan_cri::{
+    ContainerConfig, ContainerEvent, ContainerId, Mount, PodRef, RuntimeError, SandboxConfig, SandboxId,
+};
 use sampan_resources::Lease;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Inner, Known, io_error, not_found, random_id};
 use crate::account::{Account, MemoryFiles, Warn};
 use crate::container::{Container, Making};
 use crate::engine::Tier;
 use crate::exit::Ended;
-use crate::fs::{Kind, NameFiles, Plan, plan};
+use crate::fs::{FileThreads, Kind, NameFiles, Plan, Workload, plan};
 use crate::handler::{Handler, listen};
 use crate::host::{HostState, sqlite};
 use crate::host_ports;
@@ -28,6 +31,8 @@ use crate::{application, command, trigger};
 
 /// How long a command that declares a port may take to listen before its pod gets an event.
 const LISTEN_PATIENCE: Duration = Duration::from_secs(10);
+/// How long the sources of a container's mounts may take to tell their types.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes the place of a running command: each needs address space and memory maps.
 pub(super) fn take_command(container: &Container) -> Result<Lease, RuntimeError> {
@@ -80,7 +85,9 @@ impl Inner {
             let files = config.memory_volumes.clone().map(|volumes| {
                 found
                     .files
-                    .get_or_insert_with(|| Arc::new(MemoryFiles::new(self.account.clone(), volumes)))
+                    .get_or_insert_with(|| {
+                        Arc::new(MemoryFiles::new(self.account.clone(), volumes, self.volumes.clone()))
+                    })
                     .clone()
             });
             (found.record.clone(), found.net.clone(), files)
@@ -94,14 +101,7 @@ impl Inner {
         let net = net.map_err(io_error("opening the pod's network namespace"))?;
         host_ports::check(&config).map_err(|why| RuntimeError::Invalid { why })?;
         let program = self.program(&config).await?;
-        let mounts = config.mounts.clone();
-        let (read_only_root, pod) = (config.read_only_root, sandbox.config.clone());
-        let (planned, name_files) = self
-            .blocking("inspecting a container's mounts", move || {
-                Ok((plan_mounts(&mounts, read_only_root), NameFiles::of(&pod)))
-            })
-            .await?;
-        let plan = planned.map_err(|why| RuntimeError::Invalid { why })?;
+        let (plan, name_files, threads) = self.inspect(&sandbox.config, &config).await?;
 
         let id = ContainerId(random_id()?);
         let record = ContainerRecord::new(&id, &sandbox, &config, SystemTime::now());
@@ -121,6 +121,8 @@ impl Inner {
             program,
             plan,
             name_files,
+            threads,
+            volumes: self.volumes.clone(),
             turns: self.turns.clone(),
             account: Account::open(
                 &self.account,
@@ -132,6 +134,25 @@ impl Inner {
         let container = Arc::new(Container::new(config, making));
         self.tables.lock().containers.insert(id.clone(), Known::Current(container));
         Ok(id)
+    }
+
+    /// Plans a container's files, on its own threads: its mounts may hang.
+    async fn inspect(
+        &self,
+        pod: &SandboxConfig,
+        config: &ContainerConfig,
+    ) -> Result<(Plan, NameFiles, FileThreads), RuntimeError> {
+        let workload = Workload::of(&pod.pod.namespace, config);
+        self.abandoned.admit(&workload, Instant::now()).map_err(|why| RuntimeError::Exhausted { why })?;
+        let threads = FileThreads::new().map_err(io_error("creating a container's threads"))?;
+        let (mounts, read_only_root, pod) = (config.mounts.clone(), config.read_only_root, pod.clone());
+        let inspected = threads.run(move || Ok((plan_mounts(&mounts, read_only_root), NameFiles::of(&pod))));
+        let Ok(inspected) = tokio::time::timeout(INSPECT_TIMEOUT, inspected).await else {
+            self.abandoned.add(workload, &threads, Instant::now());
+            return Err(RuntimeError::TimedOut { what: "inspecting the container's mounts".to_owned() });
+        };
+        let (planned, name_files) = inspected.map_err(io_error("inspecting a container's mounts"))?;
+        Ok((planned.map_err(|why| RuntimeError::Invalid { why })?, name_files, threads))
     }
 
     /// Compiles and links the guest that runs SQLite, when a container first needs it.
@@ -274,7 +295,7 @@ impl Inner {
     ) -> Result<Arc<Launch>, String> {
         let (container, program, records) = (container.clone(), program.clone(), self.records.clone());
         let made = self.threads.batch().spawn(async move { container.launch(&records, &program).await });
-        match made.await {
+        match AbortOnDropHandle::new(made).await {
             Ok(Ok(launch)) => Ok(launch),
             Ok(Err(error)) => Err(error.to_string()),
             Err(error) => Err(error.to_string()),
@@ -354,6 +375,8 @@ impl Inner {
 
     async fn ended(self: &Arc<Self>, id: &ContainerId, container: &Arc<Container>, ended: Ended) {
         container.finish(ended, &self.records).await;
+        let workload = Workload::of(&container.record().pod().namespace, &container.config);
+        self.abandoned.add(workload, &container.threads, Instant::now());
         self.send_event(id, container, Transition::Exited);
     }
 

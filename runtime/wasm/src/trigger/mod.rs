@@ -192,10 +192,9 @@ async fn resolve<const N: usize>(
     launch: &Arc<Launch>,
     mut templates: [String; N],
 ) -> Result<[String; N], String> {
-    let launch = launch.clone();
-    let resolved = host::blocking(move || {
+    let resolved = launch.blocking(move |launch| {
         for template in &mut templates {
-            *template = host::config::resolve(&launch, template)?;
+            *template = host::config::resolve(launch, template)?;
         }
         Ok(templates)
     });

@@ -36,6 +36,7 @@ mod services;
 mod sockets;
 mod spin;
 mod stop;
+mod storage;
 mod text;
 mod toolbox;
 mod volumes;

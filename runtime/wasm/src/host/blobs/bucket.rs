@@ -2,17 +2,18 @@
 //! renamed, so that readers see all of it or the one before. Blocking.
 
 use std::fs::{File, Metadata};
-use std::io::{self, ErrorKind, Seek as _, SeekFrom};
+use std::io::{self, ErrorKind, Read as _};
 use std::iter::Peekable;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 
 use percent_encoding::percent_decode_str;
-use rustix::fs::AtFlags;
 
 use crate::container::Container;
-use crate::fs::inside;
+use crate::fs::{Handle, inside};
 use crate::host::store::files::{encode, encode_in, remove};
 use crate::launch::Launch;
 
@@ -20,6 +21,8 @@ use crate::launch::Launch;
 const INCOMING: &str = ".incoming";
 /// An unfinished object that has not grown for so long was left by a crash.
 const ABANDONED: Duration = Duration::from_secs(24 * 3600);
+/// How many bytes of an object are copied at a time.
+const COPY_BYTES: usize = 64 << 10;
 
 /// The names of a bucket's objects.
 pub(super) type Names = Peekable<Box<dyn Iterator<Item = io::Result<String>> + Send>>;
@@ -38,7 +41,8 @@ pub struct Bucket {
 pub(super) struct Unfinished {
     launch: Arc<Launch>,
     name: String,
-    pub file: File,
+    pub file: Handle,
+    is_finished: AtomicBool,
 }
 
 fn root(launch: &Launch) -> &Path {
@@ -86,13 +90,13 @@ impl Bucket {
     }
 
     /// The directory of a bucket that exists, if its volume can be written.
-    fn writable(&self) -> io::Result<File> {
+    fn writable(&self) -> io::Result<Handle> {
         self.directory()?;
-        inside::writable_directory(&self.launch.files, &self.path)
+        inside::writable_directory(&self.launch, &self.path)
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
-        inside::writable_directory(&self.launch.files, &self.path).map(drop)
+        inside::writable_directory(&self.launch, &self.path).map(drop)
     }
 
     pub(super) fn destroy(&self) -> io::Result<()> {
@@ -100,8 +104,8 @@ impl Bucket {
             return Ok(());
         }
         self.delete(self.names()?)?;
-        let parent = inside::writable_directory(&self.launch.files, root(&self.launch))?;
-        rustix::fs::unlinkat(&parent, file_name(&self.name)?, AtFlags::REMOVEDIR)?;
+        let parent = inside::writable_directory(&self.launch, root(&self.launch))?;
+        parent.remove_directory(file_name(&self.name)?.as_ref())?;
         parent.sync_all()
     }
 
@@ -115,12 +119,11 @@ impl Bucket {
             .ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("the object {name:?} does not exist")))
     }
 
-    /// An object at the offset `first`, and how many bytes it has from there up to and including `last`.
-    pub(super) fn range(&self, name: &str, first: u64, last: u64) -> io::Result<(File, u64)> {
-        let mut file = self.object(name)?;
+    /// An object, and the offsets that it has from `first` up to and including `last`.
+    pub(super) fn range(&self, name: &str, first: u64, last: u64) -> io::Result<(Arc<Handle>, Range<u64>)> {
+        let file = inside::keep(&self.launch, &self.path, self.object(name)?)?;
         let end = last.saturating_add(1).min(file.metadata()?.len());
-        file.seek(SeekFrom::Start(first.min(end)))?;
-        Ok((file, end.saturating_sub(first)))
+        Ok((file, first.min(end)..end))
     }
 
     pub(super) fn names(&self) -> io::Result<Names> {
@@ -139,21 +142,24 @@ impl Bucket {
 
     pub(super) fn copy(&self, name: &str, target: &Self, target_name: &str) -> io::Result<()> {
         let copy = Unfinished::create(self.launch.clone())?;
-        io::copy(&mut self.object(name)?, &mut &copy.file)?;
+        let (mut object, mut buffer) = (self.object(name)?, vec![0; COPY_BYTES]);
+        while let count @ 1.. = object.read(&mut buffer)? {
+            copy.file.append(buffer.get(..count).unwrap_or_default())?;
+        }
         copy.finish(target, target_name)
     }
 
     pub(super) fn rename(&self, name: &str, target: &Self, target_name: &str) -> io::Result<()> {
         self.object(name)?;
         let (from, to) = (self.writable()?, target.writable()?);
-        rustix::fs::renameat(&from, object_file(&from, name)?, &to, object_file(&to, target_name)?)?;
+        from.rename(object_file(&from, name)?.as_ref(), &to, object_file(&to, target_name)?.as_ref())?;
         to.sync_all().and_then(|()| from.sync_all())
     }
 }
 
 impl Unfinished {
-    fn directory(launch: &Launch) -> io::Result<File> {
-        inside::writable_directory(&launch.files, &root(launch).join(INCOMING))
+    fn directory(launch: &Launch) -> io::Result<Handle> {
+        inside::writable_directory(launch, &root(launch).join(INCOMING))
     }
 
     /// Creates an empty object, and removes abandoned ones.
@@ -167,14 +173,15 @@ impl Unfinished {
             }
         }
         let name = format!("{:016x}", getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?);
-        Ok(Self { file: inside::create_file(&directory, &name)?, launch, name })
+        Ok(Self { file: directory.create_file(&name)?, launch, name, is_finished: AtomicBool::new(false) })
     }
 
     /// Makes it an object of a bucket, durably.
     pub(super) fn finish(&self, bucket: &Bucket, name: &str) -> io::Result<()> {
         self.file.sync_data()?;
         let to = bucket.writable()?;
-        rustix::fs::renameat(Self::directory(&self.launch)?, &self.name, &to, object_file(&to, name)?)?;
+        Self::directory(&self.launch)?.rename(self.name.as_ref(), &to, object_file(&to, name)?.as_ref())?;
+        self.is_finished.store(true, Relaxed);
         to.sync_all()
     }
 }
@@ -182,9 +189,9 @@ impl Unfinished {
 impl Drop for Unfinished {
     fn drop(&mut self) {
         // A file that stays is removed as abandoned, or with the container.
-        if let Ok(Some(directory)) = inside::directory(&self.launch.files, &root(&self.launch).join(INCOMING))
-        {
-            let _ = remove(&directory, &self.name);
+        if !self.is_finished.load(Relaxed) {
+            let (launch, name) = (self.launch.clone(), std::mem::take(&mut self.name));
+            drop(self.launch.threads.start(move || remove(&Self::directory(&launch)?, &name)));
         }
     }
 }

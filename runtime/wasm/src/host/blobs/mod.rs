@@ -7,21 +7,23 @@ mod bucket;
 mod upload;
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use sampan_resources::Lease;
-use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf, Take};
 use wasmtime::Result;
 use wasmtime::component::Resource;
-use wasmtime_wasi::p2::pipe::AsyncReadStream;
-use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
+use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, InputStream, Pollable, StreamResult};
 
 #[allow(unreachable_pub, reason = "the generated bindings export them")]
 pub use self::{bucket::Bucket, upload::Upload};
 use super::bindings::data::wasi::blobstore::types::{ContainerMetadata, ObjectId, ObjectMetadata};
 use super::bindings::data::wasi::blobstore::{blobstore, container, types};
-use super::{blocking, delete, give};
+use super::{delete, give};
+use crate::fs::wasi::Input;
+use crate::fs::{FileThreads, Handle};
 use crate::guest::Guest;
 
 /// The most names that one call reads.
@@ -33,17 +35,32 @@ type Outcome<T> = Result<Result<T, String>>;
 /// A range of an object that is being read.
 #[allow(unreachable_pub, reason = "the generated bindings export it")]
 pub struct Download {
-    file: Take<tokio::fs::File>,
-    _descriptor: Lease,
+    file: Arc<Handle>,
+    range: Range<u64>,
+    descriptor: Lease,
 }
 
-impl AsyncRead for Download {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.file).poll_read(cx, buffer)
+/// The same as a stream.
+struct Downloading(
+    Input,
+    #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
+);
+
+#[async_trait::async_trait]
+impl InputStream for Downloading {
+    fn read(&mut self, size: usize) -> StreamResult<Bytes> {
+        self.0.read(size)
+    }
+
+    async fn blocking_read(&mut self, size: usize) -> StreamResult<Bytes> {
+        self.0.blocking_read(size).await
+    }
+}
+
+#[async_trait::async_trait]
+impl Pollable for Downloading {
+    async fn ready(&mut self) {
+        self.0.ready().await;
     }
 }
 
@@ -53,13 +70,15 @@ pub struct Listing(Option<(bucket::Names, Lease)>);
 
 impl Listing {
     /// Up to `count` names, and whether they are the last.
-    async fn next(&mut self, count: u64) -> io::Result<(Vec<String>, bool)> {
+    async fn next(&mut self, threads: FileThreads, count: u64) -> io::Result<(Vec<String>, bool)> {
         let Some((mut names, descriptor)) = self.0.take() else { return Ok((Vec::new(), true)) };
-        let (read, rest) = blocking(move || {
-            let read = names.by_ref().take(count.min(MAX_NAMES) as usize).collect::<io::Result<Vec<_>>>()?;
-            Ok((read, names.peek().is_some().then_some((names, descriptor))))
-        })
-        .await?;
+        let (read, rest) = threads
+            .run(move || {
+                let read =
+                    names.by_ref().take(count.min(MAX_NAMES) as usize).collect::<io::Result<Vec<_>>>()?;
+                Ok((read, names.peek().is_some().then_some((names, descriptor))))
+            })
+            .await?;
         self.0 = rest;
         Ok((read, self.0.is_none()))
     }
@@ -81,7 +100,7 @@ impl Guest {
         work: impl FnOnce(Bucket) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
         let bucket = text(Bucket::new(self.container(), name))?;
-        text(blocking(move || work(bucket)).await)
+        text(self.container().threads.run(move || work(bucket)).await)
     }
 
     /// Runs an operation on an open bucket.
@@ -91,7 +110,7 @@ impl Guest {
         work: impl FnOnce(Bucket) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
         let bucket = self.table().get(bucket)?.clone();
-        Ok(text(blocking(move || work(bucket)).await))
+        Ok(text(self.container().threads.run(move || work(bucket)).await))
     }
 }
 
@@ -155,8 +174,8 @@ impl container::HostContainer for Guest {
     ) -> Outcome<Resource<Download>> {
         let descriptor = self.take_descriptor();
         let download = self.with_bucket(&bucket, move |bucket| {
-            let (file, length) = bucket.range(&name, first, last)?;
-            Ok(Download { file: tokio::fs::File::from_std(file).take(length), _descriptor: descriptor? })
+            let (file, range) = bucket.range(&name, first, last)?;
+            Ok(Download { file, range, descriptor: descriptor? })
         });
         let download = download.await?;
         give(self, download)
@@ -219,7 +238,8 @@ impl container::HostStreamObjectNames for Guest {
         listing: Resource<Listing>,
         count: u64,
     ) -> Outcome<(Vec<String>, bool)> {
-        Ok(text(self.table().get_mut(&listing)?.next(count).await))
+        let threads = self.container().threads.clone();
+        Ok(text(self.table().get_mut(&listing)?.next(threads, count).await))
     }
 
     async fn skip_stream_object_names(
@@ -227,7 +247,8 @@ impl container::HostStreamObjectNames for Guest {
         listing: Resource<Listing>,
         count: u64,
     ) -> Outcome<(u64, bool)> {
-        let read = self.table().get_mut(&listing)?.next(count).await;
+        let threads = self.container().threads.clone();
+        let read = self.table().get_mut(&listing)?.next(threads, count).await;
         Ok(text(read.map(|(names, is_end)| (names.len() as u64, is_end))))
     }
 
@@ -263,25 +284,28 @@ impl types::HostOutgoingValue for Guest {
 
 impl types::HostIncomingValue for Guest {
     async fn incoming_value_consume_sync(&mut self, download: Resource<Download>) -> Outcome<Vec<u8>> {
-        let (mut download, account) = (self.table().delete(download)?, &self.container().account);
+        let (download, account) = (self.table().delete(download)?, &self.container().account);
         let limit = (account.limit() / 2).min(account.node().largest_copy() as u64);
-        if download.file.limit() > limit {
+        let Range { start, end } = download.range;
+        if end - start > limit {
             return Ok(Err(format!("the data is larger than {limit} bytes; read it as a stream")));
         }
-        let mut bytes = Vec::with_capacity(download.file.limit() as usize);
-        Ok(text(download.read_to_end(&mut bytes).await.map(|_| bytes)))
+        let mut bytes = vec![0; (end - start) as usize];
+        Ok(text(download.file.run(move |file| file.read_exact_at(&mut bytes, start).map(|()| bytes)).await))
     }
 
     async fn incoming_value_consume_async(
         &mut self,
         download: Resource<Download>,
     ) -> Outcome<Resource<DynInputStream>> {
-        let stream: DynInputStream = Box::new(AsyncReadStream::new(self.table().delete(download)?));
+        let Download { file, range, descriptor } = self.table().delete(download)?;
+        let stream: DynInputStream = Box::new(Downloading(Input::new(file, range), descriptor));
         give(self, Ok(stream))
     }
 
     async fn size(&mut self, download: Resource<Download>) -> Result<u64> {
-        Ok(self.table().get(&download)?.file.limit())
+        let range = &self.table().get(&download)?.range;
+        Ok(range.end - range.start)
     }
 
     async fn drop(&mut self, download: Resource<Download>) -> Result<()> {

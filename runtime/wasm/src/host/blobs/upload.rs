@@ -1,6 +1,6 @@
 //! An object that a guest writes as a stream. Each write goes to the disk before the next one is accepted.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use wasmtime_wasi::p2::{DynOutputStream, OutputStream, Pollable, StreamError, St
 
 use super::bucket::{Bucket, Unfinished, file_name};
 use crate::container::Container;
-use crate::host::blocking;
+use crate::fs::FileThreads;
 
 /// The most bytes of one write.
 const WRITE_BYTES: usize = 64 << 10;
@@ -30,21 +30,27 @@ pub struct Upload {
 
 /// `None` after the upload's end.
 #[derive(Clone)]
-struct Body(Arc<Mutex<Option<Progress>>>);
+struct Body(Arc<Mutex<Option<Progress>>>, FileThreads);
 
 /// Starts blocking work at once, so that it also happens if the guest never waits for it.
-fn begin(work: impl FnOnce() -> io::Result<Arc<(Unfinished, Lease)>> + Send + 'static) -> Progress {
-    let progress = blocking(work).map(|result| result.map_err(|error| error.to_string())).boxed().shared();
-    progress.clone().now_or_never();
-    progress
+fn begin(
+    threads: &FileThreads,
+    work: impl FnOnce() -> io::Result<Arc<(Unfinished, Lease)>> + Send + 'static,
+) -> Progress {
+    threads.start(work).map(|result| result.map_err(|error| error.to_string())).boxed().shared()
 }
 
 impl Upload {
     pub(super) fn new(container: &Container, descriptor: io::Result<Lease>) -> Self {
         let launch = container.launched().cloned();
-        let created =
-            begin(move || descriptor.and_then(|lease| Ok(Arc::new((Unfinished::create(launch?)?, lease)))));
-        Self { body: Body(Arc::new(Mutex::new(Some(created)))), has_stream: false, destination: None }
+        let created = begin(&container.threads, move || {
+            descriptor.and_then(|lease| Ok(Arc::new((Unfinished::create(launch?)?, lease))))
+        });
+        Self {
+            body: Body(Arc::new(Mutex::new(Some(created))), container.threads.clone()),
+            has_stream: false,
+            destination: None,
+        }
     }
 
     /// The stream for its content; `None` from the second call on.
@@ -66,7 +72,7 @@ impl Upload {
             .destination
             .ok_or_else(|| io::Error::other("the value has no name: call write-data before finish"))?;
         let object = progress.await.map_err(io::Error::other)?;
-        blocking(move || object.0.finish(&bucket, &name)).await
+        self.body.1.run(move || object.0.finish(&bucket, &name)).await
     }
 }
 
@@ -86,7 +92,7 @@ impl OutputStream for Body {
         let object = self.idle()?.filter(|_| bytes.len() <= WRITE_BYTES);
         let object =
             object.ok_or_else(|| StreamError::trap("the guest wrote more than check-write permitted"))?;
-        *self.0.lock() = Some(begin(move || (&object.0.file).write_all(&bytes).map(|()| object)));
+        *self.0.lock() = Some(begin(&self.1, move || object.0.file.append(&bytes).map(|()| object)));
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use wasmtime::component::Resource;
 use super::{message, open, read, register};
 use crate::guest::Guest;
 use crate::host::bindings::sdk::sampan::device::gpio::{self, Bias, Edge, Mode, Settings};
-use crate::host::{blocking, delete, give};
+use crate::host::{delete, give};
 use crate::system;
 
 // `GPIO_V2_LINE_FLAG_*`.
@@ -83,12 +83,17 @@ impl gpio::HostLine for Guest {
     // This call and the next block if the chip is behind a slow bus.
     async fn get(&mut self, line: Resource<Line>) -> Result<Result<bool, String>> {
         let file = self.table().get(&line)?.file.clone();
-        Ok(blocking(move || system::get_line(file.get_ref())).await.map_err(message))
+        Ok(self.container().threads.run(move || system::get_line(file.get_ref())).await.map_err(message))
     }
 
     async fn set(&mut self, line: Resource<Line>, active: bool) -> Result<Result<(), String>> {
         let file = self.table().get(&line)?.file.clone();
-        Ok(blocking(move || system::set_line(file.get_ref(), active)).await.map_err(message))
+        Ok(self
+            .container()
+            .threads
+            .run(move || system::set_line(file.get_ref(), active))
+            .await
+            .map_err(message))
     }
 
     async fn next_edge(&mut self, line: Resource<Line>, millis: u32) -> Result<Result<Option<Edge>, String>> {

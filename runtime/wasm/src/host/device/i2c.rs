@@ -9,10 +9,11 @@ use wasmtime::Result;
 use wasmtime::component::Resource;
 
 use super::open;
+use crate::fs::FileThreads;
 use crate::guest::Guest;
 use crate::host::bindings::sdk::sampan::device::i2c_bus;
 use crate::host::bindings::sdk::wasi::i2c::i2c::{self, ErrorCode as Error, NoAcknowledgeSource, Operation};
-use crate::host::{blocking, delete, give};
+use crate::host::{delete, give};
 use crate::system::{self, I2cMessage as Message};
 
 /// The kernel's limits for one transaction.
@@ -35,6 +36,7 @@ impl From<io::Error> for Error {
 #[allow(unreachable_pub, reason = "the generated bindings export it")]
 pub struct Bus(
     Arc<File>,
+    FileThreads,
     #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
 );
 
@@ -68,9 +70,10 @@ impl Bus {
         }
         let (file, mut messages) = (self.0.clone(), messages(operations)?);
         if !messages.is_empty() {
-            messages =
-                blocking(move || system::transfer_i2c(&file, address, &mut messages).map(|()| messages))
-                    .await?;
+            messages = self
+                .1
+                .run(move || system::transfer_i2c(&file, address, &mut messages).map(|()| messages))
+                .await?;
         }
         Ok(messages.into_iter().filter(|message| message.read).flat_map(|message| message.bytes).collect())
     }
@@ -131,6 +134,7 @@ fn check(file: File) -> io::Result<File> {
 impl i2c_bus::Host for Guest {
     async fn open(&mut self, name: String) -> Result<Result<Resource<Bus>, String>> {
         let opened = open(self.container(), &name, Box::new(check)).await;
-        give(self, opened.map(|(file, descriptor)| Bus(Arc::new(file), descriptor)))
+        let threads = self.container().threads.clone();
+        give(self, opened.map(|(file, descriptor)| Bus(Arc::new(file), threads, descriptor)))
     }
 }

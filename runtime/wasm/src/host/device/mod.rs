@@ -14,7 +14,6 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::bindings::sdk::sampan::device::grants;
-use super::blocking;
 use crate::container::Container;
 use crate::guest::Guest;
 
@@ -40,8 +39,9 @@ async fn open(
     let descriptor =
         container.account.take_descriptors(1).map_err(|shortage| format!("{name}: {shortage}"))?;
     let (path, flags) = (device.host_path.clone(), libc::O_NONBLOCK | libc::O_NOCTTY);
-    let opened =
-        blocking(move || prepare(File::options().read(true).write(true).custom_flags(flags).open(path)?));
+    let opened = container
+        .threads
+        .run(move || prepare(File::options().read(true).write(true).custom_flags(flags).open(path)?));
     opened.await.map(|file| (file, descriptor)).map_err(|error| match error.raw_os_error() {
         Some(libc::ENOTTY) => format!("{name} is another kind of device"),
         _ => format!("{name}: {error}"),

@@ -12,6 +12,7 @@ use wasmtime::Result;
 use wasmtime::component::Resource;
 
 use super::{message, open, read, register};
+use crate::fs::FileThreads;
 use crate::guest::Guest;
 use crate::host::bindings::sdk::sampan::device::serial::{self, FlowControl, Parity, Settings};
 use crate::host::{delete, give};
@@ -66,6 +67,7 @@ impl Settings {
 #[allow(unreachable_pub, reason = "the generated bindings export it")]
 pub struct Port(
     Option<AsyncFd<File>>,
+    FileThreads,
     #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
 );
 
@@ -78,9 +80,9 @@ impl Port {
 impl Drop for Port {
     /// Closing waits up to 30 seconds until the written bytes are sent, which must not stop other guests.
     fn drop(&mut self) {
-        if let (Some(file), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+        if let Some(file) = self.0.take() {
             let _ = file.get_ref().unlock();
-            runtime.spawn_blocking(Box::new(move || drop(file)) as Box<dyn FnOnce() + Send>);
+            self.1.close(file);
         }
     }
 }
@@ -98,7 +100,8 @@ impl serial::Host for Guest {}
 impl serial::HostPort for Guest {
     async fn open(&mut self, name: String, settings: Settings) -> Result<Result<Resource<Port>, String>> {
         let opened = open(self.container(), &name, Box::new(move |file| settings.prepare(file))).await;
-        give(self, opened.and_then(|(file, descriptor)| Ok(Port(Some(register(file)?), descriptor))))
+        let threads = self.container().threads.clone();
+        give(self, opened.and_then(|(file, descriptor)| Ok(Port(Some(register(file)?), threads, descriptor))))
     }
 
     async fn read(&mut self, port: Resource<Port>, max: u32, millis: u32) -> Result<Result<Vec<u8>, String>> {

@@ -15,8 +15,7 @@ use super::protocol::{Failure, Request, Response, State, Table};
 use crate::account::InstanceAccount;
 use crate::command::{self, Start};
 use crate::container::Container;
-use crate::fs::{inside, lock};
-use crate::host::blocking;
+use crate::fs::{Handle, inside, lock};
 use crate::host::store::files::encode;
 use crate::launch::{Launch, Stdio};
 use crate::output::PipeStream;
@@ -34,25 +33,24 @@ pub(super) struct Session {
     /// The most bytes of a response.
     limit: usize,
     /// It is dropped after the guest, so that the lock lasts as long as that can write.
-    database: File,
+    database: Arc<Handle>,
     /// The state after the last response.
     pub state: State,
     _leases: [Lease; 2],
 }
 
 /// Opens a database's file for locking it; creates it if it does not exist. Blocking.
-fn open_file(launch: &Launch, directory: &Path, name: &str) -> io::Result<File> {
-    let existing =
-        inside::directory(&launch.files, directory)?.map(|directory| inside::file(&directory, name));
+fn open_file(launch: &Launch, path: &Path, name: &str) -> io::Result<Arc<Handle>> {
+    let existing = inside::directory(&launch.files, path)?.map(|directory| inside::file(&directory, name));
     if let Some(file) = existing.transpose()?.flatten() {
-        return Ok(file);
+        return inside::keep(launch, path, file);
     }
-    let directory = inside::writable_directory(&launch.files, directory)?;
-    match inside::create_file(&directory, name) {
+    let directory = inside::writable_directory(launch, path)?;
+    match directory.create_file(name) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            inside::file(&directory, name)?.ok_or(error)
+            inside::keep(launch, path, inside::file(&directory, name)?.ok_or(error)?)
         }
-        created => created.and_then(|file| directory.sync_all().map(|()| file)),
+        created => created.and_then(|file| directory.sync_all().map(|()| Arc::new(file))),
     }
 }
 
@@ -69,8 +67,8 @@ impl Session {
         let (launch, stem) =
             (container.launched()?.clone(), encode(if label.is_empty() { "default" } else { label }));
         let directory = launch.variable("SAMPAN_SQLITE_DIR").unwrap_or("/var/lib/sqlite").to_owned();
-        let (path, name, own) = (format!("{directory}/{stem}.db"), format!("{stem}.db"), launch.clone());
-        let database = blocking(move || open_file(&own, directory.as_ref(), &name)).await;
+        let (path, name) = (format!("{directory}/{stem}.db"), format!("{stem}.db"));
+        let database = launch.blocking(move |launch| open_file(launch, directory.as_ref(), &name)).await;
         let database =
             database.map_err(|error| io::Error::other(format!("{path} cannot be opened: {error}")))?;
 
@@ -82,7 +80,7 @@ impl Session {
         let guest = Box::pin(async move {
             let Some(pre) = program.command() else { wasmtime::bail!("SQLite's module is not a command") };
             let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-            let wasi = launch.wasi(&container, &account, streams)?;
+            let wasi = launch.wasi(&container, &account, streams).await?;
             command::execute(pre, Start { container: &container, launch: &launch, account, wasi }).await
         });
         let session = Self {
@@ -115,7 +113,7 @@ impl Session {
         };
         self.state = response.state;
         if !self.state.is_in_transaction {
-            self.database.unlock()?;
+            self.database.run_briefly(File::unlock).await??;
         }
         Ok(response.result)
     }

@@ -4,14 +4,14 @@
 //! `%%` and the key's SHA-256, and the file begins with a line that holds the encoded key.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _};
 
 use percent_encoding::{percent_decode_str, percent_encode_byte};
-use rustix::fs::{AtFlags, Mode, OFlags};
+use rustix::fs::AtFlags;
 use sha2::{Digest as _, Sha256};
 
 use super::Entry;
-use crate::fs::inside;
+use crate::fs::{Handle, inside};
 use crate::system;
 
 const MAX_KEY_BYTES: usize = 4096;
@@ -93,7 +93,7 @@ pub(super) fn get(directory: &File, key: &str) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Replaces or deletes each key atomically and durably. The caller has locked the directory.
-pub(super) fn write(directory: &File, entries: &[Entry]) -> io::Result<()> {
+pub(super) fn write(directory: &Handle, entries: &[Entry]) -> io::Result<()> {
     for (key, value) in entries {
         let name = file_name(directory, key)?;
         let Some(value) = value else {
@@ -102,21 +102,22 @@ pub(super) fn write(directory: &File, entries: &[Entry]) -> io::Result<()> {
         };
         within("the value", value.len(), MAX_VALUE_BYTES)?;
         remove(directory, UNFINISHED)?;
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut file = File::from(rustix::fs::openat(directory, UNFINISHED, flags, Mode::from(0o666))?);
-        file.write_all(header(&name, key).as_bytes())?;
-        file.write_all(value)?;
+        let file = directory.create_file(UNFINISHED)?;
+        if let Err(error) = file.append(header(&name, key).as_bytes()).and_then(|()| file.append(value)) {
+            // A value that does not fit must not keep the rest of the volume.
+            return remove(directory, UNFINISHED).and(Err(error));
+        }
         file.sync_data()?;
-        rustix::fs::renameat(directory, UNFINISHED, directory, name)?;
+        directory.rename(UNFINISHED.as_ref(), directory, name.as_ref())?;
     }
     directory.sync_all()
 }
 
 /// Removes a file if it exists.
-pub(crate) fn remove(directory: &File, name: &str) -> io::Result<()> {
-    match rustix::fs::unlinkat(directory, name, AtFlags::empty()) {
-        Err(rustix::io::Errno::NOENT) => Ok(()),
-        removed => Ok(removed?),
+pub(crate) fn remove(directory: &Handle, name: &str) -> io::Result<()> {
+    match directory.remove_file(name.as_ref()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
@@ -169,7 +170,7 @@ mod tests {
     #[test]
     fn any_text_is_a_key_and_pages_list_each_key_once() {
         let folder = tempfile::tempdir().unwrap();
-        let directory = File::open(folder.path()).unwrap();
+        let directory = std::sync::Arc::<crate::fs::Volumes>::default().mount_for_test(folder.path());
         let long = ["x".repeat(255), "x".repeat(256), "/".repeat(MAX_KEY_BYTES)];
         let short = ["", ".", "..", ".new", "../a", "%%", "%2F", "/", "a\n\0b", "größe"].map(str::to_owned);
         let mut all = [short.as_slice(), &long].concat();

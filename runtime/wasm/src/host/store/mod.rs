@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use wasmtime::component::Resource;
 
-use super::{blocking, give};
+use super::give;
 use crate::container::Container;
-use crate::fs::{inside, lock};
+use crate::fs::{Handle, inside, lock};
 use crate::guest::Guest;
 use crate::launch::Launch;
 
@@ -45,19 +45,23 @@ impl Bucket {
         &self,
         work: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let Self { launch, path } = self.clone();
-        blocking(move || {
-            inside::directory(&launch.files, &path)?.as_ref().map_or_else(|| Ok(T::default()), work)
-        })
-        .await
+        let path = self.path.clone();
+        self.launch
+            .blocking(move |launch| {
+                inside::directory(&launch.files, &path)?.as_ref().map_or_else(|| Ok(T::default()), work)
+            })
+            .await
     }
 
     /// The directory, locked against the writers of all containers until it is closed.
-    async fn lock(&self) -> io::Result<File> {
-        let Self { launch, path } = self.clone();
+    async fn lock(&self) -> io::Result<Arc<Handle>> {
+        let path = self.path.clone();
         let named = |error| io::Error::other(format!("{} cannot be written: {error}", self.path.display()));
-        let directory =
-            blocking(move || inside::writable_directory(&launch.files, &path)).await.map_err(named)?;
+        let directory = self
+            .launch
+            .blocking(move |launch| inside::writable_directory(launch, &path).map(Arc::new))
+            .await
+            .map_err(named)?;
         lock::exclusive(&directory).await.map_err(named)?;
         Ok(directory)
     }
@@ -91,8 +95,7 @@ impl Bucket {
 
     /// Sets the keys that have a value, and deletes the others.
     async fn write(&self, entries: Vec<Entry>) -> io::Result<()> {
-        let directory = self.lock().await?;
-        blocking(move || files::write(&directory, &entries)).await
+        self.lock().await?.run(move |directory| files::write(directory, &entries)).await
     }
 
     /// Adds to a counter: eight bytes, little-endian, as in Spin and wasmCloud. `add` returns `None` on overflow.
@@ -102,14 +105,16 @@ impl Bucket {
         add: Box<dyn FnOnce(u64) -> Option<u64> + Send>,
     ) -> io::Result<u64> {
         let directory = self.lock().await?;
-        blocking(move || {
-            let bytes = files::get(&directory, &key)?.map_or(Ok([0; 8]), <[u8; 8]>::try_from);
-            let bytes = bytes.map_err(|_| io::Error::other("the value is not a counter of eight bytes"))?;
-            let sum =
-                add(u64::from_le_bytes(bytes)).ok_or_else(|| io::Error::other("the counter overflows"))?;
-            files::write(&directory, &[(key, Some(sum.to_le_bytes().into()))]).map(|()| sum)
-        })
-        .await
+        directory
+            .run(move |directory| {
+                let bytes = files::get(directory, &key)?.map_or(Ok([0; 8]), <[u8; 8]>::try_from);
+                let bytes =
+                    bytes.map_err(|_| io::Error::other("the value is not a counter of eight bytes"))?;
+                let sum = add(u64::from_le_bytes(bytes))
+                    .ok_or_else(|| io::Error::other("the counter overflows"))?;
+                files::write(directory, &[(key, Some(sum.to_le_bytes().into()))]).map(|()| sum)
+            })
+            .await
     }
 }
 

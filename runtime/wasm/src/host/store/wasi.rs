@@ -11,7 +11,7 @@ use crate::guest::Guest;
 use crate::host::bindings::sdk::wasi::keyvalue::atomics::{self, CasError};
 use crate::host::bindings::sdk::wasi::keyvalue::batch;
 use crate::host::bindings::sdk::wasi::keyvalue::store::{self, Error, KeyResponse};
-use crate::host::{blocking, delete};
+use crate::host::delete;
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
@@ -44,13 +44,14 @@ impl Cas {
     /// Writes the value unless the key has changed; returns whether it did.
     async fn swap(self, value: Vec<u8>) -> io::Result<bool> {
         let directory = self.bucket.lock().await?;
-        blocking(move || {
-            if files::get(&directory, &self.key)? != self.seen {
-                return Ok(false);
-            }
-            files::write(&directory, &[(self.key, Some(value))]).map(|()| true)
-        })
-        .await
+        directory
+            .run(move |directory| {
+                if files::get(directory, &self.key)? != self.seen {
+                    return Ok(false);
+                }
+                files::write(directory, &[(self.key, Some(value))]).map(|()| true)
+            })
+            .await
     }
 }
 

@@ -77,6 +77,22 @@ pub(crate) fn fills_a_file(directory: u32) -> String {
     )
 }
 
+/// Creates a file in its first volume, deletes it, writes 64 KiB to it so many `times`, and spins.
+pub(crate) fn fills_a_deleted_file(times: u32) -> String {
+    let start = format!(
+        "(local $n i32)
+         (drop (call $open (i32.const 4) (i32.const 0) (i32.const 1024) (i32.const 1) (i32.const 1)
+           (i64.const 64) (i64.const 0) (i32.const 0) (i32.const 16)))
+         (drop (call $unlink (i32.const 4) (i32.const 1024) (i32.const 1)))
+         (loop
+           (call $print (i32.load (i32.const 16)) (i32.const 65536) (i32.const 65536))
+           (br_if 0 (i32.ne (local.tee $n (i32.add (local.get $n) (i32.const 1))) (i32.const {times}))))
+         (loop (br 0))"
+    );
+    let unlink = r#"(import "wasi_snapshot_preview1" "path_unlink_file" (func $unlink (param i32 i32 i32) (result i32)))"#;
+    core("f", &start).replacen("(module", &format!("(module {unlink}"), 1)
+}
+
 /// A handler that needs `mebibytes` of memory for a request, and responds after `millis`.
 pub(crate) fn slow_handler(mebibytes: u32, millis: u64) -> String {
     handler(&format!(

@@ -292,3 +292,8 @@ pub(crate) fn handler(handle: &str) -> String {
 pub(crate) fn handler_p3(handle: &str) -> String {
     include_str!("handler_p3.wat").replace("HANDLE", handle)
 }
+
+/// A command of WASI 0.3 that uses files; `body` computes its exit code.
+pub(crate) fn files_p3(body: &str) -> String {
+    include_str!("files_p3.wat").replace("BODY", body)
+}

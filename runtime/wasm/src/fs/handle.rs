@@ -1,0 +1,327 @@
+//! An open file or directory of a container. Every write of a guest, or of the host on its behalf, goes through one, and
+//! is counted here. The operations on names are in [`super::names`].
+//!
+//! Files are opened without blocking, so that a named pipe or a device that is not ready is awaited without a thread.
+
+use std::fs::{File, Metadata};
+use std::io::{self, ErrorKind, Read as _, Seek as _, Write as _};
+use std::ops::Deref;
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rustix::fs::OFlags;
+use rustix::io::Errno;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use super::quota::{BLOCK, Identity, Quota, content, identity};
+use super::{FileThreads, Volume};
+
+/// The most bytes of one write. A volume in memory is checked after each.
+pub(super) const MAX_WRITE: usize = 1 << 20;
+/// How often something is tried again whose readiness the kernel does not signal.
+pub(super) const RETRY: Duration = Duration::from_millis(50);
+
+/// The type of an open file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileKind {
+    Directory,
+    Regular,
+    Pipe,
+    Device,
+}
+
+/// Where bytes are written. A pipe ignores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Position {
+    At(u64),
+    End,
+}
+
+impl Position {
+    /// The position of the next write.
+    pub(super) fn after(self, count: usize) -> Self {
+        match self {
+            Self::At(offset) => Self::At(offset.saturating_add(count as u64)),
+            Self::End => Self::End,
+        }
+    }
+}
+
+/// See the module's description. It dereferences to its file, for calls that neither write nor change names.
+pub(crate) struct Handle {
+    pub(super) file: Arc<File>,
+    pub(super) volume: Arc<Volume>,
+    pub(super) kind: FileKind,
+    is_local: bool,
+    quota: Option<(Arc<Quota>, Identity)>,
+    /// Whether the file has `O_APPEND` now. Held during a write.
+    appends: Mutex<bool>,
+    /// Its registration with tokio, from the first wait on; `None` if that failed.
+    readiness: OnceLock<Option<AsyncFd<Arc<File>>>>,
+    /// The last field, so that it has the last reference.
+    _closer: Closer,
+}
+
+/// Closes a file on its container's threads: closing waits for a file server, or until a device has sent everything.
+struct Closer(Option<(Arc<File>, FileThreads)>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        if let Some((file, threads)) = self.0.take() {
+            threads.close(file);
+        }
+    }
+}
+
+impl Handle {
+    /// The directory of a volume.
+    pub(crate) fn of_mount(volume: &Arc<Volume>, directory: Arc<File>) -> Self {
+        Self {
+            file: directory,
+            volume: volume.clone(),
+            kind: FileKind::Directory,
+            is_local: volume.is_local(),
+            quota: None,
+            appends: Mutex::default(),
+            readiness: OnceLock::new(),
+            _closer: Closer(None),
+        }
+    }
+
+    /// A file that was opened in this directory. Blocking.
+    pub(crate) fn adopt(&self, file: File) -> io::Result<Self> {
+        let (about, file, volume) = (file.metadata()?, Arc::new(file), &self.volume);
+        let kind = match about.file_type() {
+            found if found.is_dir() => FileKind::Directory,
+            found if found.is_file() => FileKind::Regular,
+            found if found.is_fifo() => FileKind::Pipe,
+            _ => FileKind::Device,
+        };
+        let is_local = matches!(kind, FileKind::Directory | FileKind::Regular)
+            && volume.local_device == Some(about.dev());
+        let mut quota = None;
+        if kind == FileKind::Regular {
+            volume.register(&file);
+            let single = volume.single_files.iter().find(|(single, _)| *single == identity(&about));
+            quota = single.map(|(_, quota)| quota).or(volume.quota.as_ref());
+            quota.inspect(|quota| quota.opened(&about));
+        }
+        let closing_blocks = !is_local && matches!(kind, FileKind::Regular | FileKind::Device);
+        Ok(Self {
+            _closer: Closer(closing_blocks.then(|| (file.clone(), volume.threads.clone()))),
+            quota: quota.map(|quota| (quota.clone(), identity(&about))),
+            file,
+            volume: volume.clone(),
+            kind,
+            is_local,
+            appends: Mutex::default(),
+            readiness: OnceLock::new(),
+        })
+    }
+
+    /// Whether calls on it return as long as the node's own disk works.
+    pub(super) fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    /// Runs a blocking operation on its container's threads.
+    pub(crate) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let handle = self.clone();
+        self.volume.threads.run(move || work(&handle)).await
+    }
+
+    /// Makes a call that blocks only on a file system that can hang, such as one on a lock.
+    pub(crate) async fn run_briefly<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: fn(&File) -> T,
+    ) -> io::Result<T> {
+        if self.is_local { Ok(call(self)) } else { self.run(move |file| Ok(call(file))).await }
+    }
+
+    /// Succeeds if it is no directory, and its volume can be written.
+    pub(super) fn check_writable(&self) -> io::Result<()> {
+        match self.kind {
+            FileKind::Directory => Err(Errno::BADF.into()),
+            _ if self.volume.read_only => Err(Errno::PERM.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads up to `most` bytes; none at the end. A pipe has its end when its last writer has left.
+    pub(crate) async fn read(self: &Arc<Self>, offset: u64, most: usize) -> io::Result<Vec<u8>> {
+        if self.kind == FileKind::Pipe && most > 0 {
+            let read = || filled(most, |buffer| (&*self.file).read(buffer));
+            return self.when_ready(Interest::READABLE, read).await;
+        }
+        loop {
+            match self.run(move |file| filled(most, |buffer| file.read_at(buffer, offset))).await {
+                Err(error) if is_transient(&error) => tokio::time::sleep(RETRY).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Writes at least one of the bytes, unless there are none. Returns how many, and the offset behind them.
+    pub(super) async fn write(
+        self: &Arc<Self>,
+        position: Position,
+        bytes: Bytes,
+    ) -> io::Result<(usize, u64)> {
+        self.check_writable()?;
+        if self.kind == FileKind::Pipe {
+            // A pipe that is not open for writing never gets ready for it.
+            let write = || (&*self.file).write(&bytes);
+            return match write() {
+                Err(error) if is_transient(&error) => self.when_ready(Interest::WRITABLE, write).await,
+                result => result,
+            }
+            .map(|count| (count, 0));
+        }
+        loop {
+            let bytes = bytes.clone();
+            match self.run(move |file| file.write_once(position, &bytes)).await {
+                Err(error) if is_transient(&error) => tokio::time::sleep(RETRY).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Writes all bytes, or as many as fit: an error after the first is left for the next call. Returns how many.
+    pub(super) async fn write_fitting(
+        self: &Arc<Self>,
+        position: Position,
+        bytes: Bytes,
+    ) -> io::Result<usize> {
+        let mut done = self.write(position, bytes.clone()).await?.0;
+        while done < bytes.len()
+            && let Ok((count, _)) = self.write(position.after(done), bytes.slice(done..)).await
+        {
+            done += count;
+        }
+        Ok(done)
+    }
+
+    /// Appends all bytes to a regular file. Blocking.
+    pub(crate) fn append(&self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            bytes = bytes.get(self.write_once(Position::End, bytes)?.0..).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Writes as much as fits, as a full disk does. Blocking.
+    fn write_once(&self, position: Position, bytes: &[u8]) -> io::Result<(usize, u64)> {
+        let bytes = bytes.get(..MAX_WRITE).unwrap_or(bytes);
+        let written = match &self.quota {
+            Some((quota, _)) if !bytes.is_empty() => {
+                let mut change = quota.change();
+                let before = self.file.metadata()?;
+                let start = if let Position::At(offset) = position { offset } else { before.len() };
+                let room = change.room(growth(&before, start.saturating_add(bytes.len() as u64)));
+                let fitting = (BLOCK + content(before.len())).saturating_add(room).saturating_sub(start);
+                if fitting == 0 {
+                    return Err(self.volume.no_space(quota));
+                }
+                let fitting = usize::try_from(fitting).ok().and_then(|fitting| bytes.get(..fitting));
+                let (count, end) = self.write_uncounted(position, fitting.unwrap_or(bytes))?;
+                change.resized(&before, before.len().max(end));
+                (count, end)
+            }
+            _ => self.write_uncounted(position, bytes)?,
+        };
+        self.volume.wrote().map(|()| written)
+    }
+
+    fn write_uncounted(&self, position: Position, bytes: &[u8]) -> io::Result<(usize, u64)> {
+        let (mut appends, mut file) = (self.appends.lock(), &*self.file);
+        if *appends != (position == Position::End) {
+            rustix::fs::fcntl_setfl(file, rustix::fs::fcntl_getfl(file)? ^ OFlags::APPEND)?;
+            *appends = !*appends;
+        }
+        let (count, end) = match position {
+            Position::At(offset) => {
+                file.write_at(bytes, offset).map(|count| (count, offset + count as u64))?
+            }
+            Position::End => (file.write(bytes)?, file.stream_position().unwrap_or(0)),
+        };
+        if count == 0 && !bytes.is_empty() { Err(ErrorKind::WriteZero.into()) } else { Ok((count, end)) }
+    }
+
+    /// Truncates or extends a file. Blocking.
+    pub(super) fn resize(&self, length: u64) -> io::Result<()> {
+        self.check_writable()?;
+        let Some((quota, _)) = &self.quota else { return self.file.set_len(length) };
+        let mut change = quota.change();
+        let before = self.file.metadata()?;
+        let wanted = growth(&before, length);
+        if change.room(wanted) < wanted {
+            return Err(self.volume.no_space(quota));
+        }
+        self.file.set_len(length)?;
+        change.resized(&before, length);
+        Ok(())
+    }
+
+    /// Makes a call on a pipe as soon as it would not block. It waits before the first attempt: a pipe that has never had
+    /// a writer is not ready, but reads as if it had ended.
+    async fn when_ready<T>(&self, interest: Interest, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        #[allow(unsafe_code, reason = "tokio cannot check that the descriptor stays the same")]
+        // SAFETY: the file owns its descriptor, and the registration keeps the file.
+        let registered = self.readiness.get_or_init(|| unsafe { AsyncFd::register(self.file.clone()) }.ok());
+        let registered = registered.as_ref().ok_or(Errno::NOMEM)?;
+        loop {
+            let mut ready = registered.ready(interest).await?;
+            let was_closed = ready.ready().is_read_closed() || ready.ready().is_write_closed();
+            match call() {
+                Err(error) if is_transient(&error) => ready.clear_ready(),
+                result => return result,
+            }
+            // tokio never forgets that the other end was closed, although a named pipe can get another one.
+            if was_closed {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+impl Deref for Handle {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.file
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if self.kind == FileKind::Regular {
+            self.volume.unregister(&self.file);
+        }
+        if let Some((quota, file)) = &self.quota {
+            quota.closed(*file);
+        }
+    }
+}
+
+/// What a file takes more at this length.
+fn growth(file: &Metadata, length: u64) -> u64 {
+    content(length).saturating_sub(content(file.len()))
+}
+
+pub(super) fn is_transient(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+}
+
+fn filled(most: usize, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<Vec<u8>> {
+    let mut buffer = vec![0; most];
+    let count = read(&mut buffer)?;
+    buffer.truncate(count);
+    Ok(buffer)
+}

@@ -1,0 +1,196 @@
+//! What the node knows about the directories that containers have mounted: whose size is enforced, which may hang, and
+//! which files are open in them.
+
+use std::collections::{HashMap, HashSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use sampan_cri::VolumeLimit;
+
+use super::quota::{Identity, Quota, identity};
+use super::{FileThreads, Materialised};
+
+/// The least time between two events about a full claim.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The container that writes.
+pub(crate) trait Writer: Send + Sync {
+    /// Called after each write to a file system in memory. Blocking.
+    ///
+    /// # Errors
+    /// When the container must not go on.
+    fn wrote_to_memory(&self) -> io::Result<()>;
+
+    /// Called when a write was refused.
+    fn report_full(&self, limit: &VolumeLimit);
+}
+
+/// The volumes of all containers of the node.
+#[derive(Default)]
+pub(crate) struct Volumes {
+    /// By the directories of the volumes.
+    quotas: Mutex<HashMap<PathBuf, Arc<Quota>>>,
+    /// The regular files that containers have open, by their addresses.
+    open: Mutex<HashMap<usize, OpenFile>>,
+}
+
+struct OpenFile {
+    mount: Arc<Path>,
+    file: Weak<File>,
+}
+
+/// A preopened directory of a container.
+pub(crate) struct Volume {
+    /// The threads of its container.
+    pub threads: FileThreads,
+    pub(super) read_only: bool,
+    /// Its device, if that has the node's own files or is memory: calls on it return as long as the node works.
+    pub(super) local_device: Option<u64>,
+    pub(super) quota: Option<Arc<Quota>>,
+    /// The single files of volumes with a quota that are mounted in the container.
+    pub(super) single_files: Vec<(Identity, Arc<Quota>)>,
+    /// Its path on the node, without links.
+    path: Arc<Path>,
+    is_in_memory: bool,
+    node: Arc<Volumes>,
+    writer: Arc<dyn Writer>,
+    reported_at: Mutex<Option<Instant>>,
+}
+
+impl Volumes {
+    /// See [`sampan_cri::ContainerRuntime::limit_volume`].
+    pub(crate) fn limit(&self, directory: &Path, limit: Option<VolumeLimit>) {
+        let mut quotas = self.quotas.lock();
+        match (limit, quotas.get(directory)) {
+            (Some(limit), Some(quota)) => quota.set_limit(limit),
+            (Some(limit), None) => {
+                quotas.insert(directory.to_owned(), Arc::new(Quota::new(directory.to_owned(), limit)));
+            }
+            (None, _) => drop(quotas.remove(directory)),
+        }
+    }
+
+    /// The bytes and the number of the deleted files that are open in mounts at or below a directory. Blocking.
+    pub(crate) fn unlinked(&self, directory: &Path) -> (u64, u64) {
+        let Ok(directory) = directory.canonicalize() else { return (0, 0) };
+        let files: Vec<Weak<File>> = {
+            let open = self.open.lock();
+            open.values()
+                .filter(|open| open.mount.starts_with(&directory))
+                .map(|open| open.file.clone())
+                .collect()
+        };
+        let mut seen = HashSet::new();
+        let found = files.iter().filter_map(|file| file.upgrade()?.metadata().ok());
+        let unlinked = found.filter(|file| file.nlink() == 0 && seen.insert(identity(file)));
+        unlinked.fold((0, 0), |(bytes, count), file| (bytes + file.blocks() * 512, count + 1))
+    }
+
+    fn quota_at(&self, path: &Path) -> Option<Arc<Quota>> {
+        let quotas = self.quotas.lock();
+        path.ancestors().find_map(|directory| quotas.get(directory)).cloned()
+    }
+
+    /// A volume for each preopened directory of a container whose own files are in `own`. Blocking.
+    ///
+    /// # Errors
+    /// When a directory does not exist any more.
+    pub(crate) fn mount(
+        self: &Arc<Self>,
+        files: &Materialised,
+        own: &Path,
+        threads: &FileThreads,
+        writer: &Arc<dyn Writer>,
+    ) -> io::Result<Arc<[Arc<Volume>]>> {
+        let own_device = own.ancestors().find_map(|path| fs::metadata(path).ok()).map(|found| found.dev());
+        let mut single_files = Vec::new();
+        for (placed, source) in &files.writable_files {
+            if let Some(quota) = self.quota_at(source) {
+                single_files.push((identity(&fs::metadata(placed)?), quota));
+            }
+        }
+        let volumes = files.preopens.iter().map(|preopen| {
+            let path = preopen.host.canonicalize()?;
+            let (device, is_in_memory) = (fs::metadata(&path)?.dev(), crate::system::is_in_memory(&path));
+            Ok(Arc::new(Volume {
+                threads: threads.clone(),
+                read_only: preopen.read_only,
+                local_device: (is_in_memory || Some(device) == own_device).then_some(device),
+                quota: self.quota_at(&path),
+                single_files: single_files.clone(),
+                path: path.into(),
+                is_in_memory,
+                node: self.clone(),
+                writer: writer.clone(),
+                reported_at: Mutex::default(),
+            }))
+        });
+        volumes.collect()
+    }
+}
+
+impl Volume {
+    /// Whether opening its directory cannot hang.
+    pub(crate) fn is_local(&self) -> bool {
+        self.local_device.is_some()
+    }
+
+    /// Its size and the bytes in use, if the size is enforced. Blocking.
+    pub(crate) fn usage(&self) -> Option<(u64, u64)> {
+        self.quota.as_ref().map(|quota| (quota.limit().bytes, quota.change().used()))
+    }
+
+    pub(super) fn register(&self, file: &Arc<File>) {
+        let open = OpenFile { mount: self.path.clone(), file: Arc::downgrade(file) };
+        crate::account::heap::Owner::NODE
+            .run(|| self.node.open.lock().insert(Arc::as_ptr(file).addr(), open));
+    }
+
+    pub(super) fn unregister(&self, file: &Arc<File>) {
+        self.node.open.lock().remove(&Arc::as_ptr(file).addr());
+    }
+
+    /// Counts a write. Blocking.
+    pub(super) fn wrote(&self) -> io::Result<()> {
+        if self.is_in_memory { self.writer.wrote_to_memory() } else { Ok(()) }
+    }
+
+    /// The error for a write that does not fit; that is reported.
+    pub(super) fn no_space(&self, quota: &Quota) -> io::Error {
+        let mut reported_at = self.reported_at.lock();
+        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            *reported_at = Some(Instant::now());
+            self.writer.report_full(&quota.limit());
+        }
+        rustix::io::Errno::NOSPC.into()
+    }
+}
+
+#[cfg(test)]
+impl Volumes {
+    /// A directory as a container without an account has it mounted.
+    pub(crate) fn mount_for_test(self: &Arc<Self>, directory: &Path) -> super::Handle {
+        struct Nobody;
+        impl Writer for Nobody {
+            fn wrote_to_memory(&self) -> io::Result<()> {
+                Ok(())
+            }
+
+            fn report_full(&self, _: &VolumeLimit) {}
+        }
+        let mut files = Materialised::default();
+        files.preopens.push(super::Preopen {
+            host: directory.to_owned(),
+            guest: "/".into(),
+            read_only: false,
+        });
+        let volumes =
+            self.mount(&files, directory, &FileThreads::new().unwrap(), &(Arc::new(Nobody) as _)).unwrap();
+        super::Handle::of_mount(&volumes[0], File::open(directory).unwrap().into())
+    }
+}

@@ -1,0 +1,220 @@
+//! WASI's functions for files, in place of wasmtime's, which would block the threads of all guests and count nothing.
+//!
+//! Those that open, read, write or change names use a [`Handle`]. All others remain wasmtime's, and run on the
+//! container's threads; for them each handle has an entry with the same file in wasmtime's table.
+
+mod p1;
+mod p2;
+mod p3;
+mod streams;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use rustix::io::Errno;
+use wasmtime::StoreContextMut;
+use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
+use wasmtime_wasi::filesystem::{Descriptor, Dir, File, WasiFilesystemView as _};
+use wasmtime_wasi::p2::bindings::filesystem::preopens;
+use wasmtime_wasi::{FsPerms, OpenMode};
+
+pub(crate) use self::p1::{CoreFiles, add_to_core_linker};
+pub(crate) use self::streams::Input;
+use super::handle::FileKind;
+use super::{Handle, OpenFlags};
+use crate::guest::Guest;
+use crate::net::{P2_VERSION, P3_VERSION};
+
+/// A component's handles, by the numbers of their resources.
+#[derive(Default)]
+pub(crate) struct Files(HashMap<u32, Arc<Handle>>);
+
+/// Replaces the functions of WASI 0.2 and 0.3.
+///
+/// # Errors
+/// When the linker does not allow shadowing.
+pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+    p2::define(&mut common(linker, P2_VERSION)?)?;
+    if linker.engine().get_concurrency_support() {
+        p3::define(&mut common(linker, P3_VERSION)?)?;
+    }
+    Ok(())
+}
+
+/// Defines what both versions have in common; returns the interface `types`.
+fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<LinkerInstance<'a, Guest>> {
+    linker.instance(&format!("wasi:filesystem/preopens@{version}"))?.func_wrap(
+        "get-directories",
+        |mut store: StoreContextMut<'_, Guest>, (): ()| {
+            let guest = store.data_mut();
+            let (directories, launch) =
+                (preopens::Host::get_directories(&mut guest.filesystem())?, guest.launch.clone());
+            for ((resource, _), volume) in directories.iter().zip(launch.volumes.iter()) {
+                let handle = Handle::of_mount(volume, file_of(guest.table().get(resource)?).clone());
+                guest.files.0.insert(resource.rep(), Arc::new(handle));
+            }
+            Ok((directories,))
+        },
+    )?;
+    let mut types = linker.instance(&format!("wasi:filesystem/types@{version}"))?;
+    types.resource("descriptor", ResourceType::host::<Descriptor>(), |mut store, rep| {
+        // The handle is dropped last, since it decides where the file is closed.
+        store.data_mut().table().delete(Resource::<Descriptor>::new_own(rep))?;
+        store.data_mut().files.0.remove(&rep);
+        Ok(())
+    })?;
+    Ok(types)
+}
+
+impl Guest {
+    fn handle(&self, descriptor: &Resource<Descriptor>) -> wasmtime::Result<Arc<Handle>> {
+        self.files
+            .0
+            .get(&descriptor.rep())
+            .cloned()
+            .ok_or_else(|| wasmtime::Error::msg("unknown file descriptor"))
+    }
+
+    /// Gives the guest a file that was opened with these flags.
+    fn add_handle(&mut self, handle: Handle, flags: OpenFlags) -> wasmtime::Result<Resource<Descriptor>> {
+        let resource = self.table().push(entry(&handle, flags)?)?;
+        self.files.0.insert(resource.rep(), Arc::new(handle));
+        Ok(resource)
+    }
+}
+
+fn file_of(descriptor: &Descriptor) -> &Arc<std::fs::File> {
+    match descriptor {
+        Descriptor::File(file) => &file.file,
+        Descriptor::Dir(directory) => &directory.dir,
+    }
+}
+
+/// The entry of wasmtime's table for a handle. It shares the handle's file: closing a duplicate could block too.
+fn entry(handle: &Handle, flags: OpenFlags) -> io::Result<Descriptor> {
+    let permissions = if handle.volume.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
+    let ((reads, writes), mut mode) = (flags.access(), OpenMode::empty());
+    mode.set(OpenMode::READ, reads);
+    mode.set(OpenMode::WRITE, writes);
+    // wasmtime's constructors take a file of their own.
+    let stand_in = stand_in()?;
+    Ok(if handle.kind == FileKind::Directory {
+        let mut directory = Dir::new(stand_in, permissions, mode, false);
+        directory.dir = handle.file.clone();
+        Descriptor::Dir(directory)
+    } else {
+        let mut file = File::new(stand_in, permissions, mode, false);
+        file.file = handle.file.clone();
+        Descriptor::File(file)
+    })
+}
+
+/// A directory that every system has, that never blocks, and that has the file `null`.
+fn stand_in() -> io::Result<std::fs::File> {
+    std::fs::File::open("/dev")
+}
+
+/// The handle, unless it is a directory: then the error.
+fn not_directory(handle: Arc<Handle>, error: Errno) -> io::Result<Arc<Handle>> {
+    if handle.kind == FileKind::Directory { Err(error.into()) } else { Ok(handle) }
+}
+
+/// Defines, for the bindings of one version, the conversions of errors and flags, and the operations on names.
+macro_rules! for_version {
+    () => {
+        /// wasmtime reports some errors as `io` that programs must tell apart.
+        pub(super) fn code(error: std::io::Error) -> types::ErrorCode {
+            match error.kind() {
+                std::io::ErrorKind::CrossesDevices => types::ErrorCode::CrossDevice,
+                std::io::ErrorKind::ReadOnlyFilesystem => types::ErrorCode::ReadOnly,
+                std::io::ErrorKind::QuotaExceeded => types::ErrorCode::Quota,
+                _ => error.into(),
+            }
+        }
+
+        pub(super) fn open_flags(
+            lookup: types::PathFlags,
+            open: types::OpenFlags,
+            access: types::DescriptorFlags,
+        ) -> Result<crate::fs::OpenFlags, types::ErrorCode> {
+            use types::DescriptorFlags as Access;
+            if access.intersects(Access::FILE_INTEGRITY_SYNC | Access::DATA_INTEGRITY_SYNC | Access::REQUESTED_WRITE_SYNC) {
+                return Err(types::ErrorCode::Unsupported);
+            }
+            Ok(crate::fs::OpenFlags {
+                read: access.contains(Access::READ),
+                write: access.contains(Access::WRITE),
+                create: open.contains(types::OpenFlags::CREATE),
+                exclusive: open.contains(types::OpenFlags::EXCLUSIVE),
+                truncate: open.contains(types::OpenFlags::TRUNCATE),
+                directory: open.contains(types::OpenFlags::DIRECTORY),
+                follow: lookup.contains(types::PathFlags::SYMLINK_FOLLOW),
+            })
+        }
+
+        fn define_changes(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+            change(instance, "set-size", |_, (this, size): (This, u64)| {
+                Ok((this, operation(move |file| file.resize(size))))
+            })?;
+            change(instance, "create-directory-at", |_, (this, path): (This, String)| {
+                Ok((this, operation(move |directory| directory.create_directory(path.as_ref()))))
+            })?;
+            change(instance, "remove-directory-at", |_, (this, path): (This, String)| {
+                Ok((this, operation(move |directory| directory.remove_directory(path.as_ref()))))
+            })?;
+            change(instance, "unlink-file-at", |_, (this, path): (This, String)| {
+                Ok((this, operation(move |directory| directory.remove_file(path.as_ref()))))
+            })?;
+            change(instance, "symlink-at", |_, (this, target, path): (This, String, String)| {
+                Ok((this, operation(move |directory| directory.symlink(target.as_ref(), path.as_ref()))))
+            })?;
+            change(instance, "rename-at", |guest, (this, path, to, new): (This, String, This, String)| {
+                let to = guest.handle(&to)?;
+                Ok((this, operation(move |directory| directory.rename(path.as_ref(), &to, new.as_ref()))))
+            })?;
+            type Link = (This, types::PathFlags, String, This, String);
+            change(instance, "link-at", |guest, (this, lookup, path, to, new): Link| {
+                let (to, follows) = (guest.handle(&to)?, lookup.contains(types::PathFlags::SYMLINK_FOLLOW));
+                if follows {
+                    return Ok((this, operation(|_| Err(Errno::INVAL.into()))));
+                }
+                Ok((this, operation(move |directory| directory.link(path.as_ref(), &to, new.as_ref()))))
+            })
+        }
+
+        fn define_others(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+            use types::{Advice, NewTimestamp as Time, PathFlags};
+            delegate!(instance, advise(offset: u64, length: u64, advice: Advice));
+            delegate!(instance, sync_data());
+            delegate!(instance, sync());
+            delegate!(instance, get_flags());
+            delegate!(instance, get_type());
+            delegate!(instance, set_times(accessed: Time, modified: Time));
+            delegate!(instance, set_times_at(lookup: PathFlags, path: String, accessed: Time, modified: Time));
+            delegate!(instance, stat());
+            delegate!(instance, stat_at(lookup: PathFlags, path: String));
+            delegate!(instance, readlink_at(path: String));
+            delegate!(instance, metadata_hash());
+            delegate!(instance, metadata_hash_at(lookup: PathFlags, path: String));
+            Ok(())
+        }
+    };
+}
+use for_version;
+
+/// A method's receiver.
+type This = Resource<Descriptor>;
+/// A blocking operation on a handle.
+type Operation = Box<dyn FnOnce(&Handle) -> io::Result<()> + Send>;
+/// Turns the arguments of a method into its receiver and its operation.
+type Prepare<A> = fn(&Guest, A) -> wasmtime::Result<(This, Operation)>;
+
+fn operation(call: impl FnOnce(&Handle) -> io::Result<()> + Send + 'static) -> Operation {
+    Box::new(call)
+}
+
+/// The name under which a method of descriptors is imported.
+fn method(name: &str) -> String {
+    format!("[method]descriptor.{}", name.replace('_', "-"))
+}

@@ -1,0 +1,147 @@
+//! `wasi:filesystem/types` of WASI 0.2.
+
+use std::io;
+
+use rustix::io::Errno;
+use wasmtime::StoreContextMut;
+use wasmtime::component::{ComponentNamedList, Lift, LinkerInstance, Resource};
+use wasmtime_wasi::filesystem::WasiFilesystemView as _;
+use wasmtime_wasi::p2::bindings::filesystem::types::{self, ErrorCode, HostDescriptor};
+use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
+
+use super::streams::{CHUNK, Input, Output};
+use super::{Prepare, This, for_version, method, not_directory, operation};
+use crate::account::reserve_descriptor;
+use crate::fs::handle::Position;
+use crate::guest::Guest;
+
+type Store<'a> = StoreContextMut<'a, Guest>;
+type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
+
+/// Runs wasmtime's method on the container's threads.
+macro_rules! delegate {
+    ($instance:ident, $name:ident($($argument:ident: $type:ty),*)) => {
+        $instance.func_wrap_async(
+            &method(stringify!($name)),
+            |mut store: Store<'_>, (this, $($argument,)*): (This, $($type,)*)| {
+                Box::new(async move {
+                    let threads = store.data().container().threads.clone();
+                    let mut files = store.data_mut().filesystem();
+                    match threads.enter(HostDescriptor::$name(&mut files, this, $($argument),*)).await {
+                        Ok(value) => Ok((Ok(value),)),
+                        Err(error) => Ok((Err(error.downcast()?),)),
+                    }
+                })
+            },
+        )?
+    };
+}
+
+for_version!();
+
+pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    define_changes(instance)?;
+    define_others(instance)?;
+    define_data(instance)?;
+    delegate!(instance, read_directory());
+    instance.func_wrap_async(
+        &method("is-same-object"),
+        |mut store: Store<'_>, (this, other): (This, This)| {
+            Box::new(async move {
+                let threads = store.data().container().threads.clone();
+                Ok((threads.enter(store.data_mut().filesystem().is_same_object(this, other)).await?,))
+            })
+        },
+    )?;
+    type Open = (This, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags);
+    instance.func_wrap_async(
+        &method("open-at"),
+        |mut store: Store<'_>, (this, lookup, path, open, access): Open| {
+            Box::new(async move {
+                let flags = match open_flags(lookup, open, access) {
+                    Ok(flags) if reserve_descriptor(&mut store) => flags,
+                    // There is no error code for too many open files.
+                    Ok(_) => return Ok((Err(ErrorCode::InsufficientMemory),)),
+                    Err(code) => return Ok((Err(code),)),
+                };
+                let directory = store.data().handle(&this)?;
+                match directory.open_when_ready(path, flags).await {
+                    Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened, flags)?),)),
+                    Err(error) => Ok((Err(code(error)),)),
+                }
+            })
+        },
+    )
+}
+
+/// Defines a method that makes one blocking call, and returns no value.
+fn change<A: ComponentNamedList + Lift + Send + 'static>(
+    instance: &mut LinkerInstance<'_, Guest>,
+    name: &str,
+    prepare: Prepare<A>,
+) -> wasmtime::Result<()> {
+    instance.func_wrap_async(&method(name), move |store: Store<'_>, arguments: A| {
+        let guest = store.data();
+        let prepared = prepare(guest, arguments).and_then(|(this, work)| Ok((guest.handle(&this)?, work)));
+        Box::new(async move {
+            let (handle, work) = prepared?;
+            Ok((handle.run(work).await.map_err(code),))
+        })
+    })
+}
+
+fn define_data(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    instance.func_wrap_async(
+        &method("read"),
+        |store: Store<'_>, (this, length, offset): (This, u64, u64)| {
+            let handle = store.data().handle(&this);
+            Box::new(async move {
+                let (file, most) = (not_directory(handle?, Errno::BADF), length.min(CHUNK as u64) as usize);
+                let read = async move { file?.read(offset, most).await }.await;
+                let with_end = |bytes: Vec<u8>| {
+                    let is_end = bytes.is_empty();
+                    (bytes, is_end)
+                };
+                Ok((read.map(with_end).map_err(code),))
+            })
+        },
+    )?;
+    instance.func_wrap_async(
+        &method("write"),
+        |store: Store<'_>, (this, bytes, offset): (This, Vec<u8>, u64)| {
+            let handle = store.data().handle(&this);
+            Box::new(async move {
+                let written = handle?.write_fitting(Position::At(offset), bytes.into()).await;
+                Ok((written.map(|count| count as u64).map_err(code),))
+            })
+        },
+    )?;
+    instance.func_wrap(&method("read-via-stream"), |mut store: Store<'_>, (this, offset): (This, u64)| {
+        let file = not_directory(store.data().handle(&this)?, Errno::ISDIR);
+        give(
+            store.data_mut(),
+            file.map(|file| Box::new(Input::new(file, offset..u64::MAX)) as DynInputStream),
+        )
+    })?;
+    instance.func_wrap(
+        &method("write-via-stream"),
+        |mut store: Store<'_>, (this, offset): (This, u64)| {
+            output(store.data_mut(), &this, Position::At(offset))
+        },
+    )?;
+    instance.func_wrap(&method("append-via-stream"), |mut store: Store<'_>, (this,): (This,)| {
+        output(store.data_mut(), &this, Position::End)
+    })
+}
+
+fn output(guest: &mut Guest, this: &This, position: Position) -> Lowered<Resource<DynOutputStream>> {
+    let file = guest.handle(this)?;
+    give(guest, file.check_writable().map(|()| Box::new(Output::new(file, position)) as DynOutputStream))
+}
+
+fn give<T: Send + 'static>(guest: &mut Guest, stream: io::Result<T>) -> Lowered<Resource<T>> {
+    match stream {
+        Ok(stream) => Ok((Ok(guest.table().push(stream)?),)),
+        Err(error) => Ok((Err(code(error)),)),
+    }
+}

@@ -1,0 +1,200 @@
+//! The streams of WASI 0.2 for files.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use futures::FutureExt as _;
+use wasmtime_wasi::p2::{InputStream, OutputStream, Pollable, StreamError, StreamResult};
+use wasmtime_wasi::runtime::AbortOnDropJoinHandle;
+
+use crate::account::heap::Owner;
+use crate::fs::handle::{FileKind, Handle, Position};
+
+/// The most bytes of one read or write.
+pub(super) const CHUNK: usize = 64 << 10;
+/// The bytes that are read ahead for a guest that waits for a stream without having read.
+const READ_AHEAD: usize = 4096;
+
+/// Begins an operation at once, and lets it go on while the guest does something else.
+fn begin<T: Send + 'static>(operation: impl Future<Output = T> + Send + 'static) -> AbortOnDropJoinHandle<T> {
+    let mut operation = operation.boxed();
+    let early = (&mut operation).now_or_never();
+    wasmtime_wasi::runtime::spawn(Owner::current().poll(async move {
+        match early {
+            Some(result) => result,
+            None => operation.await,
+        }
+    }))
+}
+
+fn failed(error: io::Error) -> StreamError {
+    StreamError::LastOperationFailed(error.into())
+}
+
+/// Reads a range of a file.
+pub(crate) struct Input {
+    handle: Arc<Handle>,
+    /// What has not been passed to the guest yet.
+    range: std::ops::Range<u64>,
+    state: Reading,
+}
+
+enum Reading {
+    Idle,
+    Waiting(AbortOnDropJoinHandle<Reading>),
+    Read(Bytes),
+    Failed(io::Error),
+    Closed,
+}
+
+impl Input {
+    pub(crate) fn new(handle: Arc<Handle>, range: std::ops::Range<u64>) -> Self {
+        Self { handle, range, state: Reading::Idle }
+    }
+
+    fn next(&self, size: usize) -> impl Future<Output = Reading> + use<> {
+        let left = usize::try_from(self.range.end.saturating_sub(self.range.start)).unwrap_or(usize::MAX);
+        let (handle, offset) = (self.handle.clone(), self.range.start);
+        async move {
+            match handle.read(offset, size.min(left).min(CHUNK)).await {
+                Ok(bytes) if bytes.is_empty() => Reading::Closed,
+                Ok(bytes) => Reading::Read(bytes.into()),
+                Err(error) => Reading::Failed(error),
+            }
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl InputStream for Input {
+    fn read(&mut self, size: usize) -> StreamResult<Bytes> {
+        if let Reading::Waiting(task) = &mut self.state
+            && let Some(state) = task.now_or_never()
+        {
+            self.state = state;
+        }
+        let mut read = Bytes::new();
+        self.state = match std::mem::replace(&mut self.state, Reading::Closed) {
+            Reading::Idle if size > 0 => Reading::Waiting(begin(self.next(size))),
+            Reading::Read(mut bytes) => {
+                read = bytes.split_to(size.min(bytes.len()));
+                if bytes.is_empty() { Reading::Idle } else { Reading::Read(bytes) }
+            }
+            Reading::Failed(error) => return Err(failed(error)),
+            Reading::Closed => return Err(StreamError::Closed),
+            unchanged => unchanged,
+        };
+        self.range.start = self.range.start.saturating_add(read.len() as u64);
+        Ok(read)
+    }
+
+    async fn blocking_read(&mut self, size: usize) -> StreamResult<Bytes> {
+        match &mut self.state {
+            Reading::Waiting(task) => self.state = task.await,
+            Reading::Idle if size > 0 => self.state = self.next(size).await,
+            _ => {}
+        }
+        self.read(size)
+    }
+}
+
+#[async_trait::async_trait]
+impl Pollable for Input {
+    async fn ready(&mut self) {
+        if matches!(self.state, Reading::Idle) {
+            self.state = Reading::Waiting(begin(self.next(READ_AHEAD)));
+        }
+        if let Reading::Waiting(task) = &mut self.state {
+            self.state = task.await;
+        }
+    }
+}
+
+/// Writes a file.
+pub(super) struct Output {
+    handle: Arc<Handle>,
+    state: Writing,
+}
+
+enum Writing {
+    Idle(Position),
+    Waiting(AbortOnDropJoinHandle<Writing>),
+    Failed(io::Error),
+    Closed,
+}
+
+impl Output {
+    pub(super) fn new(handle: Arc<Handle>, position: Position) -> Self {
+        Self { handle, state: Writing::Idle(position) }
+    }
+
+    /// Where the next write goes; `None` while one is in progress.
+    fn position(&mut self) -> StreamResult<Option<Position>> {
+        match std::mem::replace(&mut self.state, Writing::Closed) {
+            Writing::Failed(error) => Err(failed(error)),
+            Writing::Closed => Err(StreamError::Closed),
+            state => {
+                self.state = state;
+                Ok(if let Writing::Idle(position) = self.state { Some(position) } else { None })
+            }
+        }
+    }
+
+    fn write_all(&mut self, mut bytes: Bytes) -> StreamResult<impl Future<Output = Writing> + use<>> {
+        let permitted = self.position()?;
+        let mut position =
+            permitted.ok_or_else(|| StreamError::trap("check-write has not permitted a write"))?;
+        let handle = self.handle.clone();
+        Ok(async move {
+            while !bytes.is_empty() {
+                match handle.write(position, bytes.clone()).await {
+                    Ok((count, _)) => {
+                        bytes.advance(count);
+                        position = position.after(count);
+                    }
+                    Err(error) => return Writing::Failed(error),
+                }
+            }
+            Writing::Idle(position)
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl OutputStream for Output {
+    fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
+        self.state = Writing::Waiting(begin(self.write_all(bytes)?));
+        Ok(())
+    }
+
+    async fn blocking_write_and_flush(&mut self, bytes: Bytes) -> StreamResult<()> {
+        self.ready().await;
+        self.state = self.write_all(bytes)?.await;
+        self.flush()
+    }
+
+    fn flush(&mut self) -> StreamResult<()> {
+        self.position().map(drop)
+    }
+
+    fn check_write(&mut self) -> StreamResult<usize> {
+        Ok(self.position()?.map_or(0, |_| CHUNK))
+    }
+
+    /// A write to a file must not overtake what the guest does next; one to a pipe may never end.
+    async fn cancel(&mut self) {
+        if self.handle.kind == FileKind::Regular {
+            self.ready().await;
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Pollable for Output {
+    async fn ready(&mut self) {
+        if let Writing::Waiting(task) = &mut self.state {
+            self.state = task.await;
+        }
+    }
+}
