@@ -251,7 +251,7 @@ impl Machine {
             let link = link.borrow().clone();
             let urls = server_urls::among(&given, &link, servers_to_ask(&link, &[]));
             // The file has the CAs as they were last renewed.
-            let ca_pem = sampan_util::bounded::read_small_string(&dir.join("server-ca.crt")).ok()?;
+            let ca_pem = sampan_util::bounded::read_small_string(dir.join("server-ca.crt")).ok()?;
             Some(crate::peer_clocks::Servers { urls: vec![(link.connected?.key, urls)], ca_pem })
         };
         let follow = |shutdown| crate::peer_clocks::follow(clock, servers, shutdown);
