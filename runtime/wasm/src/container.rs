@@ -247,7 +247,8 @@ impl Container {
         if let Some(launch) = launch.get() {
             return Ok(launch.clone());
         }
-        let mut own = records.files_of(&self.record.lock().id);
+        let id = self.record.lock().id.clone();
+        let mut own = records.new_files_of(&id);
         if index > 0 {
             own.push(format!("component-{index}"));
         }

@@ -209,11 +209,17 @@ impl Records {
         Ok(Self { directory, overflow })
     }
 
-    /// The private directory of a container; on the disk, it is created when it is needed.
+    /// The private directory of a container; it is created when it is needed.
     #[must_use]
     pub(crate) fn files_of(&self, id: &ContainerId) -> PathBuf {
         let in_memory = self.overflow.as_ref().map(|overflow| overflow.directory.join(files_path(id)));
         in_memory.filter(|path| path.exists()).unwrap_or_else(|| self.directory.join(files_path(id)))
+    }
+
+    /// The directory in which a container's files are to be created now. An HTTP handler gets them at its first
+    /// request, when the disk may no longer take them.
+    pub(crate) fn new_files_of(&self, id: &ContainerId) -> PathBuf {
+        self.overflow_in_use().map_or_else(|| self.files_of(id), |overflow| overflow.join(files_path(id)))
     }
 
     /// The log directory for a new container of a pod that has this one.
@@ -253,16 +259,11 @@ impl Records {
         self.save(&sandbox_path(&record.id), record)
     }
 
-    /// Writes a container's record. For a new container, that also decides the place of its files.
+    /// Writes a container's record.
     ///
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn save_container(&self, record: &ContainerRecord) -> io::Result<()> {
-        if record.exit.is_none()
-            && let Some(overflow) = self.overflow_in_use()
-        {
-            fs::create_dir_all(overflow.join(files_path(&record.id)))?;
-        }
         self.save(&container_path(&record.id), record)
     }
 
@@ -279,11 +280,12 @@ impl Records {
 
     /// Removes the private files of a container that has ended.
     pub(crate) fn remove_files(&self, id: &ContainerId) {
-        let files = self.files_of(id);
-        if let Err(error) = fs::remove_dir_all(&files)
-            && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem)
-        {
-            tracing::warn!(path = %files.display(), %error, "a container's files could not be removed");
+        for files in self.places(&files_path(id)) {
+            if let Err(error) = fs::remove_dir_all(&files)
+                && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem)
+            {
+                tracing::warn!(path = %files.display(), %error, "a container's files could not be removed");
+            }
         }
     }
 
@@ -343,4 +345,31 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
         }
     }
     Ok(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn files_go_to_memory_if_the_disk_fails_before_they_are_created() {
+        let (root, has_failed) = (tempfile::tempdir().unwrap(), Arc::new(AtomicBool::new(false)));
+        let (memory, failed) = (root.path().join("memory"), Arc::clone(&has_failed));
+        let is_in_use = Arc::new(move || failed.load(Ordering::SeqCst));
+        let overflow = Overflow { directory: memory.clone(), logs: memory.join("logs"), is_in_use };
+        let records = Records::open(root.path().join("disk"), Some(overflow)).unwrap();
+        let id = ContainerId("c".to_owned());
+        let on_disk = records.new_files_of(&id);
+        has_failed.store(true, Ordering::SeqCst);
+        let in_memory = records.new_files_of(&id);
+        assert!(!on_disk.starts_with(&memory) && in_memory.starts_with(&memory));
+        for directory in [&on_disk, &in_memory] {
+            fs::create_dir_all(directory).unwrap();
+        }
+        assert_eq!(records.files_of(&id), in_memory);
+        records.remove_files(&id);
+        assert!(!on_disk.exists() && !in_memory.exists());
+    }
 }
