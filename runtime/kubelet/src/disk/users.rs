@@ -34,6 +34,8 @@ struct User {
 pub(crate) struct Users {
     /// The disk as it was, and when it may be measured again.
     measured: Option<(Disk, Instant)>,
+    /// How many claims were mounted then. After a start, the first measurement comes before the pods.
+    mounts: usize,
     /// The names in the last event.
     announced: Vec<String>,
     largest_excess: u64,
@@ -54,9 +56,13 @@ impl Users {
             return;
         }
         let (disk, begun) = (machine::disk(&context.config.data_dir), Instant::now());
-        if self.measured.is_some_and(|(before, next)| begun < next || !has_changed(before, disk)) {
+        let mounted = |uid: &str| context.volumes.claims().of_pod(uid).len();
+        let mounts: usize = manager.all().iter().map(|slot| mounted(&slot.uid)).sum();
+        let is_same = |before| mounts == self.mounts && !has_changed(before, disk);
+        if self.measured.is_some_and(|(before, next)| begun < next || is_same(before)) {
             return;
         }
+        self.mounts = mounts;
         let users = measure(manager).await;
         self.measured = Some((disk, Instant::now() + begun.elapsed().saturating_mul(REST)));
         self.largest_excess = users.iter().map(|user| user.excess).max().unwrap_or(0);

@@ -54,10 +54,22 @@ impl Drop for Disk {
     }
 }
 
+/// Runs a command in a machine's mount namespace, which does not see the test's later mounts.
+fn run_beside(machine: &Machine, command: &str) {
+    run(&format!("nsenter --mount --target {} {command}", machine.pid()));
+}
+
 /// The message of a node's condition, while that holds.
 async fn condition(client: &kube::Client, machine: &Machine, type_: &str) -> Option<String> {
     let node = Api::<Node>::all(client.clone()).get(&machine.name).await.ok()?;
     node.status?.conditions?.into_iter().find(|it| it.type_ == type_ && it.status == "True")?.message
+}
+
+/// Text that the database cannot compress.
+fn noise() -> String {
+    let mut bytes = vec![0; 250_000];
+    getrandom::fill(&mut bytes).unwrap();
+    sampan_util::hex::encode(&bytes)
 }
 
 fn health(machine: &Machine) -> String {
@@ -83,6 +95,7 @@ async fn restart_read_only(client: &kube::Client, machine: &mut Machine, disk: &
 
 async fn recover(client: &kube::Client, machine: &Machine, disk: &Disk) {
     disk.remount("rw");
+    run_beside(machine, &format!("mount -o remount,bind,rw {}", disk.0.display()));
     until("it is healthy", machine, || async { health(machine).starts_with("healthy").then_some(()) }).await;
     assert_eq!(condition(client, machine, "ReadonlyFilesystem").await, None);
 }
@@ -163,9 +176,9 @@ async fn a_server_starts_without_blocks_and_inodes_names_the_cause_and_accepts_d
     assert!(names_it(&health(&server)), "{}", health(&server));
     let maps = Api::<ConfigMap>::default_namespaced(client.clone());
     for count in 0.. {
-        let data = json!({"metadata": {"name": format!("m{count}")}, "data": {"k": "x".repeat(500_000)}});
+        let data = json!({"metadata": {"name": format!("m{count}")}, "data": {"k": noise()}});
         match maps.create(&PostParams::default(), &serde_json::from_value(data).unwrap()).await {
-            Ok(_) => assert!(count < 1000),
+            Ok(_) => assert!(count < 100),
             Err(kube::Error::Api(status)) if status.code == 507 => break,
             Err(error) => panic!("{error}"),
         }
@@ -193,7 +206,9 @@ async fn a_server_waits_for_the_mount_that_it_has_had() {
     server.spawn_again();
     until("it waits", &server, || async { server.errors().contains("to be mounted").then_some(()) }).await;
     assert_eq!(disk.0.read_dir().unwrap().count(), 0);
-    run(&format!("mount --bind {} {}", aside.path().display(), disk.0.display()));
+    let mount = format!("mount --bind {} {}", aside.path().display(), disk.0.display());
+    run(&mount);
+    run_beside(&server, &mount);
     run(&format!("umount {}", aside.path().display()));
     until("it is healthy", &server, || async { health(&server).starts_with("healthy").then_some(()) }).await;
     assert!(reads(&server, "precious").await);
