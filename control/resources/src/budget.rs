@@ -168,6 +168,27 @@ impl Budget {
         }
     }
 
+    /// Like [`Self::acquire`], for a thread that may block.
+    ///
+    /// # Errors
+    /// At once if waiting cannot help, otherwise after `patience`.
+    pub fn acquire_blocking(
+        &self,
+        consumer: Consumer,
+        bytes: u64,
+        patience: Duration,
+    ) -> Result<Lease, Refusal> {
+        let deadline = std::time::Instant::now() + patience;
+        loop {
+            match self.attempt(consumer, bytes) {
+                Err(Refusal::Busy { .. }) if std::time::Instant::now() < deadline => {
+                    std::thread::sleep(MEASUREMENT_INTERVAL);
+                }
+                result => return result.inspect_err(|_| self.count_refusal(consumer)),
+            }
+        }
+    }
+
     /// Counts that a consumer has turned a client away because its [`Self::share`] was used up.
     pub fn count_refusal(&self, consumer: Consumer) {
         self.account(consumer).refusals.fetch_add(1, Relaxed);

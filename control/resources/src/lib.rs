@@ -15,6 +15,6 @@ mod system;
 
 pub use budget::{Budget, Consumer, Refusal};
 pub use connections::{Connection, Connections, InFlight};
-pub use plan::{MemoryPlan, Role};
+pub use plan::MemoryPlan;
 pub use pool::{Lease, Pool, Share, Shares};
 pub use system::{Memory, anonymous_memory, cpu_millis, memory};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sampan_kubelet::devices::Grant;
 use sampan_kubelet::eviction::{Eviction, thresholds};
 use sampan_kubelet::{LogStorage, Reserved};
-use sampan_resources::{MemoryPlan, Role};
+use sampan_resources::MemoryPlan;
 use sampan_wasm::{Budget, Rotation};
 
 use crate::args::{LogStorageArg, PodArgs};
@@ -17,6 +17,10 @@ use crate::settings::Mode;
 const FOLDER: &str = "static-pods";
 /// The default size of a container's log in memory.
 const MEMORY_LOGS: Rotation = Rotation { max_bytes: 128 << 10, max_files: 2 };
+
+const MIB: u64 = 1 << 20;
+/// The most memory that sampan keeps for itself. A machine where this is reached has room for eviction to react in time.
+const MAX_RESERVED: u64 = 256 * MIB;
 
 /// See the module's description.
 #[derive(Clone, Debug)]
@@ -88,11 +92,39 @@ impl PodSettings {
 
 /// The memory that sampan keeps for itself on this machine, unless `--kube-reserved` names an amount.
 pub(crate) fn own_memory(mode: Mode) -> u64 {
-    MemoryPlan::of_this_machine().reserved(if mode == Mode::Agent { Role::Agent } else { Role::Server })
+    reserved_memory(mode, sampan_resources::memory().total)
+}
+
+/// The bytes of a machine with `total` that pods cannot have, beyond the default threshold of eviction.
+fn reserved_memory(mode: Mode, total: u64) -> u64 {
+    let plan = MemoryPlan::new(total);
+    // Measured as docs/requirements.md says: the idle heap with the kernel's memory, and the code in regular use.
+    let (idle, code, objects) = match mode {
+        Mode::Dev | Mode::Server => (18 * MIB, 26 * MIB, plan.objects()),
+        Mode::Agent => (12 * MIB, 14 * MIB, 0),
+    };
+    // Eviction keeps a tenth of the machine available, and code in the page cache counts as available.
+    let code = code.saturating_sub(total / 10);
+    (idle + code + objects + plan.budget()).next_multiple_of(MIB).min(MAX_RESERVED)
 }
 
 /// What the WebAssembly containers of this machine may have together: the node's allocatable memory.
 pub(crate) fn budget(reserved: &Reserved, eviction: &Eviction) -> Budget {
     let machine = Budget::default();
     Budget { memory: reserved.allocatable_memory(machine.memory, eviction), ..machine }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_working_set_the_budget_and_the_objects_are_reserved() {
+        for (machine, server, agent) in
+            [(40, 48, 27), (64, 50, 28), (128, 60, 30), (256, 79, 44), (4096, 256, 256)]
+        {
+            let reserved = [Mode::Server, Mode::Agent].map(|mode| reserved_memory(mode, machine * MIB));
+            assert_eq!(reserved, [server * MIB, agent * MIB], "{machine}");
+        }
+    }
 }

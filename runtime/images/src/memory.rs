@@ -1,12 +1,11 @@
 //! Leases from the memory budget for work on files that blocks its thread.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sampan_resources::{Budget, Consumer, Lease, Refusal};
 
 /// How long work waits for other work to return its memory.
 const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(500);
 /// The least size of a further lease, in bytes.
 const STEP: u64 = 256 << 10;
 
@@ -15,13 +14,7 @@ const STEP: u64 = 256 << 10;
 /// # Errors
 /// At once if waiting cannot help, otherwise after half a minute.
 pub fn lease(budget: &Budget, bytes: u64) -> Result<Lease, Refusal> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match budget.try_acquire(Consumer::Files, bytes) {
-            Err(Refusal::Busy { .. }) if Instant::now() < deadline => std::thread::sleep(PAUSE),
-            result => return result,
-        }
-    }
+    budget.acquire_blocking(Consumer::Files, bytes, PATIENCE)
 }
 
 /// The leases for something whose size shows only while it grows.

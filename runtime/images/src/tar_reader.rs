@@ -82,6 +82,7 @@ impl<R: Read> TarReader<R> {
     /// Reads an archive of at most `max_entries` entries and `max_size` bytes.
     pub fn with_limits(reader: R, max_entries: usize, max_size: u64) -> Self {
         let meter = Rc::new(Meter { position: Cell::new(0), fence: Cell::new(MAX_RECORDS), max_size });
+        #[allow(clippy::disallowed_methods, reason = "the meter limits what it reads")]
         let archive = tar::Archive::new(Metered { inner: reader, meter: Rc::clone(&meter) });
         Self { archive, meter, max_entries }
     }
