@@ -97,7 +97,12 @@ async fn recover(client: &kube::Client, machine: &Machine, disk: &Disk) {
     disk.remount("rw");
     run_beside(machine, &format!("mount -o remount,bind,rw {}", disk.0.display()));
     until("it is healthy", machine, || async { health(machine).starts_with("healthy").then_some(()) }).await;
-    assert_eq!(condition(client, machine, "ReadonlyFilesystem").await, None);
+    let nodes = Api::<Node>::all(client.clone());
+    until("the condition is gone", machine, || async {
+        let conditions = nodes.get(&machine.name).await.ok()?.status?.conditions?;
+        conditions.iter().all(|it| it.type_ != "ReadonlyFilesystem").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,7 +152,8 @@ async fn one_of_three_servers_goes_on_as_an_agent_while_its_disk_is_read_only() 
     restart_read_only(&client, &mut server, &disk).await;
     write(&second, "meanwhile").await;
     recover(&client, &server, &disk).await;
-    // Its vote counts again.
+    // It is a server again, whose vote counts.
+    write(&server, "recovered").await;
     third.stop();
     write(&server, "after").await;
     assert!(reads(&server, "meanwhile").await);
