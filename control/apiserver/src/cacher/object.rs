@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use sampan_api::codec::footprint::Footprint;
 use sampan_api::meta::ObjectMeta;
 use sampan_resources::Lease;
 use serde_json::Value;
@@ -89,7 +90,22 @@ impl Object {
 
     /// The object without its content.
     pub(super) fn into_stub(self) -> Self {
-        Self { tail: Packed::Absent { length: self.tail.len() }, ..self }
+        let tail = Packed::Absent { length: self.tail.len(), nodes: self.footprint().nodes };
+        Self { tail, ..self }
+    }
+
+    /// The memory of its text and its tree. It scans the content, which a stub has done in advance.
+    pub(crate) fn footprint(&self) -> Footprint {
+        let nodes = match &self.tail {
+            Packed::Whole(bytes) => Footprint::of_json(bytes).nodes,
+            Packed::Difference { length, .. } => {
+                let mut text = Vec::new();
+                self.tail.write(&mut text, *length);
+                Footprint::of_json(&text).nodes
+            }
+            Packed::Absent { nodes, .. } => *nodes,
+        };
+        Footprint { text: self.size() as u64, nodes }
     }
 
     /// Whether its content is only in the store.
@@ -266,6 +282,21 @@ mod tests {
         let object =
             Object { revision: 3, tail, metadata_end, texts, labels: FIELDS, valid_at, _memory: None };
         object.to_value(Some(TypeMeta { api_version: "v1", kind: "Pod" }), 7)
+    }
+
+    #[test]
+    fn a_stub_has_the_footprint_of_its_content() {
+        for (data, nodes) in
+            [(json!("x".repeat(100_000)), 0..2000), (json!(vec![json!({"a": 0}); 1000]), 640_000..800_000)]
+        {
+            let (tail, metadata_end) = tail(&json!({"metadata": {"name": "a"}, "data": data}));
+            let (texts, valid_at) = (["ns/a"].into_iter().collect(), AtomicU64::new(0));
+            let object =
+                Object { revision: 3, tail, metadata_end, texts, labels: FIELDS, valid_at, _memory: None };
+            let footprint = object.footprint();
+            assert!(nodes.contains(&footprint.nodes), "{footprint:?}");
+            assert_eq!(object.into_stub().footprint(), footprint);
+        }
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub(super) enum Packed {
     /// The bytes are only in the store.
     Absent {
         length: usize,
+        /// What their tree takes beyond `length`.
+        nodes: u64,
     },
 }
 
@@ -47,7 +49,7 @@ impl Packed {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Whole(bytes) => bytes.len(),
-            Self::Difference { length, .. } | Self::Absent { length } => *length,
+            Self::Difference { length, .. } | Self::Absent { length, .. } => *length,
         }
     }
 

@@ -24,12 +24,10 @@ pub(crate) fn stream(subresource: &str) -> u64 {
 
 /// The footprint of a cached object.
 pub(crate) fn of_object(object: &Object) -> Footprint {
-    if object.size() <= SMALL_OBJECT || object.is_stub() {
+    if object.size() <= SMALL_OBJECT {
         return Footprint { text: object.size() as u64, nodes: object.size() as u64 * TYPICAL_NODES };
     }
-    let mut text = Vec::new();
-    object.write(&mut text, None, 0);
-    Footprint::of_json(&text)
+    object.footprint()
 }
 
 /// The footprint of a request's body, and for a JSON patch that of its result.

@@ -40,7 +40,7 @@ impl ListWriter {
     }
 
     /// The most memory that writing and sending takes at a time: two chunks, and an object's tree if it is not sent as
-    /// it is cached.
+    /// it is cached, or has to be read from the store.
     pub(crate) fn cost(&self, renderer: &Renderer<'_>) -> u64 {
         let objects = self.objects.as_slice();
         let Some(largest) = objects.iter().max_by_key(|object| object.size()) else { return 0 };
@@ -49,7 +49,8 @@ impl ListWriter {
         let is_copied = renderer.output.format == Format::Json
             && !matches!(renderer.output.form, Form::Table(_))
             && !conversion::differs(renderer.requested)
-            && self.abridger.is_none();
+            && self.abridger.is_none()
+            && !largest.is_stub();
         chunks as u64 + if is_copied { 0 } else { cost::of_object(largest).tree() }
     }
 
