@@ -88,6 +88,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         // No bookmarks if a webhook converts the events: a bookmark could overtake an event that is still being
         // converted.
         bookmarks: options.bookmarks && !converts,
+        lists_first: matches!(start, WatchStart::Current { .. }),
         initial_end: matches!(start, WatchStart::Current { marked: true, .. }),
         next_bookmark: final_bookmark.map_or(deadline, |at| at.min(now + BOOKMARK_EVERY)),
         final_bookmark,
@@ -189,6 +190,8 @@ struct Watch {
     /// Whether the next table names its columns.
     headers: bool,
     bookmarks: bool,
+    /// Whether `initial` has the existing objects, and not past events.
+    lists_first: bool,
     initial_end: bool,
     next_bookmark: Instant,
     final_bookmark: Option<Instant>,
@@ -209,6 +212,7 @@ impl http_body::Body for Watch {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let is_listing = self.lists_first && self.initial.is_some();
         let mut chunk = Bytes::new();
         while chunk.is_empty() {
             chunk = if let Some(loading) = &mut self.loading {
@@ -226,13 +230,27 @@ impl http_body::Body for Watch {
                 }
             };
         }
-        let leased = Some(chunk).filter(|chunk| !chunk.is_empty());
-        let leased = leased.and_then(|chunk| self.call.account.lease_events(chunk));
-        if leased.is_none() {
-            (self.done, self.initial) = (true, None);
+        if chunk.is_empty() {
+            return Poll::Ready(None);
         }
+        let leased = self.call.account.lease_events(chunk);
+        if leased.is_none() {
+            (self.done, self.initial, self.loading) = (true, None, None);
+        }
+        let leased = leased.or_else(|| is_listing.then(incomplete));
         Poll::Ready(leased.map(|chunk| Ok(Frame::data(chunk))))
     }
+}
+
+/// The last event of a watch that ends among the existing objects. These come in the order of their keys, so a client
+/// that resumed from the last resourceVersion would miss the rest.
+fn incomplete() -> Bytes {
+    let mut line = Vec::new();
+    write_error(
+        &mut line,
+        &Status::expired("the server has no memory to send all existing objects; list them again"),
+    );
+    line.into()
 }
 
 impl Watch {
@@ -341,9 +359,14 @@ impl Watch {
     fn load(&mut self, delivery: &Delivery) {
         let (call, resource, delivery) =
             (Arc::clone(&self.call), Arc::clone(&self.resource), delivery.clone());
-        self.loading = Some(Box::pin(async move {
+        let read = async move {
+            let _turn = call.state.memory.turn_to_load(delivery.object.size()).await;
             let registry = call.catalog.registry(&resource).ok_or_else(Status::no_such_resource)?;
-            Ok(delivery.with(registry.load(&delivery.object).await?))
+            Ok::<_, Status>(delivery.with(registry.load(&delivery.object).await?))
+        };
+        // In a task of its own: a watch whose client has stalled is not polled, and must not keep its turn.
+        self.loading = Some(Box::pin(async move {
+            sampan_util::spawn(read).await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
         }));
     }
 

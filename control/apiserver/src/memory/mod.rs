@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sampan_api::status::Status;
 use sampan_resources::{Budget, Connections, Consumer, Lease, Pool, Refusal, Shares};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 pub(crate) use account::{Account, Reader, Urgency};
@@ -46,6 +46,8 @@ pub(crate) struct Memory {
     pinned: Shares<String>,
     /// The KiB of large bodies that are being received. They are limited, so that they leave room for their processing.
     uploads: Arc<Semaphore>,
+    /// The KiB of stubs that watches are reading from the store.
+    loads: Semaphore,
     /// The requests that wait for memory; they hold some themselves.
     waiters: Semaphore,
     /// Held by the one essential request that goes on without a lease.
@@ -63,6 +65,7 @@ impl Memory {
             streams: Shares::new(Pool::new(budget.capacity() / 2, budget.capacity() / 8)),
             pinned: Shares::new(Pool::new(sizes.connections * 3 / 4, sizes.connections / 4)),
             uploads: Arc::new(Semaphore::new(sizes.upload_kib)),
+            loads: Semaphore::new(sizes.load_kib as usize),
             waiters: Semaphore::new(sizes.waiters),
             overdraft: Arc::new(Semaphore::new(1)),
             accounts: Mutex::default(),
@@ -84,6 +87,12 @@ impl Memory {
             attempt = self.budget.acquire(Consumer::Api, bytes, STEP).await;
         }
         attempt
+    }
+
+    /// Waits until a watch may read a stub of `bytes`: one change makes all watchers of an object read it at once.
+    pub(crate) async fn turn_to_load(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
+        self.loads.acquire_many(kib.min(self.sizes.load_kib)).await.ok()
     }
 
     /// Records memory that is in use although the budget has no room for it.

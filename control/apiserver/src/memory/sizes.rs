@@ -23,6 +23,7 @@ pub(crate) struct Sizes {
     /// The bytes that HTTP/1.1 buffers in each direction, which is also its limit for URL and headers.
     pub(crate) http1_buffer: u32,
     pub(super) upload_kib: usize,
+    pub(super) load_kib: u32,
     pub(super) waiters: usize,
 }
 
@@ -40,6 +41,7 @@ impl Sizes {
             headers: window.min(256 << 10),
             http1_buffer: part(2048, if budget < 32 << 20 { 32 << 10 } else { 72 << 10 }, 400 << 10),
             upload_kib: part(2 << 10, (MAX_BODY >> 10) as u32, 1 << 20) as usize,
+            load_kib: part(16 << 10, 256, 1 << 20),
             waiters: part(256 << 10, 16, 4096) as usize,
         }
     }
