@@ -78,7 +78,11 @@ pub(super) async fn delete_collection(
         .await?;
     let objects = target.registry.delete_all(&write, objects, &deletion).await?;
     let objects = if target.registry.converts() {
-        target.registry.converted(target.resource, objects).await?
+        // The deletion has succeeded even if the conversion fails.
+        target.registry.converted(target.resource, objects).await.unwrap_or_else(|status| {
+            call.warnings.add(format!("the response does not list the deleted objects: {status}"));
+            Vec::new()
+        })
     } else {
         objects
     };

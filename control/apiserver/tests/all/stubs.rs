@@ -47,8 +47,8 @@ async fn pages_are_cut_by_size_and_show_one_revision() {
     assert_eq!(content(&c.get(&format!("{MAPS}/e?resourceVersion=0")).await.expect(200)), "e=y");
 
     let deleted = c.delete(MAPS, &Value::Null).await;
-    assert_eq!(names(&deleted.expect(200)), ["a"]);
-    assert!(deleted.warnings()[0].contains("6 more objects were deleted"));
+    assert_eq!(names(&deleted.expect(200)), ["a", "b"]);
+    assert!(deleted.warnings()[0].contains("5 more objects were deleted"));
     assert!(names(&c.get(MAPS).await.expect(200)).is_empty());
 }
 
