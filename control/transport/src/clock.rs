@@ -11,7 +11,8 @@
 //!   into the future. A node's time counts only together with our own clock. The floor then runs on with
 //!   the monotonic clock, and is kept on disk ([`crate::FloorFile`]).
 //! - The floor goes back only if our clock is set, and it and all servers' clocks show an earlier time: then
-//!   the clocks that raised it were wrong together, as after a bad response of their NTP server.
+//!   the clocks that raised it were wrong together, as after a bad response of their NTP server. Clocks that
+//!   are behind it from the start on lower it only if they are months behind.
 //! - Nothing is lost even where all clocks were wrong together: an expired machine renews by proof of
 //!   its key, and certificates are issued from [`Clock::best`], which is never before the floor.
 

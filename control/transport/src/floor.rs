@@ -13,6 +13,9 @@ use crate::error::TransportError;
 
 /// The floor in the file may be off by this much.
 const WRITE_EVERY: Duration = Duration::from_secs(86_400);
+/// A clock that starts behind the floor by less has probably been restored from a file, as boards without a battery do.
+/// A floor that is wrong by less does not make certificates expire: they are renewed four months before their end.
+const STALE: Duration = Duration::from_secs(90 * 86_400);
 /// Later times than the end of the year 9999 are invalid.
 const LAST: u64 = 253_402_300_799;
 
@@ -30,6 +33,8 @@ struct State {
     proven: SystemTime,
     at: Instant,
     witnesses: PeerTimes,
+    /// Whether a clock has reached the floor since it was read from the file.
+    is_confirmed: bool,
 }
 
 impl State {
@@ -38,8 +43,10 @@ impl State {
         let at = Instant::now();
         let floor = self.proven.checked_add(at.saturating_duration_since(self.at)).unwrap_or(self.proven);
         let newest = self.witnesses.newest(now, at);
-        if now < UNIX_EPOCH + BUILT || !floor.duration_since(newest).is_ok_and(|ahead| ahead > SKEW_TOLERANCE)
-        {
+        let ahead = floor.duration_since(newest).unwrap_or_default();
+        self.is_confirmed |= ahead <= SKEW_TOLERANCE;
+        let tolerance = if self.is_confirmed { SKEW_TOLERANCE } else { STALE };
+        if now < UNIX_EPOCH + BUILT || ahead <= tolerance {
             return floor;
         }
         (self.proven, self.at) = (newest, at);
@@ -81,6 +88,7 @@ impl FloorFile {
             proven: written.max(UNIX_EPOCH + BUILT),
             at: Instant::now(),
             witnesses: PeerTimes::default(),
+            is_confirmed: false,
         };
         // A first write is due a day after the build, not for the build's own date.
         let written = written.max(UNIX_EPOCH + BUILT);
@@ -262,5 +270,16 @@ mod tests {
         assert!(running.likely() < right + DAY && running.clock_skew().is_none());
         let floor = clock(dir.path(), UNIX_EPOCH).floor();
         assert!(floor >= right && floor < right + DAY, "the file has the lower floor");
+    }
+
+    #[test]
+    fn a_clock_that_starts_at_a_saved_time_does_not_lower_the_floor() {
+        let dir = tempfile::tempdir().unwrap();
+        let (right, saved) = (built() + 400 * DAY, built() + 380 * DAY);
+        clock(dir.path(), right).observe(&server(right));
+        let restarted = clock(dir.path(), saved);
+        assert!(restarted.floor() >= right);
+        restarted.observe(&server(saved));
+        assert!(restarted.floor() >= right, "the other machines have lost their power too");
     }
 }

@@ -49,6 +49,10 @@ struct Stored {
     /// Whether no clock was set when the token was created: `created` is then only a lower bound.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     undated: bool,
+    /// The first end of a token that was moved to an earlier time. The clock that moved it may have been the wrong one,
+    /// and its correction must not move the token beyond this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    latest_end: Option<i64>,
 }
 
 /// The age of a token that this process has dated.
@@ -131,12 +135,15 @@ impl Stored {
             None if is_wrong => now,
             None => return None,
         };
-        let shift = created.saturating_sub(self.created);
-        let expires = Some(self.expires?.saturating_add(shift));
-        (shift.saturating_abs() > TOLERANCE).then(|| Self {
-            created,
-            expires,
+        let end = self.expires?;
+        let room = self.latest_end.map_or(i64::MAX, |latest| latest.saturating_sub(end));
+        let shift = created.saturating_sub(self.created).min(room);
+        let is_earlier = shift < 0 && !self.undated;
+        (self.undated || shift.saturating_abs() > TOLERANCE).then(|| Self {
+            created: self.created.saturating_add(shift),
+            expires: Some(end.saturating_add(shift)),
             undated: false,
+            latest_end: self.latest_end.or(is_earlier.then_some(end)),
             ..self.clone()
         })
     }
@@ -295,6 +302,7 @@ impl Tokens {
                 options: options.clone(),
                 uses: (!options.is_default()).then_some(0),
                 undated: ttl > 0 && !sampan_clock::is_set(Timestamp::now()),
+                latest_end: None,
             };
             // Another token may have or have had the same id: then again.
             let [plain, restricted] = keys(&token.id);
@@ -547,11 +555,35 @@ mod tests {
                 options: TokenOptions::default(),
                 uses: None,
                 undated,
+                latest_end: None,
             };
             let [now, clock] = [now, clock].map(|second| Timestamp::from_second(second).unwrap());
             let redated = stored.redated(age.map(Duration::from_secs), now, clock);
             assert_eq!(redated.as_ref().and_then(|stored| stored.expires), expires, "{what}");
             assert!(redated.is_none_or(|stored| stored.redated(None, now, clock).is_none()), "{what}: once");
         }
+    }
+
+    #[test]
+    fn a_start_with_a_clock_that_is_behind_does_not_revive_a_token() {
+        const DAY: i64 = 86_400;
+        let created = sampan_clock::BUILT.as_second() + 100 * DAY;
+        let stored = Stored {
+            role: TokenRole::Agent,
+            secret: JoinToken::generate(AUTHORITY, TokenRole::Agent).unwrap().seal().unwrap(),
+            description: String::new(),
+            created,
+            expires: Some(created + 1000),
+            options: TokenOptions::default(),
+            uses: None,
+            undated: false,
+            latest_end: None,
+        };
+        let [behind, right] =
+            [created - 30 * DAY, created + DAY].map(|second| Timestamp::from_second(second).unwrap());
+        let age = Some(Duration::from_secs(60));
+        let corrected = stored.redated(None, behind, behind).unwrap().redated(age, right, right).unwrap();
+        assert_eq!((corrected.created, corrected.expires), (created, stored.expires));
+        assert!(corrected.redated(age, right, right).is_none());
     }
 }
