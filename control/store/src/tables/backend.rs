@@ -205,7 +205,7 @@ impl Held {
         }
         match self.write_body(file) {
             Ok(()) => self.blocks.retain(|number, _| *number == 0),
-            Err(error) if is_no_space(&error) => self.why = Why::Parked,
+            Err(error) if is_no_space(&error) || is_read_only(&error) => self.why = Why::Parked,
             Err(error) => return Err(error),
         }
         self.on_disk = file.len()?;
