@@ -7,7 +7,7 @@
 mod table;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sampan_util::bounded;
 use sha2::{Digest as _, Sha256};
@@ -20,6 +20,8 @@ pub(crate) use table::route;
 
 /// How often the mounts are read while one is missing.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a start waits for a mount that would hide the data which it finds: twice as long as systemd waits for a disk.
+const PATIENCE: Duration = Duration::from_secs(180);
 /// The records of root, and those that `sampan install` writes for another user.
 const RECORDS: &str = "/etc/sampan/mounts";
 /// These mounts are never late, and what is on them is not meant to last.
@@ -28,7 +30,7 @@ const TEMPORARY: [&str; 4] = ["/", "/tmp", "/run", "/dev/shm"];
 /// How a wait has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waited {
-    /// Everything is mounted: the start goes on.
+    /// Everything that is needed is mounted: the start goes on.
     Mounted,
     /// The process stops, perhaps to start again.
     Stopped,
@@ -45,15 +47,25 @@ struct Observed {
     recorded: Option<(PathBuf, PathBuf)>,
     /// Whether the data directory has a machine's keys or a database.
     has_state: bool,
+    /// Those of the two directories that have data, without symbolic links.
+    occupied: Vec<PathBuf>,
+}
+
+/// A mount that is expected and not there.
+struct Missing {
+    why: String,
+    /// Whether the service has been running without it, see [`is_dispensable`].
+    is_dispensable: bool,
 }
 
 /// Waits until the expected mounts are there. If it had to, the service starts again: its settings and the journal of
 /// upgrades were read from the empty mount point.
 pub(crate) async fn wait(settings: &NodeSettings, stop: &mut Stop) -> Result<Waited, CommandError> {
-    let Some(mut why) = check(settings).await? else {
+    let Some(Missing { mut why, .. }) = check(settings).await? else {
         remember(&settings.data_dir);
         return Ok(Waited::Mounted);
     };
+    let begun = Instant::now();
     let mounted = async {
         loop {
             tracing::warn!("{why}");
@@ -61,18 +73,23 @@ pub(crate) async fn wait(settings: &NodeSettings, stop: &mut Stop) -> Result<Wai
             why = loop {
                 tokio::time::sleep(INTERVAL).await;
                 match check(settings).await? {
-                    None => return Ok::<_, CommandError>(()),
-                    Some(other) if other != why => break other,
+                    None => return start_again().map(|()| Waited::Stopped),
+                    Some(missing) if missing.is_dispensable && begun.elapsed() >= PATIENCE => {
+                        tracing::warn!(
+                            "the mount has not come; starting with the data below its mount point"
+                        );
+                        return Ok::<_, CommandError>(Waited::Mounted);
+                    }
+                    Some(missing) if missing.why != why => break missing.why,
                     Some(_) => {}
                 }
             };
         }
     };
-    let outcome = tokio::select! {
-        mounted = mounted => mounted.and_then(|()| start_again()),
-        () = stop.asked() => Ok(()),
-    };
-    outcome.map(|()| Waited::Stopped)
+    tokio::select! {
+        waited = mounted => waited,
+        () = stop.asked() => Ok(Waited::Stopped),
+    }
 }
 
 fn start_again() -> Result<(), CommandError> {
@@ -87,17 +104,19 @@ fn start_again() -> Result<(), CommandError> {
 }
 
 /// Why the service must wait, if it must.
-async fn check(settings: &NodeSettings) -> Result<Option<String>, CommandError> {
+async fn check(settings: &NodeSettings) -> Result<Option<Missing>, CommandError> {
     let (data_dir, storage_dir) = (settings.data_dir.clone(), settings.storage_dir.clone());
     // An automounter holds up whoever looks at its directory.
     let observed = tokio::task::spawn_blocking(move || observe(&data_dir, &storage_dir)).await;
-    Ok(missing(&observed.doing(|| "failed to read the machine's mounts".to_owned())?, &settings.data_dir))
+    let observed = observed.doing(|| "failed to read the machine's mounts".to_owned())?;
+    let why = missing(&observed, &settings.data_dir);
+    Ok(why.map(|why| Missing { why, is_dispensable: is_dispensable(observed, &settings.data_dir) }))
 }
 
 fn observe(data_dir: &Path, storage_dir: &Path) -> Observed {
     // Looking into the directories also triggers an automounter, so it comes before the mounts are read.
     let has_state = has_state(data_dir);
-    drop(std::fs::read_dir(storage_dir));
+    let has_claims = std::fs::read_dir(storage_dir).is_ok_and(|mut entries| entries.next().is_some());
     let mounted = mounted();
     // Without the kernel's table nothing is known.
     if mounted.is_empty() {
@@ -113,7 +132,12 @@ fn observe(data_dir: &Path, storage_dir: &Path) -> Observed {
         let point = PathBuf::from(bounded::read_small_string(&file).ok()?.strip_suffix('\n')?);
         Some((file, point))
     });
+    let occupied = [(data_dir, has_state), (storage_dir, has_claims)]
+        .into_iter()
+        .filter(|(_, has_data)| *has_data)
+        .filter_map(|(path, _)| route(root, &std::path::absolute(path).ok()?).pop());
     Observed {
+        occupied: occupied.collect(),
         places: directories.flat_map(|path| route(root, &path)).collect(),
         planned,
         mounted,
@@ -151,6 +175,17 @@ fn missing(observed: &Observed, data_dir: &Path) -> Option<String> {
         data_dir.display(),
         file.display()
     ))
+}
+
+/// Whether each missing mount has data below its mount point, and no start is known to have found the data directory on
+/// it. Then `/etc/fstab` may name a disk that is gone, and a start without it creates nothing new.
+fn is_dispensable(mut observed: Observed, data_dir: &Path) -> bool {
+    let (occupied, recorded) = (&observed.occupied, &observed.recorded);
+    observed.planned.retain(|entry| {
+        recorded.as_ref().is_some_and(|(_, point)| *point == entry.point)
+            || !occupied.iter().any(|place| place.starts_with(&entry.point))
+    });
+    missing(&observed, data_dir).is_none()
 }
 
 /// The files that may have a data directory's record, this user's own first.
@@ -218,6 +253,27 @@ mod tests {
             ("the link was changed", recorded("/mnt/old"), false),
         ] {
             assert_eq!(missing(&observed, Path::new("/var/lib/sampan")).is_some(), waits, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_wait_ends_only_for_a_disk_without_which_the_service_has_run() {
+        let data_dir = Path::new("/mnt/ssd/sampan");
+        let ran = Observed {
+            places: vec![data_dir.into(), "/mnt/claims".into()],
+            planned: table::planned("a /mnt/ssd ext4 nofail"),
+            mounted: vec!["/".into()],
+            recorded: None,
+            has_state: true,
+            occupied: vec![data_dir.into()],
+        };
+        assert!(is_dispensable(ran.clone(), data_dir));
+        for observed in [
+            Observed { has_state: false, occupied: Vec::new(), ..ran.clone() },
+            Observed { recorded: Some(("/record".into(), "/mnt/ssd".into())), ..ran.clone() },
+            Observed { planned: table::planned("b /mnt/claims ext4 nofail"), ..ran.clone() },
+        ] {
+            assert!(!is_dispensable(observed, data_dir));
         }
     }
 }
