@@ -1,6 +1,7 @@
 //! One Release in the API: reading it, changing its status, and the objects that it refers to.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -36,6 +37,8 @@ pub(crate) struct Release {
     pub(crate) is_configured: bool,
     pub(crate) client: kube::Client,
     pub(crate) applier: Applier,
+    /// Set by the worker from the switch to the end of the probation; see [`crate::memory::lease_committed`].
+    pub(crate) is_committed: AtomicBool,
     /// Secrets that take the place of the stored ones, while a change of the source is tried.
     previews: Vec<Value>,
 }
@@ -117,6 +120,7 @@ impl Release {
             is_configured: object.get("spec").and_then(Value::as_object).is_some_and(|spec| !spec.is_empty()),
             client: client.clone(),
             applier: Applier::new(client.clone(), COMPONENT),
+            is_committed: AtomicBool::new(false),
             previews,
         })
     }

@@ -13,6 +13,8 @@ use crate::state::Report;
 /// How long a step waits for memory.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long a step that must go on waits for memory.
+const SHORT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The bytes that must be free for an update from `running` to `new`. A step holds the new manifests while it reads the
 /// running ones, or while a node's download is checked against either; and a loan counts twice once it is in use.
@@ -23,7 +25,7 @@ pub(crate) fn for_update(new: &Footprint, running: &Footprint) -> u64 {
 /// Leases memory for manifests. It is a failure of the release if the machine has too little, whatever other work ends.
 pub(crate) async fn lease(budget: &Budget, bytes: u64) -> Result<Lease, Report> {
     // A compiler may have taken all that is free, which the budget does not know.
-    let may_come = bytes <= sampan_resources::memory().total / 2;
+    let may_come = fits_machine(bytes);
     let deadline = Instant::now() + PATIENCE;
     loop {
         match budget.acquire(Consumer::Files, bytes, PATIENCE).await {
@@ -41,6 +43,21 @@ pub(crate) async fn lease(budget: &Budget, bytes: u64) -> Result<Lease, Report> 
     }
 }
 
+/// The same after the switch. The new pods may have taken what was free when the update began, and only a verdict and a
+/// rollback end them; so the step goes on with an empty lease. An overdrawn budget would refuse the step's own requests.
+pub(crate) async fn lease_committed(budget: &Budget, bytes: u64) -> Result<Lease, Report> {
+    if !fits_machine(bytes) {
+        return lease(budget, bytes).await;
+    }
+    let leased = tokio::time::timeout(SHORT_PATIENCE, lease(budget, bytes)).await;
+    Ok(leased.ok().and_then(Result::ok).unwrap_or_else(|| budget.share(Consumer::Files).empty_lease()))
+}
+
+/// True for the manifests of every update that has had room on this machine: [`for_update`] counts them twice.
+fn fits_machine(bytes: u64) -> bool {
+    bytes <= sampan_resources::memory().total / 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,5 +69,17 @@ mod tests {
         assert!(matches!(lease(&budget, 3 << 20).await, Err(Report::Pending(_))));
         let why = "the manifests need about 20 MiB of memory, and the server can spare 3 MiB";
         assert_eq!(lease(&budget, 20 << 20).await.unwrap_err(), Report::Failed(why.to_owned()));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test(start_paused = true)]
+    async fn a_rollback_goes_on_without_free_memory_unless_the_machine_is_too_small() {
+        let budget = Budget::new(9 << 20, Default::default);
+        let leased = lease_committed(&budget, 3 << 20).await.unwrap();
+        assert_eq!(leased.amount(), 3 << 20);
+        for bytes in [3 << 20, 20 << 20] {
+            assert_eq!(lease_committed(&budget, bytes).await.unwrap().amount(), 0);
+        }
+        assert!(matches!(lease_committed(&budget, 1 << 50).await, Err(Report::Failed(_))));
     }
 }

@@ -5,6 +5,7 @@
 
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -175,7 +176,12 @@ impl Release {
     pub(crate) async fn load<T: DeserializeOwned>(&self, key: &str) -> Result<(T, Lease), Report> {
         let packed = self.packed(key).await?;
         let footprint = measure(key, &packed)?;
-        let lease = memory::lease(&Budget::default(), footprint.peak()).await?;
+        let budget = Budget::default();
+        let lease = if self.is_committed.load(Ordering::Relaxed) {
+            memory::lease_committed(&budget, footprint.peak()).await?
+        } else {
+            memory::lease(&budget, footprint.peak()).await?
+        };
         let json =
             usize::try_from(footprint.text).ok().and_then(|size| zstd::bulk::decompress(&packed, size).ok());
         Ok((serde_json::from_slice(&json.ok_or_else(|| damaged(key))?).map_err(unreadable)?, lease))

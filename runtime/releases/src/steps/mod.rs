@@ -123,6 +123,7 @@ impl<'a> Worker<'a> {
             variables,
         };
         let status = release.update(&mut |status, now| status.plan(&wanted, now)).await?;
+        release.is_committed.store(status.has_switched() || status.probation.is_some(), Ordering::Relaxed);
         let age = self.begin(&status);
         let mut longest = MAX_PAUSE;
         if status.has_switched() {

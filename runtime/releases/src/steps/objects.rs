@@ -136,9 +136,11 @@ impl Release {
     }
 
     /// Applies all objects of a release and of a snapshot that the API accepts, and records an event for each of the others.
+    /// It fails if the store has no room for an object, but only after the others are applied.
     pub(super) async fn restore(&self, objects: &[Value], snapshot: &[Value]) -> Result<(), Report> {
         let mut all: Vec<Value> = snapshot.iter().chain(objects).cloned().collect();
         all.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
+        let mut no_room = None;
         for object in self.without_source_changes(&all).await? {
             let restored = match self.applier.apply(object).await {
                 Ok((target, ..)) if snapshot.contains(object) => {
@@ -150,10 +152,12 @@ impl Release {
                 Err(error) if error.is_refusal() => {
                     self.skip(format!("failed to apply {}: {error}", describe(object)))
                 }
+                Err(error) if error.is_full() => no_room = no_room.or(Some(fault(object, &error))),
                 restored => restored.map_err(|error| fault(object, &error))?,
             }
         }
-        self.claim(objects).await
+        self.claim(objects).await?;
+        no_room.map_or(Ok(()), Err)
     }
 
     /// Prunes the objects of other releases that `wanted` does not have, except the `spared` ones. As in Helm, hooks are
