@@ -9,6 +9,7 @@ use sampan_cri::PullCredentials;
 use sampan_images::Timeouts;
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
+use tokio::time::Instant;
 
 use crate::api::Release;
 use crate::machine::Machine;
@@ -20,6 +21,8 @@ use crate::state::{self, Notice, Origin, Permission};
 const KEY_FILE: &str = "/etc/sampan/bundle.pub";
 /// After a file has arrived with wrong content, so many intervals pass before it is downloaded again.
 const INTERVALS_AFTER_DAMAGE: u32 = 4;
+/// After this time a bundle that did not fit is tried again: memory or room in the store may be free by then.
+const REFUSAL_TTL: Duration = Duration::from_secs(600);
 
 /// Why a check has brought no bundle.
 enum Trouble {
@@ -50,6 +53,8 @@ struct Follower<'a> {
     url: &'a str,
     /// The source's last revision, and the verified bundle that it is.
     known: Option<(Revision, Digest, state::Bundle)>,
+    /// When the last bundle was refused because it did not fit.
+    refused: Option<Instant>,
 }
 
 /// Checks the URL at the Release's interval. Ends if there is nothing to follow.
@@ -57,7 +62,7 @@ pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
     let interval = release.spec.interval();
     let mut backoff = Backoff::new(Duration::from_secs(1), interval);
     let url = release.spec.url.as_deref().filter(|_| !release.spec.suspend);
-    let mut follower = url.map(|url| Follower { release, machine, url, known: None });
+    let mut follower = url.map(|url| Follower { release, machine, url, known: None, refused: None });
     loop {
         let checked = match &mut follower {
             Some(follower) => Box::pin(follower.check()).await,
@@ -93,8 +98,13 @@ pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
 pub(crate) async fn probe(release: &Release, machine: &Arc<Machine>, running: &str) -> Result<(), String> {
     release.variables().await?;
     release.spec.window.next_opening(jiff::Timestamp::now()).map_err(|error| error.to_string())?;
-    let follower =
-        Follower { release, machine, url: release.spec.url.as_deref().unwrap_or_default(), known: None };
+    let follower = Follower {
+        release,
+        machine,
+        url: release.spec.url.as_deref().unwrap_or_default(),
+        known: None,
+        refused: None,
+    };
     let verified = async {
         let source = follower.source().await?;
         follower.verify(&source, &Box::pin(source.resolve(None)).await?).await
@@ -114,7 +124,6 @@ impl Follower<'_> {
         let revision = Box::pin(source.resolve(self.known.as_ref().map(|(known, ..)| known))).await?;
         let (mut offer, known) =
             (None, self.known.take().filter(|(known, ..)| known.digest == revision.digest));
-        let is_first_sight = known.is_none();
         let (digest, bundle) = match known {
             Some((_, digest, bundle)) => (digest, bundle),
             None => {
@@ -153,10 +162,9 @@ impl Follower<'_> {
         if after.available == before.available {
             return Ok(());
         }
-        // A bundle that did not fit is tried again only after a restart, or a change of the spec.
         let is_refused =
             before.available.is_some_and(|one| one.digest == bundle.digest && one.refusal.is_some());
-        if is_refused && !is_first_sight {
+        if is_refused && self.refused.is_some_and(|since| since.elapsed() < REFUSAL_TTL) {
             return Ok(());
         }
         let bundle = Box::pin(release.record_bundle(self.machine, stored, bundle)).await.map_err(
@@ -165,6 +173,7 @@ impl Follower<'_> {
                 NotRecorded::Transient(why) => Trouble::Transient(why),
             },
         )?;
+        self.refused = bundle.refusal.is_some().then(Instant::now);
         let mut accepted = Ok(());
         let mut offer = |status: &mut state::Status, _| {
             accepted = status.offer(bundle.clone(), permission);

@@ -28,7 +28,14 @@ impl Status {
     ///
     /// # Errors
     /// With the reason why it is refused; nothing has changed then.
-    pub(crate) fn offer(&mut self, bundle: Bundle, permission: Permission) -> Result<(), String> {
+    pub(crate) fn offer(&mut self, mut bundle: Bundle, permission: Permission) -> Result<(), String> {
+        // The running bundle has a record already. Its refusal would also reject every change of its variables.
+        if let Some(current) = &self.current
+            && current.bundle.digest == bundle.digest
+            && bundle.refusal.take().is_some()
+        {
+            bundle.record.clone_from(&current.bundle.record);
+        }
         let version = &bundle.version;
         let is_running = self.current.as_ref().is_some_and(|current| current.bundle.digest == bundle.digest);
         let mut failures = self.failed.iter().filter(|failure| failure.variables.is_none());

@@ -393,3 +393,12 @@ fn a_bundle_that_does_not_fit_is_rejected_once_and_taken_when_it_fits() {
     offer(&mut status, "1").unwrap();
     assert_eq!(run(&mut status, "", None).1.last(), Some(&"Ready"));
 }
+
+#[test]
+fn the_running_bundle_keeps_its_record_when_there_is_no_room_for_another() {
+    let mut status = Status::default();
+    status.adopt(bundle("1", Origin::File), NOW);
+    let refused = Bundle { record: String::new(), refusal: Some("full".into()), ..bundle("1", Origin::File) };
+    status.offer(refused, Permission::Newer).unwrap();
+    assert_eq!(status.available, Some(bundle("1", Origin::File)));
+}
