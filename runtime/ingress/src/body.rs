@@ -75,6 +75,7 @@ fn poll_metered<B: Body<Data = Bytes> + Unpin>(
         Poll::Ready(_) => Poll::Ready(0),
         Poll::Pending => Poll::Pending,
     });
+    meter.release_if_idle(cx);
     polled.map(Ok)
 }
 

@@ -4,6 +4,7 @@
 //! connection, so that a stuck backend takes nothing from the other services. A body needs a further lease while it is
 //! large and fast enough to fill the buffers on its way ([`Meter`]).
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 use sampan_http::buffers::copy::IDLE_CONNECTION;
 use sampan_http::buffers::{Allowance, Reservation};
 use sampan_resources::{Connection, Connections};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use super::serve::Kind;
 
@@ -31,6 +32,8 @@ const WAITING_REQUEST: usize = 4 << 10;
 const SMALL_BODY: usize = 16 << 10;
 /// The same for a body that arrives slowly, such as a stream of events, for each millisecond in which nothing arrived.
 const TRICKLE: usize = 32;
+/// A stream whose sender has had no data for so long returns its lease.
+const IDLE_STREAM: Duration = Duration::from_secs(2);
 /// How long a request or a body waits for its lease.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -124,6 +127,10 @@ pub(super) struct Meter {
     level: usize,
     /// Since when the sender has had no data.
     paused: Option<Instant>,
+    /// The body's length, unless it is a stream.
+    length: Option<usize>,
+    /// When a leased stream counts as idle.
+    idle: Option<Pin<Box<Sleep>>>,
     state: State,
 }
 
@@ -141,7 +148,15 @@ impl Meter {
             return Ok(None);
         }
         let level = if size.lower() > SMALL_BODY as u64 { 2 * SMALL_BODY } else { 0 };
-        let mut meter = Self { service: service.clone(), level, paused: None, state: State::Unleased };
+        let length = size.upper().map(|most| usize::try_from(most).unwrap_or(usize::MAX));
+        let mut meter = Self {
+            service: service.clone(),
+            level,
+            paused: None,
+            length,
+            idle: None,
+            state: State::Unleased,
+        };
         std::future::poll_fn(|cx| meter.poll_lease(cx)).await?;
         Ok(Some(meter))
     }
@@ -150,10 +165,11 @@ impl Meter {
     pub(super) fn poll_lease(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), NoMemory>> {
         if self.level > SMALL_BODY && matches!(self.state, State::Unleased) {
             let service = self.service.clone();
+            // A short body cannot fill all buffers, but those that it is in may be half empty.
+            let most = self.length.map_or(usize::MAX, |length| length.saturating_mul(2));
+            let bytes = service.sizes().stalled_body().min(most);
             // The request's own lease covers what it holds meanwhile.
-            let leasing = async move {
-                service.transfers().wait_for(service.sizes().stalled_body(), 0, PATIENCE).await
-            };
+            let leasing = async move { service.transfers().wait_for(bytes, 0, PATIENCE).await };
             self.state = State::Waiting(leasing.boxed());
         }
         if let State::Waiting(leasing) = &mut self.state {
@@ -162,6 +178,21 @@ impl Meter {
             self.state = State::Leased(leased.ok_or(NoMemory)?);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns the lease of a stream that has gone idle, and otherwise wakes the task at that time. Its next message
+    /// may be hours away.
+    pub(super) fn release_if_idle(&mut self, cx: &mut Context<'_>) {
+        let is_leased_stream = matches!(self.state, State::Leased(_)) && self.length.is_none();
+        let Some(since) = self.paused.filter(|_| is_leased_stream) else { return };
+        let deadline = since + IDLE_STREAM;
+        let timer = self.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+        timer.as_mut().reset(deadline);
+        if deadline <= Instant::now() || timer.poll_unpin(cx).is_ready() {
+            self.level = 0;
+            self.idle = None;
+            self.state = State::Unleased;
+        }
     }
 
     /// Records the outcome of reading the body: so many bytes, or none yet.
@@ -231,5 +262,24 @@ mod tests {
             }
             assert_eq!(budget.leased(Consumer::Traffic) > 0, is_leased, "{pause} ms");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_body_leases_little_and_an_idle_stream_nothing() {
+        let (budget, pools) = pools();
+        let short = Meter::new(&pools.allowance(), SizeHint::with_exact(20_000)).await.unwrap();
+        assert_eq!(budget.leased(Consumer::Traffic), 40_000);
+        drop(short);
+        let mut meter = Meter::new(&pools.allowance(), SizeHint::new()).await.unwrap().unwrap();
+        meter.record(Poll::Ready(100_000));
+        std::future::poll_fn(|cx| meter.poll_lease(cx)).await.unwrap();
+        meter.record(Poll::Pending);
+        let start = Instant::now();
+        let released = std::future::poll_fn(|cx| {
+            meter.release_if_idle(cx);
+            if budget.leased(Consumer::Traffic) == 0 { Poll::Ready(()) } else { Poll::Pending }
+        });
+        released.await;
+        assert!(start.elapsed() >= IDLE_STREAM);
     }
 }
