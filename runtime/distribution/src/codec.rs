@@ -9,7 +9,7 @@ use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 
 use sampan_images::{Digest, memory};
-use sampan_resources::{Budget, Consumer, Lease};
+use sampan_resources::{Budget, Consumer, Lease, Refusal};
 use zstd::stream::read::Decoder;
 use zstd::stream::write::Encoder;
 use zstd::zstd_safe::CParameter;
@@ -62,9 +62,12 @@ fn has_memory(bytes: u64) -> bool {
     memory.total == 0 || memory.available >= bytes
 }
 
-/// Whether this machine has the memory for a difference from a base of this size, with as much again to spare.
+/// Whether this machine has the memory for a difference from a base of this size, with as much again to spare. A
+/// difference for which [`decode`] gets no lease would be requested again and again.
 pub(crate) fn affords_difference(base: u64) -> bool {
-    has_memory(2 * buffers(base, Some(base)))
+    let bytes = buffers(base, Some(base));
+    has_memory(2 * bytes)
+        && !matches!(Budget::default().try_acquire(Consumer::Files, bytes), Err(Refusal::TooLarge { .. }))
 }
 
 /// Reads a file at a position of its own, because several streams share open files.
