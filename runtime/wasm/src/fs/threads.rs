@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_cri::ContainerConfig;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{oneshot, watch};
 
 use crate::account::heap::Owner;
 
@@ -34,8 +34,10 @@ struct Pool {
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
     handle: Handle,
-    /// Calls wait here and not in tokio's queue, which would keep abandoned ones with their buffers and files.
-    turns: Arc<Semaphore>,
+    /// How many abandoned calls are in tokio's queue, which keeps them with their buffers and files. New calls wait while
+    /// there are many. Calls that are not abandoned must not count: those of WASI 0.3 are not polled while their guest is
+    /// in a synchronous call, which may need a thread itself.
+    abandoned_calls: watch::Sender<usize>,
     threads: Arc<AtomicUsize>,
 }
 
@@ -67,8 +69,8 @@ impl FileThreads {
                 stopped.fetch_sub(1, Relaxed);
             })
             .build()?;
-        let (handle, turns) = (runtime.handle().clone(), Arc::new(Semaphore::new(THREADS)));
-        Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, turns, threads })))
+        let (handle, abandoned_calls) = (runtime.handle().clone(), watch::Sender::new(0));
+        Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, abandoned_calls, threads })))
     }
 
     /// Runs blocking work when a thread is free; the caller's owner is charged for what it allocates.
@@ -76,12 +78,10 @@ impl FileThreads {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let turn = self.turn().await;
-        self.start(move || {
-            let _turn = turn;
-            work()
-        })
-        .await
+        let pending = self.admit().await;
+        let result = self.start(work).await;
+        pending.complete();
+        result
     }
 
     /// Queues work at once, which also happens if nobody waits for its result. The caller bounds how much it queues.
@@ -113,29 +113,41 @@ impl FileThreads {
     /// Runs one of wasmtime's calls on files, which use the blocking pool of the current runtime. The call must use no
     /// timers, sockets or tasks: this runtime drives none.
     pub(crate) async fn enter<F: Future>(&self, call: F) -> F::Output {
-        let (mut call, mut entered) = (std::pin::pin!(call), Entered(self, self.turn().await));
+        let pending = self.admit().await;
+        let mut call = std::pin::pin!(call);
         let output = std::future::poll_fn(|cx| {
             let _current = self.0.handle.enter();
             call.as_mut().poll(cx)
         })
         .await;
-        entered.1 = None;
+        pending.complete();
         output
     }
 
-    /// The semaphore is never closed.
-    async fn turn(&self) -> Option<OwnedSemaphorePermit> {
-        self.0.turns.clone().acquire_owned().await.ok()
+    /// Waits until the queue has few abandoned calls.
+    async fn admit(&self) -> PendingCall<'_> {
+        let mut abandoned_calls = self.0.abandoned_calls.subscribe();
+        // This cannot fail, since the pool has the sender.
+        drop(abandoned_calls.wait_for(|count| *count < THREADS).await);
+        PendingCall(Some(self))
     }
 }
 
-/// The turn of one of wasmtime's calls. If the call is abandoned, the turn ends when its work has left the queue.
-struct Entered<'a>(&'a FileThreads, Option<OwnedSemaphorePermit>);
+/// A call in progress. If it is dropped before it is complete, it counts as abandoned until its work has left the queue.
+struct PendingCall<'a>(Option<&'a FileThreads>);
 
-impl Drop for Entered<'_> {
+impl PendingCall<'_> {
+    fn complete(mut self) {
+        self.0.take();
+    }
+}
+
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        if let Some(turn) = self.1.take() {
-            self.0.close(turn);
+        if let Some(threads) = self.0 {
+            let abandoned_calls = threads.0.abandoned_calls.clone();
+            abandoned_calls.send_modify(|count| *count += 1);
+            threads.spawn(Box::new(move || abandoned_calls.send_modify(|count| *count -= 1)));
         }
     }
 }
@@ -202,6 +214,15 @@ mod tests {
         while pool.0.threads.load(Relaxed) != count {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+    }
+
+    #[tokio::test]
+    async fn calls_that_are_not_polled_keep_no_other_call_waiting() {
+        let pool = FileThreads::new().unwrap();
+        let mut suspended: Vec<_> =
+            (0..2 * THREADS).map(|_| Box::pin(pool.enter(std::future::pending::<()>()))).collect();
+        assert!(suspended.iter_mut().all(|call| call.as_mut().now_or_never().is_none()));
+        assert_eq!(pool.run(|| Ok(1)).await.unwrap(), 1);
     }
 
     #[tokio::test]
