@@ -128,6 +128,13 @@ impl Handle {
 
     pub(crate) fn rename(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
         self.check_same_volume(to)?;
+        // A trailing slash on either path requires a directory. cap-primitives ignores that of the new path, and leaves that
+        // of the old one to the kernel, which follows a link then, unless it is Linux.
+        let needs_directory = without_slash(path).or(without_slash(new_path)).is_some();
+        let path = without_slash(path).unwrap_or(path);
+        if needs_directory && !fs::stat(self, path, FollowSymlinks::No)?.is_dir() {
+            return Err(Errno::NOTDIR.into());
+        }
         // Renaming a file over one of its own names does nothing.
         let is_replaced = |old: &Metadata| {
             fs::stat(self, path, FollowSymlinks::No)
@@ -194,6 +201,12 @@ impl Handle {
         let quota = |handle: &Self| handle.volume.quota.as_ref().map(Arc::as_ptr);
         if quota(self) == quota(other) { Ok(()) } else { Err(Errno::XDEV.into()) }
     }
+}
+
+/// A path without its trailing slashes, if it has any and is not the root.
+fn without_slash(path: &Path) -> Option<&Path> {
+    let trimmed = path.to_str()?.strip_suffix('/')?.trim_end_matches('/');
+    (!trimmed.is_empty()).then(|| Path::new(trimmed))
 }
 
 #[cfg(test)]
@@ -286,6 +299,21 @@ mod tests {
         assert_eq!(claim.counted(), 1);
         root.remove_file(path("a")).unwrap();
         assert_eq!(claim.counted(), 0);
+    }
+
+    #[test]
+    fn only_a_directory_is_renamed_with_a_trailing_slash() {
+        let claim = Claim::new();
+        let rename = |from: &str, to: &str| claim.root.rename(from.as_ref(), &claim.root, to.as_ref());
+        claim.fill("a", 1).unwrap();
+        claim.fill("b", 1).unwrap();
+        claim.root.create_directory("d".as_ref()).unwrap();
+        claim.root.symlink("d".as_ref(), "link".as_ref()).unwrap();
+        for (from, to) in [("a", "b/"), ("a", "new/"), ("a/", "new"), ("link/", "new")] {
+            assert_eq!(rename(from, to).unwrap_err().kind(), ErrorKind::NotADirectory, "{from} {to}");
+        }
+        rename("d/", "e").unwrap();
+        rename("e", "f//").unwrap();
     }
 
     #[test]
