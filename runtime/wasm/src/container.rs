@@ -2,12 +2,14 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use sampan_cri::{
-    ContainerConfig, ContainerResources, ContainerState, ContainerStats, ContainerStatus, RuntimeError,
+    ContainerConfig, ContainerId, ContainerResources, ContainerState, ContainerStats, ContainerStatus,
+    RuntimeError,
 };
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -36,7 +38,8 @@ use crate::traffic::Traffic;
 
 /// After the end of a container that has used so many bytes, free pages are returned to the kernel at once.
 const LARGE_PEAK: u64 = 8 << 20;
-/// How long a container's end waits until its copies of single files are written back to volumes, which may hang.
+/// How long a container's end waits without progress while its copies of single files are written back to volumes, which
+/// may hang.
 const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A container of this run of the node.
@@ -325,19 +328,7 @@ impl Container {
         };
         let has_copies = launches.iter().any(|launch| launch.files.has_copies());
         if has_copies {
-            let (records, id) = (records.clone(), record.id.clone());
-            let written = self.threads.start(move || {
-                // Each component has its own copy of a file; that of the first one is written last.
-                launches.iter().rev().for_each(|launch| fs::write_back(&launch.files));
-                records.remove_files(&id);
-                Ok(())
-            });
-            if tokio::time::timeout(WRITE_BACK_TIMEOUT, written).await.is_err() {
-                tracing::warn!(
-                    container = self.config.name,
-                    "a container's files are still being written back at its end"
-                );
-            }
+            self.write_back(launches, records.clone(), record.id.clone()).await;
         }
         let (records, account) = (records.clone(), self.account.clone());
         let saved = tokio::task::spawn_blocking(move || {
@@ -353,6 +344,28 @@ impl Container {
         *self.state.lock() = ContainerState::Exited(exit);
         self.ended.cancel();
         self.sessions.end();
+    }
+
+    /// Writes its copies of single files back, and removes its files. It waits as long as that makes progress: its next run
+    /// would start from a partial file.
+    async fn write_back(&self, launches: Vec<Arc<Launch>>, records: Records, id: ContainerId) {
+        let progress = Arc::new(AtomicU64::new(0));
+        let copied = progress.clone();
+        let mut written = std::pin::pin!(self.threads.start(move || {
+            // Each component has its own copy of a file; that of the first one is written last.
+            launches.iter().rev().for_each(|launch| fs::write_back(&launch.files, &copied));
+            records.remove_files(&id);
+            Ok(())
+        }));
+        while tokio::time::timeout(WRITE_BACK_TIMEOUT, written.as_mut()).await.is_err() {
+            if progress.swap(0, Relaxed) == 0 {
+                tracing::warn!(
+                    container = self.config.name,
+                    "a container's files are still being written back at its end"
+                );
+                return;
+            }
+        }
     }
 
     /// Whether it takes no new work.

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::inside;
 use super::plan::{Entry, FileGroup, Plan, Root};
@@ -235,21 +236,30 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Writes copies of writable files back to the host after the container has ended.
-pub(crate) fn write_back(made: &Materialised) {
+/// Writes copies of writable files back to the host after the container has ended. Adds the bytes to `progress` as it goes.
+pub(crate) fn write_back(made: &Materialised, progress: &AtomicU64) {
     for (copy, host) in &made.copies {
-        if let Err(error) = copy_out(made, copy, host) {
+        if let Err(error) = copy_out(made, copy, host, progress) {
             tracing::warn!(path = %host.display(), %error, "a file that the container changed could not be written back to the host");
         }
     }
 }
 
 /// The guest may have replaced the file, or a directory above it, by a link.
-fn copy_out(made: &Materialised, guest: &Path, host: &Path) -> io::Result<u64> {
+fn copy_out(made: &Materialised, guest: &Path, host: &Path, progress: &AtomicU64) -> io::Result<()> {
+    const PIECE: u64 = 256 << 10;
     let missing = io::ErrorKind::NotFound;
     let directory = inside::directory(made, guest.parent().ok_or(missing)?)?.ok_or(missing)?;
     let name = guest.file_name().ok_or(missing)?.to_string_lossy();
-    io::copy(&mut inside::file(&directory, &name)?.ok_or(missing)?, &mut fs::File::create(host)?)
+    let source = inside::file(&directory, &name)?.ok_or(missing)?;
+    // It is truncated last: on a full disk, blocks that were freed first might not be available again.
+    let mut target = fs::File::options().write(true).create(true).truncate(false).open(host)?;
+    let mut length = 0;
+    while let count @ 1.. = io::copy(&mut io::Read::take(&source, PIECE), &mut target)? {
+        length += count;
+        progress.fetch_add(count, Relaxed);
+    }
+    target.set_len(length)
 }
 
 #[cfg(test)]
@@ -309,11 +319,11 @@ mod tests {
         let made =
             Materialised { copies: vec![("/log".into(), log.clone())], ..node.materialise(&[], false) };
         fs::write(&copy, "bye").unwrap();
-        write_back(&made);
+        write_back(&made, &AtomicU64::default());
         fs::remove_file(&copy).unwrap();
         node.file("other", "not the pod's");
         std::os::unix::fs::symlink("../../host/other", copy).unwrap();
-        write_back(&made);
+        write_back(&made, &AtomicU64::default());
         assert_eq!(fs::read_to_string(log).unwrap(), "bye");
     }
 
@@ -337,7 +347,7 @@ mod tests {
         let seen = &made.preopens[2];
         assert_eq!((seen.guest.as_str(), seen.read_only), ("/dev", false));
         fs::write(seen.host.join("termination-log"), "bye").unwrap();
-        write_back(&made);
+        write_back(&made, &AtomicU64::default());
         assert_eq!(fs::read_to_string(log).unwrap(), "bye");
     }
 
@@ -348,7 +358,7 @@ mod tests {
         let made =
             node.materialise(&[file("/x/conf", conf.clone(), true), file("/x/log", log, false)], false);
         fs::write(made.preopens[1].host.join("conf"), "changed").unwrap();
-        write_back(&made);
+        write_back(&made, &AtomicU64::default());
         assert_eq!(fs::read_to_string(conf).unwrap(), "original");
     }
 
