@@ -10,6 +10,7 @@ use sampan_util::bounded::ByteSize;
 use sampan_volumes::directory::claim_of;
 
 use crate::eviction::storage;
+use crate::isolated::{self, Purpose};
 use crate::manager::Manager;
 use crate::node::machine::{self, Disk};
 use crate::pod::spec;
@@ -136,6 +137,12 @@ async fn measure(manager: &Manager) -> Vec<User> {
         users.push(User { name: format!("the files of pod {name}"), taken: files, excess: 0 });
         users.push(User { name: format!("the logs of pod {name}"), taken: held.logs, excess: 0 });
         for (_, place) in context.volumes.claims().of_pod(&slot.uid) {
+            // A volume that hangs is not on this disk, and would stop all evictions.
+            let path = PathBuf::from(&place.path);
+            let inspect = move || path.metadata().is_ok();
+            if !isolated::run(Purpose::Inspect, Path::new(&place.path), inspect).await.unwrap_or(false) {
+                continue;
+            }
             let directory = directories.entry(PathBuf::from(&place.path)).or_default();
             directory.name = format!("volume {}", place.volume);
             directory.capacity = place.capacity;

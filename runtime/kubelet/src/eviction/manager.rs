@@ -69,8 +69,10 @@ impl EvictionManager {
             let work = async {
                 loop {
                     let shortage = self.measure();
-                    // Before an eviction, which would remove the evidence.
-                    self.users.update(&self.manager).await;
+                    // Before an eviction, which would remove the evidence; but a lack of memory cannot wait for a walk of the disk.
+                    if shortage.as_ref().is_none_or(|shortage| shortage.signal != Signal::MemoryAvailable) {
+                        self.users.update(&self.manager).await;
+                    }
                     let Some(shortage) = shortage else { break };
                     if !reclaim(&self.manager, &shortage, self.users.largest_excess()).await {
                         break;

@@ -44,7 +44,8 @@ impl<T> Candidate<T> {
 
 /// The least that an eviction must free. Otherwise a disk that another program fills would cost all pods, and the
 /// node would admit no others in their place. Nor does a pod pay for a claim that has outgrown its size by more than
-/// the pod uses: `claim_excess` is the most bytes by which one has.
+/// the pod uses: `claim_excess` is the most bytes by which one has. But many claims understate their needs for good, so a
+/// pod whose eviction alone ends any shortage is not spared.
 pub(crate) fn least_gain(shortage: &Shortage, claim_excess: u64) -> u64 {
     let most = match shortage.signal {
         Signal::MemoryAvailable | Signal::PidAvailable => 1,
@@ -52,7 +53,7 @@ pub(crate) fn least_gain(shortage: &Shortage, claim_excess: u64) -> u64 {
         Signal::NodefsInodesFree | Signal::ImagefsInodesFree => 1000,
     };
     let counts_bytes = matches!(shortage.signal, Signal::NodefsAvailable | Signal::ImagefsAvailable);
-    (shortage.limit / 10).clamp(1, most).max(if counts_bytes { claim_excess } else { 0 })
+    (shortage.limit / 10).clamp(1, most).max(if counts_bytes { claim_excess.min(shortage.limit) } else { 0 })
 }
 
 /// The pod to evict first, of those whose eviction frees at least `least_gain`.
@@ -104,7 +105,8 @@ mod tests {
     #[test]
     fn a_pod_must_use_more_than_a_claim_has_outgrown_its_size() {
         let shortage = |signal| Shortage { signal, limit: 1000, free: 0, grace: std::time::Duration::ZERO };
-        assert_eq!(least_gain(&shortage(Signal::NodefsAvailable), 5000), 5000);
+        assert_eq!(least_gain(&shortage(Signal::NodefsAvailable), 500), 500);
+        assert_eq!(least_gain(&shortage(Signal::NodefsAvailable), 5000), 1000, "or as much as must be free");
         assert_eq!(least_gain(&shortage(Signal::MemoryAvailable), 5000), 1);
     }
 
