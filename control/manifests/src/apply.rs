@@ -96,9 +96,14 @@ impl ApplyError {
         self.reason == UNKNOWN_KIND
     }
 
-    /// Whether the cluster has no room for the object (507). That lasts until somebody deletes other objects.
+    /// Whether the cluster has no room for the object (507).
     pub fn is_full(&self) -> bool {
         self.code == StatusCode::INSUFFICIENT_STORAGE
+    }
+
+    /// Whether the object exceeds the server's quota or memory. Unlike a full disk, that is the object's fault.
+    pub fn is_over_limit(&self) -> bool {
+        matches!(self.reason.as_str(), "QuotaExceeded" | "InsufficientMemory")
     }
 
     /// Whether the error may be temporary.

@@ -158,9 +158,11 @@ impl Inner {
             Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
                 upgrade(response, upgraded, leases, allowance)
             }
-            Ok(response) => download(response, leases, &allowance)
-                .await
-                .unwrap_or_else(|NoMemory| self.no_memory(&port.name, version)),
+            Ok(response) => download(response, leases, &allowance).await.unwrap_or_else(|NoMemory| {
+                self.dialler.proxy.report_no_memory(&port.name);
+                // The backend has processed the request, so the client must not be asked to repeat it.
+                status(StatusCode::BAD_GATEWAY)
+            }),
             Err(Failure::NoMemory) => self.no_memory(&port.name, version),
             Err(failure) => {
                 let (ingress, service) = (&route.ingress, &port.name);

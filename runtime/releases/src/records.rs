@@ -135,7 +135,7 @@ impl Release {
                 Err(error) if error.code() == 409 => {}
                 // A full store refuses a creation before it looks whether the name is taken.
                 Err(error) if error.is_full() && self.part(&key, index).await?.is_some() => {}
-                Err(error) if error.is_full() => {
+                Err(error) if error.is_over_limit() => {
                     // The first parts would keep the store full.
                     for path in created {
                         optional(self.applier.request(Method::DELETE, &path, None).await)

@@ -20,7 +20,7 @@ impl Caches {
             if exceeded.is_first {
                 tracing::warn!("{message}");
             }
-            Status::failure(507, "InsufficientStorage", message)
+            Status::failure(507, "QuotaExceeded", message)
         })
     }
 

@@ -134,7 +134,7 @@ fn refused(refusal: Refusal) -> Status {
         Refusal::Busy { .. } => Status::too_many_requests(format!("{refusal}; please try again"), 1),
         Refusal::TooLarge { .. } => Status::failure(
             507,
-            "InsufficientStorage",
+            "InsufficientMemory",
             format!("the request is too large for the memory of this server: {refusal}"),
         ),
     }

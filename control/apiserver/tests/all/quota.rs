@@ -38,7 +38,7 @@ async fn writes_get_a_warning_and_then_a_refusal_until_objects_are_deleted() {
     let refusal = loop {
         let response = c.post(MAPS, &map(&format!("m{}", warned.len()), 300)).await;
         if response.code != 201 {
-            break response.refusal(507, "InsufficientStorage");
+            break response.refusal(507, "QuotaExceeded");
         }
         warned.push(response.warnings().iter().any(|warning| warning.contains("quota of 4 MiB")));
         assert!(warned.len() < 14);
@@ -119,7 +119,7 @@ async fn keys_of_direct_clients_share_the_quota() {
     eventually(async || c.server.quota_warning().is_some()).await;
     assert!(matches!(storage.txn(put("/x/new")).await, Err(StorageError::NoSpace)));
     storage.txn(put("/x/before")).await.unwrap();
-    assert!(c.post(MAPS, &map("m", 900)).await.refusal(507, "InsufficientStorage").contains("etcd API"));
+    assert!(c.post(MAPS, &map("m", 900)).await.refusal(507, "QuotaExceeded").contains("etcd API"));
     assert!(matches!(storage.range(RangeRequest::prefix("/x/")).await, Err(StorageError::Invalid { .. })));
     assert!(storage.range(RangeRequest::prefix("/x/").limit(1)).await.unwrap().more);
     storage.txn(txn(Op::Delete { key: "/x/".into(), end: Some("/x0".into()) })).await.unwrap();

@@ -26,7 +26,11 @@ pub(super) fn describe(object: &Value) -> String {
 /// The report for an error of the API about an object.
 pub(super) fn fault(object: &Value, error: &ApplyError) -> Report {
     let message = format!("{}: {error}", describe(object));
-    if error.is_refusal() || error.is_full() { Report::Failed(message) } else { Report::Pending(message) }
+    if error.is_refusal() || error.is_over_limit() {
+        Report::Failed(message)
+    } else {
+        Report::Pending(message)
+    }
 }
 
 pub(super) fn pending(error: ApplyError) -> Report {
