@@ -10,7 +10,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_api::cron::{Schedule, time_zone};
-use sampan_clock::{Reading, is_set};
+use sampan_clock::{BUILT, Reading, is_set};
 
 use crate::pod_control::reference;
 
@@ -28,6 +28,9 @@ const REPEATED: SignedDuration = SignedDuration::from_hours(3);
 
 /// After a smaller jump forward, one job makes up for the times between, as after a machine was off.
 const MADE_UP: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+/// The year 2020. Boards without a battery start in an earlier one.
+const PLAUSIBLE: Timestamp = Timestamp::constant(1_577_836_800, 0);
 
 /// The state that a plan is based on.
 #[derive(Clone, Debug)]
@@ -104,7 +107,13 @@ fn continues_after(last: Timestamp, clock: &Reading) -> Timestamp {
     let corrected = clock.correct(last);
     // A clock that is not set yet has nothing to say about a real date: the jobs wait for it.
     let waits = is_set(last) && !is_set(clock.now());
-    if waits || (-REPEATED..MADE_UP).contains(&corrected.duration_since(last)) { last } else { corrected }
+    // An imported CronJob may really have run before this software was built.
+    let is_imported = (PLAUSIBLE..BUILT).contains(&last) && clock.offset().is_zero();
+    if waits || is_imported || (-REPEATED..MADE_UP).contains(&corrected.duration_since(last)) {
+        last
+    } else {
+        corrected
+    }
 }
 
 /// Notes which jobs run, and when one last succeeded.

@@ -23,7 +23,11 @@ async fn the_service_of_the_api_is_made_again_when_it_is_deleted() {
             until("its slice", async || cluster.api::<EndpointSlice>().get_opt("kubernetes").await.unwrap());
         assert_eq!(slice.await.endpoints.remove(0).addresses, ["192.0.2.1"]);
         cluster.api::<Service>().delete("kubernetes", &DeleteParams::default()).await.unwrap();
-        cluster.api::<Endpoints>().delete("kubernetes", &DeleteParams::default()).await.unwrap();
-        cluster.api::<EndpointSlice>().delete("kubernetes", &DeleteParams::default()).await.unwrap();
+        let endpoints = cluster.api::<Endpoints>().delete("kubernetes", &DeleteParams::default()).await.err();
+        let slice = cluster.api::<EndpointSlice>().delete("kubernetes", &DeleteParams::default()).await.err();
+        // A controller may have removed them with their service.
+        for error in endpoints.into_iter().chain(slice) {
+            assert!(matches!(&error, kube::Error::Api(status) if status.code == 404), "{error}");
+        }
     }
 }
