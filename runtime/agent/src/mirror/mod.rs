@@ -52,7 +52,7 @@ pub struct MirrorConfig {
     /// The node's name.
     pub node: String,
     /// The approximate size limit of the file in bytes. Config maps and secrets that do not fit are
-    /// left out, the largest first.
+    /// left out, the largest first. A small machine has a lower limit.
     pub limit: usize,
 }
 
@@ -114,7 +114,8 @@ impl Mirror {
         let saving = Saving { written: hasher.hash_one(&held), ..Saving::default() };
         Ok(Arc::new(Self {
             node: config.node,
-            limit: config.limit,
+            // The next start must be able to read the file, also with its pods, which are never left out.
+            limit: config.limit.min(usize::try_from(size_limit() / 2).unwrap_or(usize::MAX)),
             path,
             seal,
             hasher,
