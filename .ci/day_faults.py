@@ -34,11 +34,15 @@ def full_disk(lab: Lab, chance: random.Random) -> None:
 
 
 def read_only_disk(lab: Lab, chance: random.Random) -> None:
-    """The file system meets an error; later somebody checks it, and restarts the machine."""
+    """The file system meets an error; sampan may be restarted on it; later somebody repairs it."""
     machine = chance.choice(lab.machines)
     device = Path(run("findmnt", "-no", "SOURCE", machine.disk).strip()).name
     Path("/sys/fs/ext4", device, "trigger_fs_error").write_text("random day")
     time.sleep(chance.uniform(5, 30))
+    if chance.random() < 0.5:
+        machine.kill()
+        machine.start()
+        eventually(f"the neighbour on the read-only disk of the {machine.name}", machine.is_serving.is_set)
     machine.kill()
     eventually("the unused disk", lambda: run("umount", "--recursive", machine.disk) == "")
     # The exit code 1 means that errors were corrected.

@@ -40,14 +40,14 @@ def run(*command: str | Path, stdin: str = "", timeout: float = 300) -> str:
 
 
 def eventually(what: str, look: Callable[[], T | None], timeout: float = 240) -> T:
-    """Repeats a call until it returns something, whatever commands and requests fail meanwhile."""
+    """Repeats a call until it returns something, whatever commands fail or fields are missing meanwhile."""
     deadline, last = time.monotonic() + timeout, ""
     while time.monotonic() < deadline:
         try:
             if found := look():
                 return found
-        except (Failure, *UNAVAILABLE) as error:
-            last = f": {error}"
+        except (Failure, KeyError, *UNAVAILABLE) as error:
+            last = f": {error!r}"
         time.sleep(0.5)
     raise Failure(f"timed out waiting for {what}{last}")
 
@@ -160,7 +160,10 @@ class Lab:
         os.environ.update(KUBECONFIG=str(self.kubeconfig), HOME=str(work), SAMPAN_CONTAINER_RUNTIME_ENDPOINT="none")
         for name in ("http_proxy", "https_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"):
             os.environ.pop(name, None)
-        run("mount", "-t", "tmpfs", "tmpfs", "/run")
+        # The machines' records of their mounts stay out of this one's files.
+        for directory in ("/run", "/etc/sampan"):
+            Path(directory).mkdir(exist_ok=True)
+            run("mount", "-t", "tmpfs", "tmpfs", directory)
         run("ip", "netns", "attach", "server", str(os.getpid()))
         run("ip", "netns", "add", "agent")
         run("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", "agent")

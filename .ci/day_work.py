@@ -84,7 +84,7 @@ def publish(directory: Path, module: bytes) -> None:
 
 
 def pull(lab: Lab, chance: random.Random) -> None:
-    """Runs a new module with a custom section of up to 30 MB. A node may refuse it, if it names memory as the cause."""
+    """Runs a new module with a custom section of up to 30 MB. A node may refuse a large one, if it names memory as the cause."""
     name, section = f"pulled-{chance.getrandbits(32):x}", b"\x01x" + chance.randbytes(chance.choice([100, 2 << 20, 30 << 20]))
     length = bytes(len(section) >> 7 * index & 127 | 128 * (index < 4) for index in range(5))
     publish(lab.work / "registry/v2" / name, (PROJECT / "modules/dist/hello.wasm").read_bytes() + b"\0" + length + section)
@@ -93,7 +93,8 @@ def pull(lab: Lab, chance: random.Random) -> None:
 
     def has_ended() -> bool:
         status = lab.api().get(f"{PODS}/{name}")["status"]
-        if status["phase"] != "Succeeded" and "memory" not in json.dumps(status.get("containerStatuses")):
+        is_refused = len(section) > 1 << 20 and "memory" in json.dumps(status.get("containerStatuses"))
+        if status["phase"] != "Succeeded" and not is_refused:
             raise Failure(json.dumps(status))
         return True
 

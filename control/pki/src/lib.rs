@@ -312,8 +312,9 @@ impl Pki {
     /// Renews certificates that are about to expire, also those of the CAs; new connections get the new ones. Returns
     /// whether any was renewed.
     pub fn renew_due(&self, now: Timestamp) -> Result<bool, PkiError> {
-        let extended = self.extend_authorities(now)?;
-        Ok(self.renew_own(now)? || extended)
+        // The serving certificate is renewed even if the disk does not take the CAs' new ones.
+        let extended = self.extend_authorities(now);
+        Ok(self.renew_own(now)? | extended?)
     }
 
     fn extend_authorities(&self, now: Timestamp) -> Result<bool, PkiError> {

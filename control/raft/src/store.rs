@@ -213,7 +213,8 @@ impl Core {
         self.check_open()?;
         self.machine.check_compaction(revision.0)?;
         self.until_leading().await?;
-        self.room(Urgency::Ordinary).await?;
+        // Deleted objects free their space only when their history is compacted.
+        self.room(Urgency::Cleanup).await?;
         self.write(Command::Compact { revision: revision.0 }).await.map(drop)
     }
 
