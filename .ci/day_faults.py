@@ -127,13 +127,5 @@ def piled_objects(lab: Lab, chance: random.Random) -> None:
 
 # These start a process again, and so reset what it holds.
 RESTARTS: list[Step] = [kill, read_only_disk]
-FAULTS: list[Step] = [
-    *RESTARTS,
-    full_disk,
-    clock_jump,
-    cut_link,
-    stuck_uploads,
-    leaked_connections,
-    stalled_api_clients,
-    piled_objects,
-]
+BURSTS: list[Step] = [stuck_uploads, leaked_connections, stalled_api_clients, piled_objects]
+FAULTS: list[Step] = [*RESTARTS, *BURSTS, full_disk, clock_jump, cut_link]

@@ -145,6 +145,13 @@ class Machine:
             raise Failure(f"the {self.name} has ended")
         return Usage(round(int(anonymous[1]) / 1024, 1), len(os.listdir(directory / "fd")), len(os.listdir(directory / "task")))
 
+    def describe(self) -> str:
+        """Its usage, and what it has read from its disks: a machine that is short of memory reads its code again and again."""
+        usage = self.usage()
+        found = re.search(r"read_bytes: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text()) if self.process else None
+        read = int(found[1]) >> 20 if found else 0
+        return f"{self.name} {usage.anonymous_mib:4.1f} MiB, {usage.files} files, {usage.threads} threads, {read} MiB read"
+
     def remove(self) -> None:
         self.kill()
         run("umount", "--recursive", "--lazy", self.disk)

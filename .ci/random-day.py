@@ -10,7 +10,6 @@ import contextlib
 import functools
 import http.server
 import itertools
-import json
 import random
 import shutil
 import socket
@@ -23,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from api_client import UNAVAILABLE, Object
-from day_faults import FAULTS, RESTARTS, STUCK_PORT
+from day_faults import BURSTS, FAULTS, RESTARTS, STUCK_PORT
 from day_lab import SERVER_ADDRESS, Failure, Lab, Machine, Usage, eventually, http_status, run
 from day_work import CONFIG_MAPS, PODS, WORK, Step, pod_spec, tidy
 
@@ -111,13 +110,13 @@ class Witness:
 
 def prepare(lab: Lab) -> None:
     """Creates what runs all day."""
-    api = lab.api()
     for machine in lab.machines:
         shell = pod_spec(machine.name, "sampan/toolbox", command=["sh", "-c", "while true; do echo tick; sleep 2; done"])
         for name, spec in (("shell", shell), ("neighbour", pod_spec(machine.name, "sampan/hello-http"))):
             spec["tolerations"] = [{"operator": "Exists"}]
-            api.call("POST", PODS, {"metadata": {"name": f"{name}-{machine.name}"}, "spec": spec})
+            lab.api().call("POST", PODS, {"metadata": {"name": f"{name}-{machine.name}"}, "spec": spec})
             run("kubectl", "wait", f"pod/{name}-{machine.name}", "--for=condition=Ready", "--timeout=280s")
+    api = lab.api()
     endpoints: Object = {"addressType": "IPv4", "ports": [{"port": STUCK_PORT}], "endpoints": [{"addresses": [SERVER_ADDRESS]}]}
     endpoints["metadata"] = {"name": "stuck", "labels": {"kubernetes.io/service-name": "stuck"}}
     api.call("POST", "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", endpoints)
@@ -134,7 +133,7 @@ class Day:
 
     def step(self, work: list[Step], fault: Step | None) -> None:
         names = " + ".join(step.__name__ for step in [*work, *filter(None, [fault])])
-        usage = ", ".join(f"{machine.name} {json.dumps(vars(machine.usage()))}" for machine in self.lab.machines)
+        usage = "; ".join(machine.describe() for machine in self.lab.machines)
         print(f"{(time.monotonic() - self.begun) / 60:6.1f}  {names:44}  {usage}", flush=True)
         # Whatever accepts these connections never reads them; closing it resets them.
         with socket.create_server((SERVER_ADDRESS, STUCK_PORT), backlog=1000), ThreadPoolExecutor() as threads:
@@ -170,9 +169,11 @@ class Day:
         prepare(self.lab)
         self.witness.find_neighbours()
         self.witness.start()
-        # The first round fills what is initialised on first use.
+        # The first round fills caches and histories, and leaves the heap as fragmented as one burst of each kind does.
         for work in WORK:
             self.step([work], None)
+        for burst in BURSTS:
+            self.step(self.chance.sample(WORK, 2), burst)
         time.sleep(20)
         self.level = {machine.name: machine.usage() for machine in self.lab.machines}
         end, faults = time.monotonic() + minutes * 60, list[Step]()

@@ -76,6 +76,12 @@ pub(crate) async fn start(
     reached: &NodeRouter,
 ) -> Result<(), CommandError> {
     check_room(settings, place)?;
+    if settings.pods.is_cramped {
+        tracing::warn!(
+            "this machine has so little memory that a busy node reads its own code from the disk again and again; \
+             a server needs 64 MiB, an agent 48 MiB"
+        );
+    }
     let network = pod_network(settings, place)?;
     let services = service_range(components, settings, place, &network)?;
     let mut informers = SharedInformers::new(api.client.clone());

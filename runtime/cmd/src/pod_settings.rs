@@ -21,6 +21,8 @@ const MEMORY_LOGS: Rotation = Rotation { max_bytes: 128 << 10, max_files: 2 };
 const MIB: u64 = 1 << 20;
 /// The most memory that sampan keeps for itself. A machine where this is reached has room for eviction to react in time.
 const MAX_RESERVED: u64 = 256 * MIB;
+/// The memory that pods get at the cost of sampan's code: it is enough for 20 small HTTP handlers.
+const MIN_ALLOCATABLE: u64 = 8 * MIB;
 
 /// See the module's description.
 #[derive(Clone, Debug)]
@@ -33,6 +35,8 @@ pub(crate) struct PodSettings {
     /// The value that the node gives its annotation for autonomy.
     pub(crate) autonomy: Option<String>,
     pub(crate) reserved: Reserved,
+    /// Whether the machine is too small for both the pods and sampan's code in the page cache.
+    pub(crate) is_cramped: bool,
     pub(crate) logs: Rotation,
     pub(crate) log_storage: LogStorage,
     pub(crate) log_flush_interval: Duration,
@@ -68,6 +72,7 @@ impl PodSettings {
             autonomy: args.autonomous,
             devices: args.device,
             device_plugin_dir: args.device_plugin_dir,
+            is_cramped: is_cramped(mode, sampan_resources::memory().total),
             reserved: Reserved::total(
                 args.kube_reserved.unwrap_or_default(),
                 args.system_reserved.unwrap_or_default(),
@@ -95,13 +100,39 @@ pub(crate) fn own_memory(mode: Mode) -> u64 {
     reserved_memory(mode, sampan_resources::memory().total)
 }
 
+/// Whether pods get memory that sampan's own code would need.
+fn is_cramped(mode: Mode, total: u64) -> bool {
+    total > 0 && reserved_memory(mode, total) < needed_memory(mode, total, CodeCache::Whole)
+}
+
+/// How much of the code in regular use stays in the page cache.
+#[derive(Clone, Copy)]
+enum CodeCache {
+    Whole,
+    /// Sampan still works then, but slowly.
+    Half,
+}
+
 /// The bytes of a machine with `total` that pods cannot have, beyond the default threshold of eviction.
 fn reserved_memory(mode: Mode, total: u64) -> u64 {
+    let beside_pods = (total - total / 10).saturating_sub(MIN_ALLOCATABLE).next_multiple_of(MIB);
+    needed_memory(mode, total, CodeCache::Whole).min(beside_pods).max(needed_memory(
+        mode,
+        total,
+        CodeCache::Half,
+    ))
+}
+
+fn needed_memory(mode: Mode, total: u64, cache: CodeCache) -> u64 {
     let plan = MemoryPlan::new(total);
     // Measured as docs/requirements.md says: the idle heap with the kernel's memory, and the code in regular use.
     let (idle, code, objects) = match mode {
         Mode::Dev | Mode::Server => (18 * MIB, 26 * MIB, plan.objects()),
-        Mode::Agent => (12 * MIB, 14 * MIB, 0),
+        Mode::Agent => (11 * MIB, 22 * MIB, 0),
+    };
+    let code = match cache {
+        CodeCache::Whole => code,
+        CodeCache::Half => code / 2,
     };
     // Eviction keeps a tenth of the machine available, and code in the page cache counts as available.
     let code = code.saturating_sub(total / 10);
@@ -121,10 +152,16 @@ mod tests {
     #[test]
     fn the_working_set_the_budget_and_the_objects_are_reserved() {
         for (machine, server, agent) in
-            [(40, 48, 27), (64, 50, 28), (128, 60, 30), (256, 79, 44), (4096, 256, 256)]
+            [(40, 35, 28), (48, 36, 35), (64, 50, 35), (128, 60, 37), (256, 79, 43), (4096, 256, 256)]
         {
             let reserved = [Mode::Server, Mode::Agent].map(|mode| reserved_memory(mode, machine * MIB));
             assert_eq!(reserved, [server * MIB, agent * MIB], "{machine}");
         }
+        let sizes =
+            [(Mode::Server, 56), (Mode::Server, 64), (Mode::Agent, 40), (Mode::Agent, 48), (Mode::Agent, 0)];
+        assert_eq!(
+            sizes.map(|(mode, machine)| is_cramped(mode, machine * MIB)),
+            [true, false, true, false, false]
+        );
     }
 }
