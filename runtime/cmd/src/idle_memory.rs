@@ -8,6 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio_util::sync::CancellationToken;
 
 use crate::components::Components;
+use crate::watchdog::Liveness;
 
 /// How often the process's CPU time is looked at.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -56,11 +57,11 @@ pub(crate) fn configure_allocator() {
 }
 
 /// Starts the component that gives memory back each time the process becomes idle.
-pub(crate) fn start(components: &mut Components) {
-    components.start("idle memory", INTERVAL, release_when_idle);
+pub(crate) fn start(components: &mut Components, liveness: Liveness) {
+    components.start("idle memory", INTERVAL, |shutdown| release_when_idle(liveness, shutdown));
 }
 
-async fn release_when_idle(shutdown: CancellationToken) {
+async fn release_when_idle(liveness: Liveness, shutdown: CancellationToken) {
     let mut release = Release::default();
     let mut last = Duration::ZERO;
     loop {
@@ -70,7 +71,11 @@ async fn release_when_idle(shutdown: CancellationToken) {
         }
         if release.is_due(cpu_time().saturating_sub(last)) {
             // The allocator would keep what a burst of work has freed until the next one. Each thread owns its pages.
-            on_each_worker(|| mimalloc::collect(true), RENDEZVOUS).await;
+            for runtime in liveness.runtimes() {
+                let collected = runtime.spawn(on_each_worker(|| mimalloc::collect(true), RENDEZVOUS));
+                drop(tokio::time::timeout(INTERVAL / 5, collected).await);
+            }
+            trim_c_heap();
         }
         // The release itself is no work that calls for another one.
         last = cpu_time();
@@ -99,6 +104,16 @@ async fn on_each_worker(work: impl Fn() + Clone + Send + 'static, patience: Dura
     let spawned =
         tokio::task::spawn_blocking(|| tasks.into_iter().map(sampan_util::spawn).collect::<Vec<_>>());
     futures::future::join_all(spawned.await.unwrap_or_default()).await;
+}
+
+/// Zstandard allocates with the C library, and glibc keeps megabytes of what it frees in each thread's arena.
+#[allow(unsafe_code)]
+fn trim_c_heap() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: the call has no preconditions, and takes the arenas' locks itself.
+    unsafe {
+        libc::malloc_trim(0);
+    }
 }
 
 fn cpu_time() -> Duration {

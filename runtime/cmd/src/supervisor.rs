@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::components::Components;
 use crate::error::CommandError;
 use crate::stop::Stop;
+use crate::watchdog::Liveness;
 use crate::{idle_memory, logging, standalone};
 
 /// Whether the server or agent that is this whole process has started, and does not stop.
@@ -37,9 +38,9 @@ impl Supervisor {
     }
 
     /// Starts the components that concern the process as a whole.
-    pub(crate) fn start_components(&self, components: &mut Components) {
+    pub(crate) fn start_components(&self, components: &mut Components, liveness: Liveness) {
         if self.owns_process() {
-            idle_memory::start(components);
+            idle_memory::start(components, liveness);
         }
     }
 

@@ -3,7 +3,7 @@
 //! It has a thread of its own, so that it still reports when all other threads hang. Each part gets a probe: a piece of
 //! work that only completes if the part does any.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,7 +22,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 type InProgress = Arc<()>;
 
 struct Part {
-    start_probe: Box<dyn Fn(InProgress) + Send>,
+    runtime: Handle,
+    start_probe: Box<dyn Fn(&Handle, InProgress) + Send>,
     probe: Weak<()>,
     /// Counted in intervals and not by a clock, so that a machine that was suspended does not look stuck.
     waited: Duration,
@@ -35,7 +36,7 @@ pub(crate) struct Liveness(Arc<Mutex<BTreeMap<&'static str, Part>>>);
 impl Liveness {
     /// Watches the threads that run a runtime's tasks.
     pub(crate) fn watch_tasks(&self, name: &'static str, runtime: Handle) {
-        self.watch(name, move |probe| drop(runtime.spawn(async move { drop(probe) })));
+        self.watch(name, runtime, |runtime, probe| drop(runtime.spawn(async move { drop(probe) })));
     }
 
     /// Watches a runtime's tasks and its threads for blocking calls, on one of which `check` must return.
@@ -46,7 +47,7 @@ impl Liveness {
         check: impl Fn() + Send + Sync + 'static,
     ) {
         let check: Arc<dyn Fn() + Send + Sync> = Arc::new(check);
-        self.watch(name, move |probe| {
+        self.watch(name, runtime, move |runtime, probe| {
             let check = Arc::clone(&check);
             runtime.spawn(async move {
                 tokio::task::spawn_blocking(move || {
@@ -57,9 +58,23 @@ impl Liveness {
         });
     }
 
-    fn watch(&self, name: &'static str, start_probe: impl Fn(InProgress) + Send + 'static) {
-        let part = Part { start_probe: Box::new(start_probe), probe: Weak::new(), waited: Duration::ZERO };
+    fn watch(
+        &self,
+        name: &'static str,
+        runtime: Handle,
+        start_probe: impl Fn(&Handle, InProgress) + Send + 'static,
+    ) {
+        let part =
+            Part { runtime, start_probe: Box::new(start_probe), probe: Weak::new(), waited: Duration::ZERO };
         self.0.lock().insert(name, part);
+    }
+
+    /// The runtimes of the parts, each once.
+    pub(crate) fn runtimes(&self) -> Vec<Handle> {
+        let parts = self.0.lock();
+        let by_id: HashMap<_, _> =
+            parts.values().map(|part| (part.runtime.id(), part.runtime.clone())).collect();
+        by_id.into_values().collect()
     }
 
     /// A sentence that names the stuck parts, if there are any.
@@ -80,7 +95,7 @@ impl Liveness {
             } else {
                 let probe = InProgress::default();
                 (part.probe, part.waited) = (Arc::downgrade(&probe), Duration::ZERO);
-                (part.start_probe)(probe);
+                (part.start_probe)(&part.runtime, probe);
             }
         }
     }
@@ -146,12 +161,13 @@ mod tests {
         panic!("{:?} is not {expected:?}", liveness.problem());
     }
 
-    #[test]
-    fn a_part_is_stuck_after_two_intervals_without_a_response_and_no_longer_than_that_lasts() {
+    #[tokio::test]
+    async fn a_part_is_stuck_after_two_intervals_without_a_response_and_no_longer_than_that_lasts() {
         let (liveness, probes) = (Liveness::default(), Arc::new(Mutex::new(Vec::new())));
         let held = Arc::clone(&probes);
-        liveness.watch("a", move |probe| held.lock().push(probe));
-        liveness.watch("b", drop);
+        liveness.watch("a", Handle::current(), move |_, probe| held.lock().push(probe));
+        liveness.watch("b", Handle::current(), |_, _| ());
+        assert_eq!(liveness.runtimes().len(), 1);
         let problems = [(); 3].map(|()| {
             liveness.probe(INTERVAL);
             liveness.problem()

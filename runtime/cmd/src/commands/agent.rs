@@ -122,7 +122,7 @@ async fn run_as(
     local_kubeconfig(settings, &agent)?;
     settings.node.health.set_link(agent.link());
     let mut components = Components::default();
-    settings.node.supervisor.start_components(&mut components);
+    settings.node.supervisor.start_components(&mut components, settings.node.health.liveness());
     if role == Role::Agent {
         machine.follow_clocks(&mut components, &joined, agent.link());
         machine.renew(&mut components, joined, agent.link());

@@ -140,7 +140,7 @@ async fn serve_on(
     stop: &mut Stop,
 ) -> Result<ExitCode, CommandError> {
     let mut components = Components::default();
-    settings.node.supervisor.start_components(&mut components);
+    settings.node.supervisor.start_components(&mut components, settings.node.health.liveness());
     let router = node.router.clone();
     let planned = tokio::select! {
         control_plane = ControlPlane::start(&mut components, settings, setup, listener, port, router) => control_plane.map(Some),
