@@ -170,7 +170,7 @@ impl Core {
         if is_reproducible && self.machine.is_read_only() {
             self.room_in_memory(proposal.0.weight())?;
         } else {
-            self.room(urgency).await?;
+            self.room(urgency, proposal.0.weight()).await?;
         }
         if is_reproducible {
             self.log.allow_in_memory(&proposal);
@@ -214,7 +214,7 @@ impl Core {
         self.machine.check_compaction(revision.0)?;
         self.until_leading().await?;
         // Deleted objects free their space only when their history is compacted.
-        self.room(Urgency::Cleanup).await?;
+        self.room(Urgency::Cleanup, 0).await?;
         self.write(Command::Compact { revision: revision.0 }).await.map(drop)
     }
 

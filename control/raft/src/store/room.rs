@@ -15,6 +15,10 @@ const SKIPPED: u64 = 200_000;
 /// The most bytes of reproducible transactions that are kept in memory.
 const MAX_UNSAVED: usize = 2 << 20;
 
+/// Marking an object as deleted writes all of it again. A few large ones must not use up the reserve before the deletions of
+/// the pod and the claim that have filled the device.
+const SMALL_CLEANUP: usize = 32 << 10;
+
 /// What a member has done since its device became read-only.
 #[derive(Default)]
 pub(crate) struct Unsaved {
@@ -22,20 +26,26 @@ pub(crate) struct Unsaved {
     bytes: AtomicUsize,
 }
 
+/// The headroom that a log with so large a reserve must have for a write of `bytes`.
+fn needed_headroom(urgency: Urgency, bytes: usize, reserve: usize) -> usize {
+    match urgency {
+        Urgency::Ordinary => reserve,
+        // The last sixteenth is for the entries that each start writes.
+        Urgency::Cleanup if bytes <= SMALL_CLEANUP => reserve / 16 + bytes,
+        Urgency::Status | Urgency::Cleanup => (reserve / 2 + bytes).min(reserve),
+    }
+}
+
 impl Core {
-    /// Refuses a write for which there is no space.
-    pub(super) async fn room(&self, urgency: Urgency) -> Result<(), LocalError> {
+    /// Refuses a write of so many bytes if there is no space for it.
+    pub(super) async fn room(&self, urgency: Urgency, bytes: usize) -> Result<(), LocalError> {
         if self.machine.is_read_only() {
             return Err(StorageError::ReadOnly.into());
         }
         if self.log.is_full() && !self.log.is_alone() {
             return Err(StorageError::NoSpace.into());
         }
-        let needed = match urgency {
-            Urgency::Ordinary => self.machine.config().segment_bytes,
-            Urgency::Status => self.machine.config().segment_bytes / 2,
-            Urgency::Cleanup => 0,
-        };
+        let needed = needed_headroom(urgency, bytes, self.machine.config().segment_bytes);
         // A flush makes the writer try to renew the reserve.
         if self.log.headroom() < needed && (self.log.flush().await.is_err() || self.log.headroom() < needed) {
             return Err(StorageError::NoSpace.into());
@@ -72,5 +82,23 @@ impl Core {
             self.write(Command::Reserve { upto: status.revision.max(status.reserved) + SKIPPED }).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_cleanups_leave_half_of_the_reserve_and_small_ones_leave_room_for_starts() {
+        for (urgency, kib, needed) in [
+            (Urgency::Ordinary, 1, 4096),
+            (Urgency::Status, 1, 2049),
+            (Urgency::Cleanup, 700, 2748),
+            (Urgency::Cleanup, 3000, 4096),
+            (Urgency::Cleanup, 2, 258),
+        ] {
+            assert_eq!(needed_headroom(urgency, kib << 10, 4 << 20), needed << 10, "{urgency:?} {kib}");
+        }
     }
 }

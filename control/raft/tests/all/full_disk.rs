@@ -115,10 +115,8 @@ async fn the_reserve_of_the_log_is_for_statuses_and_then_for_cleanups_alone() {
         };
         assert!(matches!(refusal, StorageError::NoSpace), "{refusal:?}");
         assert!(acknowledged - before > 20, "{kind}: {}", acknowledged - before);
-        if kind != "cleanup" {
-            drop(store);
-            store = open(&config).await;
-        }
+        drop(store);
+        store = open(&config).await;
     }
     device.no_new_files.store(false, Ordering::SeqCst);
     put(&store, "/ordinary/again", "1").await;

@@ -192,6 +192,14 @@ fn replace(
     position.order.installed = BEFORE;
     tables.reposition(position).map_err(|error| unusable(std::io::Error::other(error)))?;
     drop(tables);
+    // Without a segment of the log no server could start, so the old state stays in place then.
+    let device = rustix::fs::statvfs(&config.dir).map_err(|errno| unusable(errno.into()))?;
+    if device.f_blocks > 0
+        && device.f_bavail.saturating_mul(device.f_frsize) < 2 * config.segment_bytes as u64
+    {
+        drop(std::fs::remove_file(dir.restored()));
+        return Err(OpenError::NoSpace { path: config.dir });
+    }
     if dir.is_fresh() {
         dir.clear_unfinished()?;
         dir.mark(Level::OLDEST).map_err(unusable)?;
@@ -200,5 +208,9 @@ fn replace(
     }
     std::fs::rename(dir.restored(), dir.tables()).map_err(unusable)?;
     sync_dir(&config.dir).map_err(unusable)?;
-    open::open_in(dir, config)
+    let path = config.dir.clone();
+    let mut opened = open::open_in(dir, config)?;
+    // The device may be full by the first start.
+    opened.wal.keep_reserve().map_err(|source| OpenError::io(&path, source))?;
+    Ok(opened)
 }
