@@ -95,7 +95,7 @@ def pull(lab: Lab, chance: random.Random) -> None:
         status = lab.api().get(f"{PODS}/{name}")["status"]
         is_refused = len(section) > 1 << 20 and "memory" in json.dumps(status.get("containerStatuses"))
         if status["phase"] != "Succeeded" and not is_refused:
-            raise Failure(json.dumps(status))
+            raise Failure(run("kubectl", "events", f"--for=pod/{name}"))
         return True
 
     eventually(f"the pod {name}", has_ended, 120)

@@ -20,10 +20,11 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// A probe is in progress until this is dropped.
 type InProgress = Arc<()>;
+type StartProbe = Box<dyn Fn(&Handle, InProgress) + Send>;
 
 struct Part {
     runtime: Handle,
-    start_probe: Box<dyn Fn(&Handle, InProgress) + Send>,
+    start_probe: StartProbe,
     probe: Weak<()>,
     /// Counted in intervals and not by a clock, so that a machine that was suspended does not look stuck.
     waited: Duration,
