@@ -122,7 +122,9 @@ async fn stalled_uploads_and_readers_lose_their_connections_to_a_client_that_nee
     until(|| budget.leased(Consumer::Api) < 1_700_000).await;
     let mut rest = Vec::new();
     drop(stalled[0].read_to_end(&mut rest).await);
-    assert!(rest.is_empty());
+    // The response to the cut upload races with the end of its connection.
+    let rest = String::from_utf8_lossy(&rest);
+    assert!(rest.is_empty() || rest.contains("failed to read the request body"), "{rest}");
 }
 
 #[tokio::test]
