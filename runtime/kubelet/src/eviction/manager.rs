@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use sampan_client::EventType;
+use sampan_resources::{Budget, Consumer, Memory};
 use tokio_util::sync::CancellationToken;
 
 use super::rank::{self, Candidate, ContainerUse};
@@ -31,6 +32,17 @@ pub(crate) struct EvictionManager {
     users: Users,
 }
 
+/// The most memory of sampan's own work that counts as available. Leases are estimates, and on a large machine their sum
+/// could hide a real shortage.
+const MAX_EXCUSED: u64 = 8 << 20;
+
+/// Counts the leases of sampan's own work as available: that work is limited and ends, so no pod is evicted for it.
+fn excuse_own_work(machine: Memory, budget: &Budget) -> Memory {
+    let leased =
+        budget.borrowed() + Consumer::ALL.map(|consumer| budget.leased(consumer)).iter().sum::<u64>();
+    Memory { available: machine.available + leased.min(MAX_EXCUSED), ..machine }
+}
+
 impl EvictionManager {
     /// An eviction manager without measurements.
     pub(crate) fn new(manager: Arc<Manager>) -> Self {
@@ -42,7 +54,7 @@ impl EvictionManager {
         let context = self.manager.context();
         let config = &context.config;
         let measured = Measured {
-            memory: machine::memory(),
+            memory: excuse_own_work(machine::memory(), &Budget::default()),
             pods: machine::disk(&config.data_dir),
             images: machine::disk(&config.image_dir),
             pids: machine::pids(),
@@ -166,4 +178,19 @@ async fn candidate(manager: &Manager, slot: Arc<Slot>, signal: Signal) -> Candid
         kept = if inodes { held.logs.inodes } else { held.logs.bytes };
     }
     Candidate { priority: spec::priority(&pod), pod: slot, beside, kept, containers }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_count_as_available_memory_up_to_a_limit() {
+        let (budget, machine) =
+            (Budget::new(64 << 20, Memory::default), Memory { total: 512 << 20, available: 1 << 20 });
+        for (leased, available) in [(0, 1), (3, 4), (20, 9)] {
+            let _lease = budget.try_acquire(Consumer::Api, leased << 20).unwrap();
+            assert_eq!(excuse_own_work(machine, &budget).available, available << 20);
+        }
+    }
 }
