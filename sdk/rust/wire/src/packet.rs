@@ -29,12 +29,19 @@ const CONTENT_TYPE: u8 = 0x03;
 const RESPONSE_TOPIC: u8 = 0x08;
 const CORRELATION_DATA: u8 = 0x09;
 const SESSION_EXPIRY: u8 = 0x11;
+const ASSIGNED_CLIENT_ID: u8 = 0x12;
 const SERVER_KEEP_ALIVE: u8 = 0x13;
+const SERVER_REFERENCE: u8 = 0x1c;
+const REASON_STRING: u8 = 0x1f;
 const RECEIVE_MAXIMUM: u8 = 0x21;
+const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
 const MAXIMUM_QOS: u8 = 0x24;
 const RETAIN_AVAILABLE: u8 = 0x25;
 const USER_PROPERTY: u8 = 0x26;
 const MAXIMUM_PACKET_SIZE: u8 = 0x27;
+const WILDCARDS_AVAILABLE: u8 = 0x28;
+const SUBSCRIPTION_IDS_AVAILABLE: u8 = 0x29;
+const SHARED_AVAILABLE: u8 = 0x2a;
 
 /// The flag of a PUBLISH that may have been sent before.
 pub const DUPLICATE: u8 = 8;
@@ -64,6 +71,43 @@ pub struct Limits {
     pub retain: bool,
     /// The keep-alive interval in seconds that replaces the client's.
     pub keep_alive: Option<u16>,
+}
+
+/// What a CONNACK announces beyond [`Limits`]. The default is what applies when the broker announces nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capabilities {
+    /// The seconds for which the broker keeps the session, if they replace the client's.
+    pub session_expiry: Option<u32>,
+    /// Whether filters may contain wildcards.
+    pub wildcards: bool,
+    /// Whether it has shared subscriptions.
+    pub shared_subscriptions: bool,
+    /// Whether it has subscription identifiers.
+    pub subscription_ids: bool,
+    /// The highest topic alias that it accepts.
+    pub topic_aliases: u16,
+    /// The identifier that it assigned to a client without one.
+    pub assigned_client_id: Option<String>,
+    /// Its explanation of the reason code.
+    pub reason: Option<String>,
+    /// Another server that the client should use.
+    pub server_reference: Option<String>,
+}
+
+impl Default for Capabilities {
+    fn default() -> Self {
+        Self {
+            session_expiry: None,
+            wildcards: true,
+            shared_subscriptions: true,
+            subscription_ids: true,
+            topic_aliases: 0,
+            assigned_client_id: None,
+            reason: None,
+            server_reference: None,
+        }
+    }
 }
 
 /// The content of a CONNECT.
@@ -149,7 +193,7 @@ impl Packet {
         let mut reader = Reader(&self.body);
         let (topic, qos) = (reader.text()?, qos(self.flags >> 1 & 3)?);
         let id = if qos == Qos::AtMostOnce { 0 } else { reader.word()? };
-        let (properties, _) = reader.properties(version)?;
+        let (properties, ..) = reader.properties(version)?;
         Some((
             Message { topic, payload: reader.0.to_vec(), qos, retain: self.flags & 1 == 1, properties },
             id,
@@ -165,6 +209,22 @@ impl Packet {
                 Err(io::Error::other(format!("the broker refuses the connection: {}", reason(code))))
             }
         }
+    }
+
+    /// Of a CONNACK, also of one that refuses: what it announces beyond the limits; `None` if malformed.
+    pub fn capabilities(&self, version: Version) -> Option<Capabilities> {
+        Some(Reader(self.body.get(2..)?).properties(version)?.2)
+    }
+
+    /// Of a CONNACK, a DISCONNECT or an acknowledgement of MQTT 5: the broker's explanation of the reason code.
+    pub fn reason_string(&self) -> Option<String> {
+        let start = match self.kind {
+            kind::DISCONNECT => 1,
+            kind::CONNACK | kind::SUBACK | kind::UNSUBACK => 2,
+            kind::PUBACK..=kind::PUBCOMP => 3,
+            _ => return None,
+        };
+        Reader(self.body.get(start..)?).properties(Version::V5)?.2.reason
     }
 
     /// Of a CONNACK: its reason code, which is 0 if the broker accepts the connection.
@@ -359,7 +419,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(self.binary()?).ok()
     }
 
-    fn properties(&mut self, version: Version) -> Option<(Properties, Limits)> {
+    fn properties(&mut self, version: Version) -> Option<(Properties, Limits, Capabilities)> {
         let length = if version == Version::V5 { self.length()? } else { 0 };
         let (mut reader, mut message) = (Reader(self.bytes(length)?), Properties::default());
         let mut limits = Limits {
@@ -369,6 +429,7 @@ impl<'a> Reader<'a> {
             retain: true,
             keep_alive: None,
         };
+        let mut more = Capabilities::default();
         while let Some([id]) = reader.array() {
             match id {
                 MESSAGE_EXPIRY => message.expiry = Some(u32::from_be_bytes(reader.array()?)),
@@ -381,16 +442,24 @@ impl<'a> Reader<'a> {
                 MAXIMUM_QOS => limits.qos = qos(u8::from_be_bytes(reader.array()?))?,
                 RETAIN_AVAILABLE => limits.retain = reader.array()? == [1],
                 MAXIMUM_PACKET_SIZE => limits.packet_bytes = u32::from_be_bytes(reader.array()?),
+                SESSION_EXPIRY => more.session_expiry = Some(u32::from_be_bytes(reader.array()?)),
+                WILDCARDS_AVAILABLE => more.wildcards = reader.array()? == [1],
+                SHARED_AVAILABLE => more.shared_subscriptions = reader.array()? == [1],
+                SUBSCRIPTION_IDS_AVAILABLE => more.subscription_ids = reader.array()? == [1],
+                TOPIC_ALIAS_MAXIMUM => more.topic_aliases = reader.word()?,
+                ASSIGNED_CLIENT_ID => more.assigned_client_id = String::from_utf8(reader.binary()?).ok(),
+                REASON_STRING => more.reason = String::from_utf8(reader.binary()?).ok(),
+                SERVER_REFERENCE => more.server_reference = String::from_utf8(reader.binary()?).ok(),
                 // The others are skipped, by their types.
-                0x01 | 0x17 | 0x19 | 0x28..=0x2a => _ = reader.bytes(1)?,
-                0x22 | 0x23 => _ = reader.bytes(2)?,
-                SESSION_EXPIRY | 0x18 => _ = reader.bytes(4)?,
+                0x01 | 0x17 | 0x19 => _ = reader.bytes(1)?,
+                0x23 => _ = reader.bytes(2)?,
+                0x18 => _ = reader.bytes(4)?,
                 0x0b => _ = reader.length()?,
-                0x12 | 0x15 | 0x16 | 0x1a | 0x1c | 0x1f => _ = reader.binary()?,
+                0x15 | 0x16 | 0x1a => _ = reader.binary()?,
                 _ => return None,
             }
         }
-        Some((message, limits))
+        Some((message, limits, more))
     }
 }
 
@@ -414,6 +483,25 @@ mod tests {
             assert_eq!((packet.message(Version::V5), bytes), (Some((message, 9)), vec![0xc0]));
         }
         assert!(Packet::take(&mut vec![0x30, 0xff, 0xff, 0xff, 0xff], u32::MAX).is_err());
+    }
+
+    #[test]
+    fn a_connack_tells_what_the_broker_lacks_and_how_long_it_keeps_the_session() {
+        let properties = [0x11, 0, 0, 14, 16, 0x24, 1, 0x28, 0, 0x2a, 0, 0x22, 0, 8, 0x1f, 0, 2, b'o', b'k'];
+        let packet = Packet::new(kind::CONNACK, &[&[0, 0][..], &with_length(&properties)].concat());
+        let expected = Capabilities {
+            session_expiry: Some(3600),
+            wildcards: false,
+            shared_subscriptions: false,
+            topic_aliases: 8,
+            reason: Some("ok".to_owned()),
+            ..Capabilities::default()
+        };
+        assert_eq!(packet.capabilities(Version::V5), Some(expected));
+        assert_eq!(packet.reason_string().as_deref(), Some("ok"));
+        assert_eq!(packet.acceptance(Version::V5).unwrap().1.qos, Qos::AtLeastOnce);
+        let old = Packet::new(kind::CONNACK, &[0, 0]);
+        assert_eq!(old.capabilities(Version::V311), Some(Capabilities::default()));
     }
 
     #[test]
