@@ -54,14 +54,44 @@ pub(crate) fn millis(time: Duration) -> u32 {
 
 /// Waits for an event; returns whether it came in time.
 pub(crate) fn wait(event: &Pollable, time: Duration) -> bool {
-    let late = subscribe_duration(time.as_nanos().try_into().unwrap_or(u64::MAX));
-    poll(&[event, &late]).contains(&0)
+    wait_with(event, time, &[])
+}
+
+/// As [`wait`], but it also ends when one of `others` is ready.
+pub(crate) fn wait_with(event: &Pollable, time: Duration, others: &[&Pollable]) -> bool {
+    poll(&[&[event, &timer(time)], others].concat()).contains(&0)
+}
+
+/// Waits for this time, or until one of `others` is ready.
+pub(crate) fn sleep(time: Duration, others: &[&Pollable]) {
+    if PRESENT {
+        poll(&[&[&timer(time)], others].concat());
+    } else {
+        std::thread::sleep(time);
+    }
+}
+
+pub(crate) fn is_any_ready(pollables: &[&Pollable]) -> bool {
+    PRESENT && pollables.iter().any(|pollable| pollable.ready())
+}
+
+fn timer(time: Duration) -> Pollable {
+    subscribe_duration(time.as_nanos().try_into().unwrap_or(u64::MAX))
 }
 
 /// The bytes that have arrived; none after the timeout, and `UnexpectedEof` at the stream's end.
 pub(crate) fn receive(stream: &InputStream, timeout: Duration) -> io::Result<Vec<u8>> {
+    receive_with(stream, timeout, &[])
+}
+
+/// As [`receive`], but it also ends when one of `others` is ready.
+pub(crate) fn receive_with(
+    stream: &InputStream,
+    timeout: Duration,
+    others: &[&Pollable],
+) -> io::Result<Vec<u8>> {
     let deadline = Deadline::after(timeout);
-    while wait(&stream.subscribe(), deadline.left()) {
+    while wait_with(&stream.subscribe(), deadline.left(), others) {
         let bytes = stream.read(16 << 10).map_err(stream_error)?;
         if !bytes.is_empty() || deadline.passed() {
             return Ok(bytes);

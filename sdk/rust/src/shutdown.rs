@@ -14,6 +14,11 @@ pub fn within(time: Duration) -> bool {
     false
 }
 
+/// A pollable that is ready once the container must stop, to wait for it together with other things; `None` outside a pod.
+pub fn subscribe() -> Option<crate::net::Pollable> {
+    host::PRESENT.then(shutdown::subscribe)
+}
+
 /// Whether the container must stop.
 pub fn requested() -> bool {
     host::PRESENT && shutdown::requested()

@@ -144,7 +144,7 @@ impl Client {
                 self.state = State::Dialing(dial, Deadline::after(timeout));
             }
             State::Paused(until) => std::thread::sleep(time.min(until.left())),
-            State::Dialing(dial, limit) => match dial(time.min(limit.left()))? {
+            State::Dialing(dial, limit) => match dial(time.min(limit.left()), &[])? {
                 Some(mut link) => {
                     link.send(&Packet::connect(&self.session.options.connect())?.encode(), timeout)?;
                     let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(LONGEST_PAUSE));

@@ -1,12 +1,20 @@
 //! Connections on which every call has a timeout. The sockets of `std::net` have none in WASI.
+//!
+//! A program with its own loop over many sockets gets TLS for each from a [`TlsSession`], which does no I/O.
 
+mod acceptor;
 mod native;
+mod session;
 mod tls;
 mod wasi;
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+pub use wasip2::io::poll::Pollable;
+
+pub use self::acceptor::{ClientCertificates, ServerTls, TlsAcceptor};
+pub use self::session::TlsSession;
 pub use self::tls::Tls;
 use crate::host;
 
@@ -17,17 +25,24 @@ pub trait Link {
 
     /// The bytes that have arrived; none if none arrive in time. The end of the stream is an error.
     fn receive(&mut self, timeout: Duration) -> io::Result<Vec<u8>>;
+
+    /// As [`Link::receive`], but a TCP connection also stops waiting when one of `others` is ready.
+    fn receive_with(&mut self, timeout: Duration, others: &[&Pollable]) -> io::Result<Vec<u8>> {
+        let _ = others;
+        self.receive(timeout)
+    }
 }
 
-/// A connection that is being opened. A call waits at most the given time, and returns `None` if it needs more.
-pub(crate) type Dial = Box<dyn FnMut(Duration) -> io::Result<Option<Box<dyn Link>>>>;
+/// A connection that is being opened. A call waits at most the given time or until one of the pollables is ready, and
+/// returns `None` if it needs more.
+pub(crate) type Dial = Box<dyn FnMut(Duration, &[&Pollable]) -> io::Result<Option<Box<dyn Link>>>>;
 
 /// Opens a TCP connection to `host:port`.
 ///
 /// # Errors
 /// When the name is unknown, or none of its addresses accepts the connection in time.
 pub fn connect(address: &str, timeout: Duration) -> io::Result<Box<dyn Link>> {
-    Ok(dial(address, timeout)?(timeout)?.ok_or(ErrorKind::TimedOut)?)
+    Ok(dial(address, timeout)?(timeout, &[])?.ok_or(ErrorKind::TimedOut)?)
 }
 
 /// Begins to connect. An address that is not the host's last one gets a third of the timeout.

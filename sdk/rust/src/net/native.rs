@@ -15,7 +15,7 @@ struct Connection(TcpStream);
 pub(super) fn dial(name: String, port: u16) -> Dial {
     let (done, result) = mpsc::channel();
     std::thread::spawn(move || done.send(TcpStream::connect((name, port))));
-    Box::new(move |timeout| {
+    Box::new(move |timeout, _| {
         let Some(stream) = result.recv_timeout(timeout).ok().transpose()? else { return Ok(None) };
         stream.set_nodelay(true)?;
         Ok(Some(Box::new(Connection(stream))))

@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{Dial, Link};
+use super::session::{Side, TlsSession, failure};
+use super::{Dial, Link, Pollable};
 use crate::host::sampan::tls::client::{Session, Settings};
 use crate::host::{self, Deadline};
 
@@ -25,7 +26,7 @@ pub struct Tls {
 
 struct Encrypted {
     link: Box<dyn Link>,
-    session: Session,
+    session: TlsSession,
     decrypted: Vec<u8>,
     /// The time limit for sending the protocol's own messages.
     timeout: Duration,
@@ -43,15 +44,31 @@ impl Tls {
         Ok(Self { authorities: file("ca.crt"), identity, alpn: None })
     }
 
+    /// The session for a connection that the program opens itself, without waiting. `server` is the name or address
+    /// that the server's certificate must have.
+    ///
+    /// # Errors
+    /// When a file cannot be read or is invalid.
+    pub fn connect(&self, server: &str) -> io::Result<TlsSession> {
+        host::require()?;
+        let identity = match &self.identity {
+            Some((chain, key)) => Some((read(chain)?, read(key)?)),
+            None => None,
+        };
+        let authorities = self.authorities.as_deref().map(read).transpose()?;
+        let settings = Settings { authorities, identity, alpn: self.alpn.clone(), insecure: false };
+        TlsSession::new(Side::Client(Session::open(server, &settings).map_err(failure)?))
+    }
+
     /// Begins to connect, like [`super::dial`]; the connection is ready after its handshake.
     pub(crate) fn dial(&self, address: &str, timeout: Duration) -> io::Result<Dial> {
-        let mut session = Some(self.session(super::split(address)?.0)?);
+        let mut session = Some(self.connect(super::split(address)?.0)?);
         let (mut dial, mut connected) = (super::dial(address, timeout)?, None::<Encrypted>);
-        Ok(Box::new(move |time| {
+        Ok(Box::new(move |time, others| {
             let received = match &mut connected {
-                Some(connection) => connection.link.receive(time)?,
+                Some(connection) => connection.link.receive_with(time, others)?,
                 None => {
-                    let Some(link) = dial(time)? else { return Ok(None) };
+                    let Some(link) = dial(time, others)? else { return Ok(None) };
                     connected = session.take().map(|session| Encrypted {
                         link,
                         session,
@@ -61,58 +78,52 @@ impl Tls {
                     Vec::new()
                 }
             };
-            let complete = connected.as_mut().ok_or_else(host::closed)?.exchange(&received, &[], timeout)?;
-            Ok(connected.take_if(|_| complete).map(|connection| Box::new(connection) as Box<dyn Link>))
+            connected.as_mut().ok_or_else(host::closed)?.decrypt(&received)?;
+            let established = connected.take_if(|connection| connection.session.is_established());
+            Ok(established.map(|connection| Box::new(connection) as Box<dyn Link>))
         }))
-    }
-
-    fn session(&self, server: &str) -> io::Result<Session> {
-        host::require()?;
-        let read = |file: &PathBuf| std::fs::read(file).map_err(|error| named(file, &error));
-        let identity = match &self.identity {
-            Some((chain, key)) => Some((read(chain)?, read(key)?)),
-            None => None,
-        };
-        let authorities = self.authorities.as_ref().map(read).transpose()?;
-        Session::open(server, &Settings { authorities, identity, alpn: self.alpn.clone(), insecure: false })
-            .map_err(failure)
     }
 }
 
 impl Encrypted {
-    /// Returns whether the handshake is complete.
-    fn exchange(&mut self, received: &[u8], plain: &[u8], timeout: Duration) -> io::Result<bool> {
-        let (decrypted, outgoing, complete) = self.session.exchange(received, plain).map_err(failure)?;
-        self.decrypted.extend(decrypted);
-        if !outgoing.is_empty() {
-            self.link.send(&outgoing, timeout)?;
-        }
-        Ok(complete)
+    fn decrypt(&mut self, received: &[u8]) -> io::Result<()> {
+        self.decrypted.extend(self.session.receive(received)?);
+        self.flush(self.timeout)
+    }
+
+    fn flush(&mut self, timeout: Duration) -> io::Result<()> {
+        let output = self.session.take_output();
+        if output.is_empty() { Ok(()) } else { self.link.send(&output, timeout) }
     }
 }
 
 impl Link for Encrypted {
     fn send(&mut self, bytes: &[u8], timeout: Duration) -> io::Result<()> {
-        bytes.chunks(RECORD).try_for_each(|part| self.exchange(&[], part, timeout).map(drop))
+        bytes.chunks(RECORD).try_for_each(|part| self.session.send(part).and_then(|()| self.flush(timeout)))
     }
 
     fn receive(&mut self, timeout: Duration) -> io::Result<Vec<u8>> {
+        self.receive_with(timeout, &[])
+    }
+
+    fn receive_with(&mut self, timeout: Duration, others: &[&Pollable]) -> io::Result<Vec<u8>> {
         let deadline = Deadline::after(timeout);
         while self.decrypted.is_empty() {
-            let received = self.link.receive(deadline.left())?;
+            let received = self.link.receive_with(deadline.left(), others)?;
             if received.is_empty() {
                 break;
             }
-            self.exchange(&received, &[], self.timeout)?;
+            self.decrypt(&received)?;
         }
         Ok(std::mem::take(&mut self.decrypted))
     }
 }
 
-fn named(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+/// Reads a file; an error names it.
+pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(file).map_err(|error| named(file, &error))
 }
 
-fn failure(why: String) -> io::Error {
-    io::Error::other(format!("TLS: {why}"))
+fn named(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

@@ -13,7 +13,7 @@ use wasip2::sockets::network::{
 use wasip2::sockets::tcp::TcpSocket;
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
-use super::{Dial, Link};
+use super::{Dial, Link, Pollable};
 use crate::host::{self, Deadline};
 
 /// The streams must be dropped before their socket.
@@ -37,13 +37,17 @@ pub(super) fn dial(name: &str, port: u16, per_address: Duration) -> io::Result<D
     let failure = ErrorCode::NameUnresolvable;
     let mut connecting =
         Connecting { lookup, untried: VecDeque::new(), port, per_address, attempt: None, failure };
-    Ok(Box::new(move |timeout| connecting.advance(Deadline::after(timeout)).map_err(error)))
+    Ok(Box::new(move |timeout, others| connecting.advance(Deadline::after(timeout), others).map_err(error)))
 }
 
 impl Connecting {
-    fn advance(&mut self, deadline: Deadline) -> Result<Option<Box<dyn Link>>, ErrorCode> {
+    fn advance(
+        &mut self,
+        deadline: Deadline,
+        others: &[&Pollable],
+    ) -> Result<Option<Box<dyn Link>>, ErrorCode> {
         while let Some(lookup) = &self.lookup {
-            if !host::wait(&lookup.subscribe(), deadline.left()) {
+            if !host::wait_with(&lookup.subscribe(), deadline.left(), others) {
                 return Ok(None);
             }
             match lookup.resolve_next_address()? {
@@ -62,7 +66,7 @@ impl Connecting {
                 }
                 continue;
             };
-            host::wait(&socket.subscribe(), deadline.left().min(limit.left()));
+            host::wait_with(&socket.subscribe(), deadline.left().min(limit.left()), others);
             match socket.finish_connect() {
                 Ok((input, output)) => {
                     return Ok(Some(Box::new(Connection { input, output, _socket: socket })));
@@ -71,7 +75,7 @@ impl Connecting {
                 Err(ErrorCode::WouldBlock) => self.attempt = Some((socket, limit)),
                 Err(code) => self.failure = code,
             }
-            if self.attempt.is_some() && deadline.passed() {
+            if self.attempt.is_some() && (deadline.passed() || host::is_any_ready(others)) {
                 return Ok(None);
             }
         }
@@ -109,5 +113,9 @@ impl Link for Connection {
 
     fn receive(&mut self, timeout: Duration) -> io::Result<Vec<u8>> {
         host::receive(&self.input, timeout)
+    }
+
+    fn receive_with(&mut self, timeout: Duration, others: &[&Pollable]) -> io::Result<Vec<u8>> {
+        host::receive_with(&self.input, timeout, others)
     }
 }
