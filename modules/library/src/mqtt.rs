@@ -83,6 +83,19 @@ impl wit::GuestClient for RefCell<Client> {
         self.borrow_mut().publish(&message.into()).map_err(text)
     }
 
+    fn publish_all(&self, messages: Vec<wit::Message>) -> Result<(), String> {
+        let messages: Vec<Message> = messages.into_iter().map(Into::into).collect();
+        self.borrow_mut().publish_all(&messages).map(drop).map_err(text)
+    }
+
+    fn set_rate(&self, per_second: u32) {
+        self.borrow_mut().set_rate(per_second.try_into().ok());
+    }
+
+    fn retry_rejected(&self) -> Result<u64, String> {
+        self.borrow_mut().retry_rejected().map_err(text)
+    }
+
     fn subscribe(&self, filter: String, qos: wit::Qos) -> Result<(), String> {
         self.borrow_mut().subscribe(&filter, qos.into()).map_err(text)
     }

@@ -1,17 +1,22 @@
-//! The connection to the broker: opening it, checking it, and opening it again.
+//! The client's interface, and opening its connection again and again.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, ErrorKind};
-use std::time::{Duration, SystemTime};
+use std::io;
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant, SystemTime};
 
+use super::connection::{Connection, Wait, silence};
+use super::sender::Now;
 use super::session::Session;
-use super::wire::{self, Packet, kind};
-use super::{Event, Message, Options, Qos};
-use crate::host::Deadline;
-use crate::net::{self, Dial, Link};
+use super::wire::{self, Capabilities, Packet};
+use super::{Acknowledge, Delivery, Event, Message, Options, Qos, Receipt, known};
+use crate::host::{self, Deadline};
+use crate::net::{self, Dial, Pollable};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// The time for a DISCONNECT when the client ends a connection only to open another.
+const FAREWELL: Duration = Duration::from_secs(1);
 
 enum State {
     Paused(Deadline),
@@ -19,24 +24,15 @@ enum State {
     Open(Connection),
 }
 
-struct Connection {
-    link: Box<dyn Link>,
-    input: Vec<u8>,
-    /// How many of the next bytes belong to a discarded message.
-    unwanted: usize,
-    /// When the next PINGREQ is due.
-    ping: Option<Deadline>,
-    /// Until when the broker must send something.
-    answer: Option<Deadline>,
-    /// When the connection has lasted long enough for the pauses to begin anew.
-    stable: Deadline,
-}
-
-/// A client. It uses the network only inside [`Client::poll`] and [`Client::close`].
+/// A client. It uses the network only inside [`Client::poll`], [`Client::poll_with`] and [`Client::close`].
 pub struct Client {
     session: Session,
     state: State,
     pause: Duration,
+    started: Instant,
+    acknowledge: Acknowledge,
+    /// The message of the last [`Event::Message`].
+    delivery: Delivery,
 }
 
 impl Client {
@@ -44,14 +40,49 @@ impl Client {
     ///
     /// # Errors
     /// When the options are invalid, or the outbox cannot be opened.
-    pub fn open(options: Options) -> io::Result<Self> {
-        net::split(&options.address)?;
+    pub fn open(mut options: Options) -> io::Result<Self> {
+        let (host, port) = net::split(&options.address)?;
+        let (max_qos, rate) = known::limits(host);
+        if let Some(tls) = options.tls.as_mut().filter(|tls| tls.alpn.is_none()) {
+            tls.alpn = wire::default_alpn(host, port).map(str::to_owned);
+        }
         Packet::connect(&options.connect())?;
         if options.client_id.is_empty() {
             return Err(wire::invalid("the client identifier is empty"));
         }
-        let state = State::Paused(Deadline::after(Duration::ZERO));
-        Ok(Self { session: Session::open(options)?, state, pause: FIRST_PAUSE })
+        let mut session = Session::open(options)?;
+        (session.max_qos, session.sender.pace.limit) = (max_qos, rate);
+        Ok(Self {
+            delivery: session.inbox.last(),
+            session,
+            state: State::Paused(Deadline::after(Duration::ZERO)),
+            pause: FIRST_PAUSE,
+            started: Instant::now(),
+            acknowledge: Acknowledge::Automatically,
+        })
+    }
+
+    /// Sets the most messages that are sent in a second. The default is 90 for AWS IoT's endpoints, and otherwise
+    /// none. The client goes slower by itself while the broker drops or refuses messages.
+    pub fn set_rate(&mut self, per_second: Option<NonZeroU32>) {
+        self.session.sender.pace.limit = per_second;
+    }
+
+    /// Sets the highest quality of service, for a broker that does not announce it. The default is
+    /// [`Qos::AtLeastOnce`] for the endpoints of AWS IoT, Azure IoT Hub and Azure Event Grid.
+    pub fn set_max_qos(&mut self, qos: Qos) {
+        self.session.max_qos = qos;
+    }
+
+    /// Sets the time after which a message without an acknowledgement is sent again; 5 seconds. It doubles while
+    /// acknowledgements stay away, and does not end while the message is still on its way over a slow link.
+    pub fn set_ack_timeout(&mut self, timeout: Duration) {
+        self.session.sender.ack_timeout = timeout;
+    }
+
+    /// Sets who acknowledges received messages; [`Acknowledge::Automatically`].
+    pub fn set_acknowledge(&mut self, mode: Acknowledge) {
+        self.acknowledge = mode;
     }
 
     /// Adds a message to the outbox; it is on the disk when this returns. Messages are sent in this order.
@@ -59,7 +90,24 @@ impl Client {
     /// # Errors
     /// `InvalidInput` for a message that MQTT or the options do not allow, `StorageFull`, and the disk's errors.
     pub fn publish(&mut self, message: &Message) -> io::Result<()> {
-        self.session.publish(message, unix_seconds())
+        self.publish_all(std::slice::from_ref(message)).map(drop)
+    }
+
+    /// Adds messages to the outbox with one sync; they are on the disk when this returns.
+    ///
+    /// # Errors
+    /// As [`Client::publish`]. None of the messages is then added.
+    pub fn publish_all(&mut self, messages: &[Message]) -> io::Result<Receipt> {
+        let store = &mut self.session.sender.store;
+        store.publish(messages, now(self.started).unix)?;
+        Ok(Receipt(store.outbox.end()))
+    }
+
+    /// Whether these messages and all earlier ones have left the outbox: the broker has each, unless an
+    /// [`Event::Discarded`] has reported it.
+    pub fn is_settled(&self, receipt: Receipt) -> bool {
+        let store = &self.session.sender.store;
+        store.outbox.head() >= receipt.0 && store.dropped == 0
     }
 
     /// Subscribes to a topic filter, on this and all later connections.
@@ -78,25 +126,60 @@ impl Client {
         self.session.set_filter(filter, None)
     }
 
+    /// Identifies the message of the last [`Event::Message`].
+    pub fn delivery(&self) -> Delivery {
+        self.delivery
+    }
+
+    /// With [`Acknowledge::Manually`]: the program has handled this message. The next poll tells the broker, once all
+    /// messages before it are handled too. A message that is not acknowledged on its own connection comes again on the
+    /// next, and brokers stop sending while too many are unacknowledged.
+    pub fn acknowledge(&mut self, delivery: Delivery) {
+        self.session.inbox.handled(delivery);
+    }
+
     /// The bytes in the outbox; 0 once the broker has all messages.
     pub fn backlog(&self) -> u64 {
         self.session.backlog()
     }
 
+    /// The bytes of the messages that the broker has rejected. They are kept in the outbox's directory `rejected`, up
+    /// to an eighth of [`Options::outbox_bytes`] or the size of one packet.
+    pub fn rejected(&self) -> u64 {
+        self.session.sender.store.rejected_bytes()
+    }
+
+    /// Moves the rejected messages to the end of the outbox, for when their cause is mended. Returns their number.
+    ///
+    /// # Errors
+    /// `StorageFull` and the disk's errors. The messages that were not moved stay where they are.
+    pub fn retry_rejected(&mut self) -> io::Result<u64> {
+        self.session.sender.store.retry_rejected()
+    }
+
+    /// What the broker has announced at the last [`Event::Connected`], such as a shorter session.
+    pub fn capabilities(&self) -> Option<&Capabilities> {
+        self.session.capabilities.as_ref()
+    }
+
+    /// Whether the broker still had the session at the last [`Event::Connected`].
+    pub fn is_resumed(&self) -> bool {
+        self.session.is_resumed
+    }
+
     /// Connects, sends and receives until there is an event or the time has passed. Call it at least twice per
     /// [`Options::keep_alive`]. It takes longer, by [`Options::timeout`], only if the broker accepts no bytes.
     pub fn poll(&mut self, time: Duration) -> Option<Event> {
-        let deadline = Deadline::after(time);
-        loop {
-            match self.step(deadline.left()) {
-                Ok(None) if !deadline.passed() => {}
-                Ok(event) => return event,
-                Err(error) => {
-                    self.pause();
-                    return Some(Event::Disconnected(error));
-                }
-            }
-        }
+        self.poll_until(Wait { time, others: &[] }, |_| false)
+    }
+
+    /// As [`Client::poll`], but it also returns `None` as soon as one of `others` is ready, or messages have left the
+    /// outbox.
+    pub fn poll_with(&mut self, time: Duration, others: &[&Pollable]) -> Option<Event> {
+        let backlog = self.backlog();
+        self.poll_until(Wait { time, others }, |client| {
+            client.backlog() < backlog || host::is_any_ready(others)
+        })
     }
 
     /// Sends what it can in this time, and ends the connection without the will. The rest stays in the outbox;
@@ -106,21 +189,46 @@ impl Client {
     /// When the connection fails, or cannot be made for waiting messages.
     pub fn close(mut self, time: Duration) -> io::Result<()> {
         let deadline = Deadline::after(time);
+        self.acknowledge_last();
         while self.backlog() > 0 && !deadline.passed() {
-            if let Some(Event::Message(_)) = self.step(deadline.left())? {
-                self.session.output.clear();
+            let event = self.step(Wait { time: deadline.left(), others: &[] });
+            self.session.sender.settle();
+            if let Some(Event::Discarded(what)) = event? {
+                log::warn!("gave up {what}");
             }
         }
-        let State::Open(mut connection) = self.state else { return Ok(()) };
-        self.session.output.extend(Packet::new(kind::DISCONNECT, &[]).encode());
-        connection.link.send(&self.session.output, deadline.left())?;
-        // Closing with unread bytes would reset the connection before the broker has read everything.
-        while !deadline.passed() && connection.link.receive(deadline.left()).is_ok() {}
-        Ok(())
+        let State::Open(connection) = &mut self.state else { return Ok(()) };
+        connection.close(&mut self.session, deadline.left())
+    }
+
+    fn acknowledge_last(&mut self) {
+        if self.acknowledge == Acknowledge::Automatically {
+            self.acknowledge(self.delivery);
+        }
+    }
+
+    fn poll_until(&mut self, wait: Wait<'_>, is_over: impl Fn(&Self) -> bool) -> Option<Event> {
+        let deadline = Deadline::after(wait.time);
+        self.acknowledge_last();
+        loop {
+            match self.step(Wait { time: deadline.left(), ..wait }) {
+                Ok(None) if !deadline.passed() && !is_over(self) => {}
+                Ok(event) => {
+                    if let Some(Event::Message(_)) = event {
+                        self.delivery = self.session.inbox.last();
+                    }
+                    return event;
+                }
+                Err(error) => {
+                    self.pause();
+                    return Some(Event::Disconnected(error));
+                }
+            }
+        }
     }
 
     fn pause(&mut self) {
-        if matches!(&self.state, State::Open(connection) if connection.stable.passed()) {
+        if matches!(&self.state, State::Open(connection) if connection.has_worked(&self.session)) {
             self.pause = FIRST_PAUSE;
         }
         // Random, so that the clients of a restarted broker do not all return at once.
@@ -130,9 +238,16 @@ impl Client {
         self.session.disconnected();
     }
 
-    fn step(&mut self, time: Duration) -> io::Result<Option<Event>> {
-        if let Some(event) = self.session.fill(unix_seconds())? {
-            return Ok(Some(event));
+    fn step(&mut self, wait: Wait<'_>) -> io::Result<Option<Event>> {
+        let started = self.started;
+        match (self.session.fill(now(started)), &mut self.state) {
+            (Ok(None), _) => {}
+            (Err(error), State::Open(connection)) => {
+                // The connection itself is sound, so its end is no reason for the will.
+                let _ = connection.close(&mut self.session, FAREWELL);
+                return Err(error);
+            }
+            (event, _) => return event,
         }
         let Options { ref address, ref tls, timeout, .. } = self.session.options;
         match &mut self.state {
@@ -143,116 +258,18 @@ impl Client {
                 };
                 self.state = State::Dialing(dial, Deadline::after(timeout));
             }
-            State::Paused(until) => std::thread::sleep(time.min(until.left())),
-            State::Dialing(dial, limit) => match dial(time.min(limit.left()), &[])? {
-                Some(mut link) => {
-                    link.send(&Packet::connect(&self.session.options.connect())?.encode(), timeout)?;
-                    let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(LONGEST_PAUSE));
-                    self.state = State::Open(Connection {
-                        link,
-                        input: Vec::new(),
-                        unwanted: 0,
-                        ping: None,
-                        answer,
-                        stable,
-                    });
-                }
+            State::Paused(until) => host::sleep(wait.time.min(until.left()), wait.others),
+            State::Dialing(dial, limit) => match dial(wait.time.min(limit.left()), wait.others)? {
+                Some(link) => self.state = State::Open(Connection::open(link, &self.session)?),
                 None if limit.passed() => return Err(silence()),
                 None => {}
             },
-            State::Open(connection) => return connection.step(&mut self.session, time),
+            State::Open(connection) => return connection.step(&mut self.session, wait, &|| now(started)),
         }
         Ok(None)
     }
 }
 
-impl Connection {
-    /// Sends the output, then handles packets up to the first that causes an event or needs an answer.
-    fn step(&mut self, session: &mut Session, time: Duration) -> io::Result<Option<Event>> {
-        self.keep_alive(session);
-        let (backlog, sends) = (session.backlog(), !session.output.is_empty());
-        if sends {
-            let sent = self.link.send(&std::mem::take(&mut session.output), session.options.timeout);
-            sent.map_err(|error| lost(session, error))?;
-        }
-        session.settle()?;
-        let buffered = self.input.len();
-        let mut event = self.handle_input(session)?;
-        if self.input.len() == buffered {
-            // After progress, further messages may be sent without waiting for the broker.
-            self.wait(session, if sends || session.backlog() < backlog { Duration::ZERO } else { time })?;
-            event = self.handle_input(session)?;
-        }
-        session.settle()?;
-        Ok(event)
-    }
-
-    fn handle_input(&mut self, session: &mut Session) -> io::Result<Option<Event>> {
-        let mut event = None;
-        while event.is_none() && session.output.is_empty() {
-            self.skip();
-            event = match Packet::take(&mut self.input, session.options.max_packet_bytes) {
-                Ok(None) => break,
-                Ok(Some(packet)) => session.receive(&packet)?,
-                // A broker of MQTT 3.1.1 does not know the limit, and would send the message on every connection.
-                Err(error) if error.kind() == ErrorKind::FileTooLarge => {
-                    let Some((packet, size)) = Packet::beginning(&self.input) else { break };
-                    self.unwanted = size;
-                    self.skip();
-                    session.receive(&packet)?.map(|event| match event {
-                        Event::Message(Message { topic, .. }) => {
-                            Event::Discarded(format!("a message from {topic}: {error}"))
-                        }
-                        other => other,
-                    })
-                }
-                Err(error) => return Err(error),
-            };
-            self.answer = None;
-        }
-        Ok(event)
-    }
-
-    fn skip(&mut self) {
-        self.unwanted -= self.input.drain(..self.unwanted.min(self.input.len())).len();
-    }
-
-    fn wait(&mut self, session: &mut Session, time: Duration) -> io::Result<()> {
-        let time = self.ping.into_iter().chain(self.answer).map(Deadline::left).fold(time, Duration::min);
-        let bytes = self.link.receive(time).map_err(|error| lost(session, error))?;
-        if !bytes.is_empty() && session.limits.is_some() {
-            self.answer = None;
-        } else if bytes.is_empty() && self.answer.is_some_and(Deadline::passed) {
-            return Err(silence());
-        }
-        self.input.extend(bytes);
-        Ok(())
-    }
-
-    fn keep_alive(&mut self, session: &mut Session) {
-        let seconds =
-            session.limits.map_or(0, |limits| limits.keep_alive.unwrap_or(session.options.keep_alive));
-        let interval = Duration::from_secs(seconds.into());
-        if seconds > 0 && self.ping.get_or_insert(Deadline::after(interval)).passed() {
-            session.output.extend(Packet::new(kind::PINGREQ, &[]).encode());
-            self.ping = Some(Deadline::after(interval));
-            self.answer.get_or_insert(Deadline::after(interval.max(session.options.timeout)));
-        }
-    }
-}
-
-/// Tells the session of a connection's failure, unless it is a timeout: a broker that refuses a message is not silent.
-fn lost(session: &mut Session, error: io::Error) -> io::Error {
-    match error.kind() {
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => error,
-        _ => session.closed_by_broker().err().unwrap_or(error),
-    }
-}
-
-fn silence() -> io::Error {
-    io::Error::new(ErrorKind::TimedOut, "the broker does not answer")
-}
-
-fn unix_seconds() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+fn now(started: Instant) -> Now {
+    Now { unix: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), running: started.elapsed() }
 }

@@ -17,11 +17,18 @@
 //! ```
 
 mod client;
+mod connection;
+mod inbox;
+mod known;
 mod outbox;
+mod pace;
+mod sender;
 mod session;
+mod store;
+mod trial;
 mod types;
 
 pub use client::Client;
 pub use sampan_mqtt_wire as wire;
-pub use types::{Event, Options, WhenFull};
+pub use types::{Acknowledge, Delivery, Event, Options, Receipt, WhenFull};
 pub use wire::{Message, Properties, Qos, Version};

@@ -13,9 +13,26 @@ use crate::net::Tls;
 pub enum WhenFull {
     /// It fails with `ErrorKind::StorageFull`.
     Refuse,
-    /// It deletes the oldest messages, an eighth of the outbox or 1 MiB at a time.
+    /// It deletes the oldest messages, an eighth of the outbox or 256 KiB at a time; also when the volume is full.
     DropOldest,
 }
+
+/// Who acknowledges received messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acknowledge {
+    /// The client, in the call after the one that has returned the message.
+    Automatically,
+    /// The program, with [`super::Client::acknowledge`].
+    Manually,
+}
+
+/// Identifies a received message for [`super::Client::acknowledge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Delivery(pub(super) u64);
+
+/// Identifies published messages for [`super::Client::is_settled`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Receipt(pub(super) u64);
 
 /// The settings of a client.
 #[derive(Clone)]
@@ -45,7 +62,7 @@ pub struct Options {
     /// The time limit for connecting, and for sending to a broker that accepts no bytes; 15 seconds.
     pub timeout: Duration,
     /// The largest packet in both directions; 1 MiB. With MQTT 3.1.1 it should not exceed the broker's limit: the
-    /// broker closes the connection at each attempt to send a larger message, which is discarded after six attempts.
+    /// broker closes the connection at each attempt to send a larger message, until that is set aside.
     pub max_packet_bytes: u32,
 }
 
@@ -93,8 +110,10 @@ pub enum Event {
     Disconnected(io::Error),
     /// The broker accepted the subscription of this filter.
     Subscribed(String),
-    /// A message arrived. The next call acknowledges it, so that it comes again if the program fails before.
+    /// A message arrived. The next call acknowledges it, so that it comes again if the program fails before; see
+    /// [`Acknowledge`].
     Message(Message),
-    /// A message or a subscription was given up; the text says which and why.
+    /// A message or a subscription was given up; the text says which and why. A message that the broker has
+    /// rejected is kept for [`super::Client::retry_rejected`], unless the text says otherwise.
     Discarded(String),
 }

@@ -7,6 +7,7 @@
     reason = "tests fail loudly"
 )]
 
+mod cloud;
 mod modbus;
 mod mqtt;
 

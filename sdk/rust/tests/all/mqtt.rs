@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use sampan_guest::mqtt::{Client, Event, Message, Options, Properties, Qos, Version};
+use sampan_guest::mqtt::{Acknowledge, Client, Event, Message, Options, Properties, Qos, Version};
 
 use crate::{TEST_TIMEOUT, run};
 
@@ -168,6 +168,25 @@ fn subscriptions_outlast_the_broker_and_unhandled_messages_come_again() {
         broker.tool("pub", "-t in/a -q 1 -m unwanted");
         broker.tool("pub", "-t other -q 1 -m wanted");
         assert_eq!(received(&mut client).payload, b"wanted");
+    }
+}
+
+#[test]
+fn messages_come_again_until_the_program_acknowledges_them() {
+    for version in VERSIONS {
+        let mut broker = Broker::new(8);
+        broker.start("");
+        broker.tool("pub", "-t in/a -q 1 -r -m retained");
+        let mut client = Client::open(broker.options(version)).unwrap();
+        client.set_acknowledge(Acknowledge::Manually);
+        client.subscribe("in/a", Qos::AtLeastOnce).unwrap();
+        assert!(received(&mut client).retain);
+        let first = client.delivery();
+        broker.tool("pub", "-t in/a -q 1 -m live");
+        assert!(!received(&mut client).retain);
+        client.acknowledge(first);
+        client.close(TEST_TIMEOUT).unwrap();
+        assert_eq!(received(&mut Client::open(broker.options(version)).unwrap()).payload, b"live");
     }
 }
 

@@ -1,0 +1,160 @@
+//! An open connection to the broker: its bytes, and the pings that check it.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use super::sender::Now;
+use super::session::Session;
+use super::wire::{Packet, kind};
+use super::{Event, Message};
+use crate::host::Deadline;
+use crate::net::{Link, Pollable};
+
+/// A connection that has lasted so long is not one that the broker accepts only to drop it.
+const STABLE: Duration = Duration::from_secs(30);
+
+pub(super) struct Connection {
+    link: Box<dyn Link>,
+    input: Vec<u8>,
+    /// How many of the next bytes belong to a discarded message.
+    unwanted: usize,
+    /// When the next PINGREQ is due.
+    ping: Option<Deadline>,
+    /// Until when the broker must send something.
+    answer: Option<Deadline>,
+    stable: Deadline,
+    /// How many messages the broker had acknowledged before this connection.
+    acknowledged: u64,
+}
+
+/// How long a call may wait, and what else ends its waiting.
+#[derive(Clone, Copy)]
+pub(super) struct Wait<'a> {
+    pub time: Duration,
+    pub others: &'a [&'a Pollable],
+}
+
+impl Connection {
+    /// Sends the CONNECT.
+    pub(super) fn open(mut link: Box<dyn Link>, session: &Session) -> io::Result<Self> {
+        let timeout = session.options.timeout;
+        link.send(&Packet::connect(&session.options.connect())?.encode(), timeout)?;
+        let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(STABLE));
+        let acknowledged = session.sender.acknowledged;
+        Ok(Self { link, input: Vec::new(), unwanted: 0, ping: None, answer, stable, acknowledged })
+    }
+
+    /// Whether it has lasted, or has delivered a message.
+    pub(super) fn has_worked(&self, session: &Session) -> bool {
+        self.stable.passed() || session.sender.acknowledged > self.acknowledged
+    }
+
+    /// Sends the output and a DISCONNECT, so that the broker does not publish the will.
+    pub(super) fn close(&mut self, session: &mut Session, time: Duration) -> io::Result<()> {
+        let deadline = Deadline::after(time);
+        session.inbox.fill(&mut session.output);
+        session.output.extend(Packet::new(kind::DISCONNECT, &[]).encode());
+        self.link.send(&std::mem::take(&mut session.output), time)?;
+        session.sender.flushed();
+        session.sender.settle();
+        // Closing with unread bytes would reset the connection before the broker has read everything.
+        while !deadline.passed() && self.link.receive(deadline.left()).is_ok() {}
+        Ok(())
+    }
+
+    /// Sends the output, then handles packets up to the first that causes an event or needs an answer.
+    pub(super) fn step(
+        &mut self,
+        session: &mut Session,
+        wait: Wait<'_>,
+        clock: &dyn Fn() -> Now,
+    ) -> io::Result<Option<Event>> {
+        self.keep_alive(session, clock());
+        let sends = !session.output.is_empty();
+        if sends {
+            let sent = self.link.send(&std::mem::take(&mut session.output), session.options.timeout);
+            sent.map_err(|error| lost(session, error))?;
+            session.sender.flushed();
+        }
+        let buffered = self.input.len();
+        let mut event = self.handle_input(session, clock())?;
+        if self.input.len() == buffered {
+            let wakeup = session.next_wakeup().map_or(Duration::MAX, |at| at.saturating_sub(clock().running));
+            // After progress, further messages may be sent without waiting for the broker.
+            self.wait(
+                session,
+                Wait { time: if sends { Duration::ZERO } else { wait.time.min(wakeup) }, ..wait },
+            )?;
+            event = self.handle_input(session, clock())?;
+        }
+        session.sender.settle();
+        Ok(event)
+    }
+
+    fn handle_input(&mut self, session: &mut Session, now: Now) -> io::Result<Option<Event>> {
+        let mut event = None;
+        while event.is_none() && session.output.is_empty() {
+            self.skip();
+            event = match Packet::take(&mut self.input, session.options.max_packet_bytes) {
+                Ok(None) => break,
+                Ok(Some(packet)) => session.receive(&packet, now)?,
+                // A broker of MQTT 3.1.1 does not know the limit, and would send the message on every connection.
+                Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                    let Some((packet, size)) = Packet::beginning(&self.input) else { break };
+                    self.unwanted = size;
+                    self.skip();
+                    session.receive(&packet, now)?.map(|event| match event {
+                        Event::Message(Message { topic, .. }) => {
+                            session.inbox.handled(session.inbox.last());
+                            Event::Discarded(format!("a message from {topic}: {error}"))
+                        }
+                        other => other,
+                    })
+                }
+                Err(error) => return Err(error),
+            };
+            self.answer = None;
+        }
+        Ok(event)
+    }
+
+    fn skip(&mut self) {
+        self.unwanted -= self.input.drain(..self.unwanted.min(self.input.len())).len();
+    }
+
+    fn wait(&mut self, session: &mut Session, wait: Wait<'_>) -> io::Result<()> {
+        let time =
+            self.ping.into_iter().chain(self.answer).map(Deadline::left).fold(wait.time, Duration::min);
+        let bytes = self.link.receive_with(time, wait.others).map_err(|error| lost(session, error))?;
+        if !bytes.is_empty() && session.limits.is_some() {
+            self.answer = None;
+        } else if bytes.is_empty() && self.answer.is_some_and(Deadline::passed) {
+            return Err(silence());
+        }
+        self.input.extend(bytes);
+        Ok(())
+    }
+
+    fn keep_alive(&mut self, session: &mut Session, now: Now) {
+        let seconds =
+            session.limits.map_or(0, |limits| limits.keep_alive.unwrap_or(session.options.keep_alive));
+        let interval = Duration::from_secs(seconds.into());
+        if seconds > 0 && self.ping.get_or_insert(Deadline::after(interval)).passed() {
+            session.ping(now);
+            self.ping = Some(Deadline::after(interval));
+            self.answer.get_or_insert(Deadline::after(interval.max(session.options.timeout)));
+        }
+    }
+}
+
+/// Tells the session of a connection's failure, unless it is a timeout: a broker that refuses a message is not silent.
+fn lost(session: &mut Session, error: io::Error) -> io::Error {
+    if !matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) {
+        session.closed_by_broker();
+    }
+    error
+}
+
+pub(super) fn silence() -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, "the broker does not answer")
+}

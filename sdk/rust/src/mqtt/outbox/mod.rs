@@ -1,0 +1,305 @@
+//! A queue of records on disk. It holds none of them in memory, and writes each once.
+//!
+//! A position counts the bytes of all records ever added. Records are appended to segments, whose file names are
+//! their first positions; each has its length and a checksum before it. The file `head` has the position of the
+//! first record that is not done. If its newest content is lost, records are repeated, not lost. So removing records
+//! goes on when `head` cannot be written, and an outbox on a full volume drains.
+
+mod disk;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufReader, ErrorKind, Read, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use self::disk::{Disk, Volume, is_full};
+use super::WhenFull;
+use crate::host::sync_directory;
+
+const HEADER_BYTES: u64 = 8;
+const MAX_SEGMENT_BYTES: u64 = 256 << 10;
+/// The size that `head` gets at the start, so that no later content needs new space.
+const HEAD_BYTES: u64 = 64;
+/// What a file system may need beyond the bytes of a write.
+const SLACK_BYTES: u64 = 64 << 10;
+
+pub(super) struct Outbox {
+    disk: Box<dyn Disk>,
+    folder: PathBuf,
+    capacity: u64,
+    segments: BTreeSet<u64>,
+    head_file: Option<File>,
+    head: u64,
+    /// Whether the first record has passed the first half of an exactly-once delivery.
+    received: bool,
+    /// What the sender remembers about the first record; at most 40 bytes.
+    note: Vec<u8>,
+    /// Whether `head` lacks the newest progress.
+    is_unsaved: bool,
+    /// Whether the last segment ends in damage, so that the next record begins a new one.
+    is_sealed: bool,
+    end: u64,
+}
+
+fn frame(record: &[u8], into: &mut Vec<u8>) {
+    into.extend((record.len() as u32).to_le_bytes());
+    into.extend(crc32fast::hash(record).to_le_bytes());
+    into.extend(record);
+}
+
+/// The next record; `None` at the end and where the file is damaged.
+fn unframe(file: &mut dyn Read) -> io::Result<Option<Vec<u8>>> {
+    let (mut header, mut record) = (Vec::new(), Vec::new());
+    file.take(HEADER_BYTES).read_to_end(&mut header)?;
+    let [length, checksum] = header.as_chunks().0 else { return Ok(None) };
+    file.take(u32::from_le_bytes(*length).into()).read_to_end(&mut record)?;
+    Ok((!record.is_empty() && crc32fast::hash(&record).to_le_bytes() == *checksum).then_some(record))
+}
+
+fn open_if_present(path: &Path) -> io::Result<Option<File>> {
+    match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+impl Outbox {
+    pub(super) fn open(folder: &Path, capacity: u64) -> io::Result<Self> {
+        Self::open_on(Box::new(Volume), folder, capacity)
+    }
+
+    fn open_on(disk: Box<dyn Disk>, folder: &Path, capacity: u64) -> io::Result<Self> {
+        if !folder.is_dir() {
+            fs::create_dir_all(folder)?;
+            // The parent may be one that the program cannot open.
+            let _ = folder.parent().map(sync_directory);
+        }
+        let mut segments = BTreeSet::new();
+        for entry in fs::read_dir(folder)? {
+            segments.extend(
+                entry?.file_name().to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()),
+            );
+        }
+        let saved = open_if_present(&folder.join("head"))?.map(|mut file| unframe(&mut file)).transpose()?;
+        let saved = saved.flatten().unwrap_or_default();
+        let (head, rest) =
+            saved.split_first_chunk().map_or((0, &[][..]), |(head, rest)| (u64::from_le_bytes(*head), rest));
+        let mut outbox = Self {
+            disk,
+            folder: folder.to_owned(),
+            capacity,
+            segments,
+            head_file: None,
+            head,
+            received: rest == [1],
+            note: rest.get(1..).unwrap_or_default().to_vec(),
+            is_unsaved: false,
+            is_sealed: false,
+            end: head,
+        };
+        match outbox.reserve_head() {
+            Err(error) if !is_full(&error) => return Err(error),
+            _ => {}
+        }
+        if let (Some(&first), Some(&last)) = (outbox.segments.first(), outbox.segments.last()) {
+            outbox.recover(last)?;
+            outbox.remove_before(first);
+        }
+        Ok(outbox)
+    }
+
+    fn reserve_head(&mut self) -> io::Result<()> {
+        let file = self.head_file.insert(self.disk.open(&self.folder.join("head"))?);
+        let length = file.metadata()?.len();
+        self.disk.write(file, length, &vec![0; HEAD_BYTES.saturating_sub(length) as usize])
+    }
+
+    /// Finds the end. After an interrupted write, new records go to a new segment, and reading reports the damage.
+    fn recover(&mut self, last: u64) -> io::Result<()> {
+        let file = File::open(self.path(last))?;
+        self.end = self.head.max(last + file.metadata()?.len());
+        let (mut reader, mut intact) = (BufReader::new(file), last);
+        while let Some(record) = unframe(&mut reader)? {
+            intact += HEADER_BYTES + record.len() as u64;
+        }
+        self.is_sealed = intact != self.end;
+        Ok(())
+    }
+
+    fn path(&self, segment: u64) -> PathBuf {
+        self.folder.join(format!("{segment:020}.log"))
+    }
+
+    fn segment_end(&self, position: u64) -> u64 {
+        self.segments.range(position + 1..).next().copied().unwrap_or(self.end)
+    }
+
+    pub(super) fn head(&self) -> u64 {
+        self.head
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Appends all records durably with one sync, or none of them.
+    pub(super) fn push(&mut self, records: &[Vec<u8>], when_full: WhenFull) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        records.iter().for_each(|record| frame(record, &mut bytes));
+        let size = bytes.len() as u64;
+        if size == 0 {
+            return Ok(());
+        }
+        while self.end - self.head + size > self.capacity {
+            if when_full == WhenFull::Refuse || size > self.capacity {
+                return Err(io::Error::new(
+                    ErrorKind::StorageFull,
+                    format!("the outbox of {} bytes is full", self.capacity),
+                ));
+            }
+            self.remove_before(self.segment_end(self.head));
+        }
+        let mut freed = 0;
+        loop {
+            let Err(error) = self.append(&bytes) else { return Ok(()) };
+            let first = self.segments.first().copied().unwrap_or(self.end);
+            let (boundary, is_in_vain) = (self.segment_end(first), freed + self.end - first < size);
+            // If the space of dropped records does not help, something else fills the volume.
+            let may_drop = when_full == WhenFull::DropOldest && !is_in_vain && freed < size + SLACK_BYTES;
+            if !is_full(&error) || boundary == first || (boundary > self.head && !may_drop) {
+                return Err(error);
+            }
+            self.remove_before(boundary);
+            self.remove_last_if_done();
+            if self.segments.contains(&first) {
+                return Err(error);
+            }
+            freed += boundary - first;
+        }
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let limit = MAX_SEGMENT_BYTES.min(self.capacity / 8);
+        let last = self.segments.last().copied().filter(|last| !self.is_sealed && self.end - last < limit);
+        let segment = last.unwrap_or(self.end);
+        let file = self.disk.open(&self.path(segment))?;
+        if last.is_none() {
+            self.disk.truncate(&file, 0)?;
+            sync_directory(&self.folder)?;
+            self.segments.insert(segment);
+            self.is_sealed = false;
+        }
+        let offset = self.end - segment;
+        let written = self.disk.write(&file, offset, bytes).and_then(|()| self.disk.sync(&file));
+        match written {
+            Ok(()) => self.end += bytes.len() as u64,
+            // What lies beyond the first position of the next segment is never read.
+            Err(_) => self.is_sealed = self.disk.truncate(&file, offset).is_err(),
+        }
+        written
+    }
+
+    /// The record at a position, or `None` if it is damaged, and the next position. If the damage hides where the next
+    /// record begins, the rest of the segment is skipped.
+    pub(super) fn read(&self, position: u64) -> io::Result<(Option<Vec<u8>>, u64)> {
+        let segment = *self.segments.range(..=position).next_back().ok_or(ErrorKind::NotFound)?;
+        let end = self.segment_end(position);
+        let Some(mut file) = open_if_present(&self.path(segment))? else { return Ok((None, end)) };
+        file.seek(SeekFrom::Start(position - segment))?;
+        let mut rest = BufReader::with_capacity(512, file).take(end - position);
+        let record = unframe(&mut rest)?;
+        let next = end - rest.limit();
+        let is_framed = record.is_some() || unframe(&mut rest)?.is_some();
+        Ok((record, if is_framed { next } else { end }))
+    }
+
+    /// The records before a position are done.
+    pub(super) fn remove_before(&mut self, position: u64) {
+        if position > self.head {
+            let needs_sync = std::mem::take(&mut self.received);
+            self.head = position;
+            self.note.clear();
+            self.save(needs_sync);
+        }
+        let count = self.segments.len();
+        while let (Some(&first), Some(&second)) = (self.segments.first(), self.segments.iter().nth(1))
+            && second <= self.head
+            && self.remove(first)
+        {}
+        if self.is_unsaved {
+            self.remove_last_if_done();
+            if self.segments.len() < count {
+                self.save(false);
+            }
+        }
+    }
+
+    /// Frees the last segment too, for a volume that is full.
+    fn remove_last_if_done(&mut self) {
+        let Some(&last) = self.segments.last().filter(|_| self.segments.len() == 1 && self.head == self.end)
+        else {
+            return;
+        };
+        // Without segments, a restart goes on at the position in `head`. If that is stale, what `head` says about its
+        // record would apply to a new one.
+        if !self.is_unsaved || self.head_file.as_ref().is_none_or(|file| self.disk.truncate(file, 0).is_ok())
+        {
+            self.remove(last);
+        }
+    }
+
+    /// Returns whether the segment is gone.
+    fn remove(&mut self, segment: u64) -> bool {
+        match fs::remove_file(self.path(segment)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => false,
+            _ => self.segments.remove(&segment),
+        }
+    }
+
+    pub(super) fn is_received(&self, position: u64) -> bool {
+        self.received && position == self.head
+    }
+
+    /// Records that the broker has the record at this position, so that it must not be published again.
+    pub(super) fn set_received(&mut self, position: u64) {
+        if position == self.head {
+            self.received = true;
+            self.note.clear();
+            self.save(true);
+        }
+    }
+
+    /// What was noted about the first record.
+    pub(super) fn note(&self) -> &[u8] {
+        &self.note
+    }
+
+    /// Keeps a note until the first record is done, unless the broker has that record.
+    pub(super) fn set_note(&mut self, note: Vec<u8>) {
+        if !self.received && note != self.note {
+            self.note = note;
+            self.save(false);
+        }
+    }
+
+    fn save(&mut self, needs_sync: bool) {
+        let saved = self.write_head(needs_sync);
+        if let (Err(error), false) = (&saved, self.is_unsaved) {
+            log::warn!("failed to record the outbox's progress, so a restart may repeat messages: {error}");
+        }
+        self.is_unsaved = saved.is_err();
+    }
+
+    fn write_head(&mut self, needs_sync: bool) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        frame(&[&self.head.to_le_bytes()[..], &[self.received.into()], &self.note].concat(), &mut bytes);
+        let file = match &self.head_file {
+            Some(file) => file,
+            None => self.head_file.insert(self.disk.open(&self.folder.join("head"))?),
+        };
+        self.disk.write(file, 0, &bytes)?;
+        if needs_sync { self.disk.sync(file) } else { Ok(()) }
+    }
+}
