@@ -139,6 +139,11 @@ impl Sender {
         Stage::Sent { at: now.running, due, is_read: false }
     }
 
+    /// Whether the output has a message that needs no acknowledgement.
+    pub(super) fn has_written(&self) -> bool {
+        self.flights.iter().any(|flight| flight.stage == Stage::Written)
+    }
+
     /// The socket has taken the output.
     pub(super) fn flushed(&mut self) {
         for flight in self.flights.iter_mut().filter(|flight| flight.stage == Stage::Written) {

@@ -15,6 +15,18 @@ const SUBSCRIPTION_IDS: u16 = 0x4000;
 /// Reason codes from here on are failures.
 const FAILED: u8 = 0x80;
 
+/// After the broker has closed a connection, it may do so again, and messages without acknowledgements would be lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caution {
+    None,
+    /// Messages wait for the response to a ping.
+    AwaitsPing,
+    /// One message is sent.
+    SendsOne,
+    /// That message has no acknowledgement, so the others wait for the response to a ping after it.
+    AwaitsSecondPing,
+}
+
 pub(super) struct Session {
     pub options: Options,
     /// `Some` from the broker's acceptance to the end of the connection.
@@ -32,8 +44,7 @@ pub(super) struct Session {
     pings: u32,
     /// When the last ping was sent.
     last_ping: Duration,
-    /// Whether messages wait for the response to a ping, because the broker may close this connection as it did the last.
-    is_wary: bool,
+    caution: Caution,
     /// Filters; one without a quality of service is being unsubscribed.
     filters: BTreeMap<String, Option<Qos>>,
     requests: BTreeMap<u16, String>,
@@ -55,7 +66,7 @@ impl Session {
             output: Vec::new(),
             pings: 0,
             last_ping: Duration::ZERO,
-            is_wary: false,
+            caution: Caution::None,
             filters: BTreeMap::new(),
             requests: BTreeMap::new(),
             last_request: 0,
@@ -86,7 +97,7 @@ impl Session {
     }
 
     pub(super) fn closed_by_broker(&mut self) {
-        self.is_wary = true;
+        self.caution = Caution::AwaitsPing;
         self.sender.closed_by_broker();
     }
 
@@ -123,12 +134,22 @@ impl Session {
             ))));
         }
         self.inbox.fill(&mut self.output);
-        let Some(limits) = self.limits.filter(|_| !self.is_wary) else { return Ok(None) };
+        let Some(limits) = self.limits.filter(|_| matches!(self.caution, Caution::None | Caution::SendsOne))
+        else {
+            return Ok(None);
+        };
         self.sender.check_acknowledgements(now)?;
         if self.pings == 0 && self.sender.due(Read::Unconfirmed).is_some_and(|due| due <= now.running) {
             self.ping(now);
         }
-        self.sender.fill(Limits { qos: limits.qos.min(self.max_qos), ..limits }, now, &mut self.output)
+        let in_flight = if self.caution == Caution::SendsOne { 1 } else { limits.in_flight };
+        let limits = Limits { qos: limits.qos.min(self.max_qos), in_flight, ..limits };
+        let event = self.sender.fill(limits, now, &mut self.output)?;
+        if self.caution == Caution::SendsOne && self.sender.has_written() {
+            self.caution = Caution::AwaitsSecondPing;
+            self.ping(now);
+        }
+        Ok(event)
     }
 
     /// Handles a packet of the broker; an error ends the connection.
@@ -138,13 +159,17 @@ impl Session {
             (kind::CONNACK, None) => self.accepted(packet, now).map(|()| Some(Event::Connected)),
             (kind::DISCONNECT, _) => {
                 let (code, error) = packet.disconnection();
-                self.is_wary = true;
+                self.caution = Caution::AwaitsPing;
                 self.sender.dismissed(code);
                 Err(error)
             }
             (_, None) => Err(wire::malformed()),
             (kind::PINGRESP, _) => {
-                (self.pings, self.is_wary) = (self.pings.saturating_sub(1), false);
+                self.pings = self.pings.saturating_sub(1);
+                self.caution = match self.caution {
+                    Caution::AwaitsPing | Caution::SendsOne => Caution::SendsOne,
+                    Caution::AwaitsSecondPing | Caution::None => Caution::None,
+                };
                 if self.pings == 0 {
                     self.sender.confirm(self.last_ping, now);
                 }
@@ -155,6 +180,9 @@ impl Session {
                 Ok(self.inbox.arrived(id, message.qos)?.then_some(Event::Message(message)))
             }
             (kind::PUBACK | kind::PUBREC | kind::PUBCOMP, _) => {
+                if self.caution == Caution::SendsOne {
+                    self.caution = Caution::None;
+                }
                 self.sender.receive(packet, now, &mut self.output)
             }
             (kind, _) => {
@@ -187,8 +215,8 @@ impl Session {
         }
         (self.limits, self.capabilities, self.is_resumed) = (Some(limits), Some(capabilities), is_resumed);
         self.filters.clone().iter().try_for_each(|(filter, qos)| self.set_filter(filter, *qos))?;
-        self.is_wary |= self.sender.trial().has_begun();
-        if self.is_wary {
+        if self.caution != Caution::None || self.sender.trial().has_begun() {
+            self.caution = Caution::AwaitsPing;
             self.ping(now);
         }
         Ok(())

@@ -65,6 +65,7 @@ impl Rig {
         while let Some(Event::Discarded(what)) = self.session.fill(self.now)? {
             self.discarded.push(what);
         }
+        self.session.sender.flushed();
         Ok(std::iter::from_fn(|| Packet::take(&mut self.session.output, u32::MAX).unwrap()).collect())
     }
 
@@ -183,6 +184,17 @@ fn a_broker_that_takes_no_message_makes_the_client_give_up_none() {
         assert!(taken.ends_with(&["0", "1", "2", "3"].map(String::from)), "{taken:?}");
         assert_eq!((rig.discarded.len(), rig.session.backlog()), (0, 0));
     }
+}
+
+#[test]
+fn a_broker_that_closes_each_connection_gets_one_unacknowledged_message_on_each() {
+    let mut rig = Rig::new(Version::V311);
+    rig.session.closed_by_broker();
+    rig.connect();
+    let messages = numbered(["a"; 30]).into_iter().map(|message| Message { qos: Qos::AtMostOnce, ..message });
+    rig.publish(&messages.collect::<Vec<_>>());
+    rig.run(6, |_, _| Reaction::Close);
+    assert_eq!(distinct(rig.run(10, |_, _| Reaction::Take)), (3..30).collect::<Vec<_>>());
 }
 
 #[test]
