@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use sampan_mqtt_wire::server::{self as broker, Request};
 use sampan_mqtt_wire::{Message, Packet, Qos, Version, topic};
 use sampan_network::dns::{Machine, Objects, Resolver, Zone, server};
 use sampan_network::service::{CachedService, CachedSlice};
@@ -41,6 +42,35 @@ fn mqtt_packets() {
             }
         }
         rest.is_empty()
+    });
+}
+
+#[test]
+fn mqtt_packets_of_clients() {
+    let seeds = [
+        // CONNECT of version 5 with a will and a login, and of 3.1.1; PUBLISH, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT.
+        &b"\x10\x25\0\x04MQTT\x05\xce\0\x3c\x03\x21\0\x0a\0\x01c\x05\x18\0\0\0\x05\0\x01w\0\x01x\0\x01u\0\x01p"[..],
+        b"\x10\x0d\0\x04MQTT\x04\x02\0\x3c\0\x01c",
+        b"\x32\x1a\0\x01t\0\x07\x13\x02\0\0\0\x09\x08\0\x01r\x23\0\x01\x26\0\x01k\0\x01vp",
+        b"\x82\x09\0\x01\x02\x0b\x07\0\x01#\x2d\xa2\x06\0\x02\0\0\x01#",
+        b"\xe0\x07\x04\x05\x11\0\0\0\x09",
+    ]
+    .map(<[u8]>::to_vec);
+    Target::new("mqtt-broker", Format::Binary, &seeds).cases(5000).run(|mut input| {
+        while let Ok(Some(frame)) = broker::Frame::split(input, 1 << 20) {
+            drop(frame.login());
+            for version in [Version::V311, Version::V5] {
+                if let Ok(Request::Publish(message)) = frame.request(version) {
+                    let mut bytes = Vec::new();
+                    message.encode(version, &mut bytes);
+                    assert_eq!(bytes.len(), message.size(version));
+                    let again = broker::Frame::split(&bytes, usize::MAX).unwrap().unwrap();
+                    assert_eq!(again.request(version), Ok(Request::Publish(message)));
+                }
+            }
+            input = &input[frame.size..];
+        }
+        input.is_empty()
     });
 }
 

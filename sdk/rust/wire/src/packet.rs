@@ -2,7 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
-use crate::{Message, Properties, Qos, Version};
+use crate::field::{Reader, is_text, property::*, qos, with_length};
+use crate::{Message, Properties, Qos, Version, topic::is_filter};
 
 /// The types of packets.
 #[allow(missing_docs, reason = "the protocol's names")]
@@ -23,26 +24,6 @@ pub mod kind {
     pub const DISCONNECT: u8 = 14;
 }
 
-// The identifiers of properties.
-const MESSAGE_EXPIRY: u8 = 0x02;
-const CONTENT_TYPE: u8 = 0x03;
-const RESPONSE_TOPIC: u8 = 0x08;
-const CORRELATION_DATA: u8 = 0x09;
-const SESSION_EXPIRY: u8 = 0x11;
-const ASSIGNED_CLIENT_ID: u8 = 0x12;
-const SERVER_KEEP_ALIVE: u8 = 0x13;
-const SERVER_REFERENCE: u8 = 0x1c;
-const REASON_STRING: u8 = 0x1f;
-const RECEIVE_MAXIMUM: u8 = 0x21;
-const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
-const MAXIMUM_QOS: u8 = 0x24;
-const RETAIN_AVAILABLE: u8 = 0x25;
-const USER_PROPERTY: u8 = 0x26;
-const MAXIMUM_PACKET_SIZE: u8 = 0x27;
-const WILDCARDS_AVAILABLE: u8 = 0x28;
-const SUBSCRIPTION_IDS_AVAILABLE: u8 = 0x29;
-const SHARED_AVAILABLE: u8 = 0x2a;
-
 /// The flag of a PUBLISH that may have been sent before.
 pub const DUPLICATE: u8 = 8;
 /// The protocol's limit.
@@ -55,7 +36,7 @@ pub struct Packet {
     pub kind: u8,
     /// The low four bits of its first byte.
     pub flags: u8,
-    body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 /// What a broker allows on a connection.
@@ -304,9 +285,7 @@ impl Packet {
 
     /// A SUBSCRIBE, or without a quality of service an UNSUBSCRIBE.
     pub fn subscription(version: Version, filter: &str, qos: Option<Qos>, id: u16) -> io::Result<Self> {
-        let mut levels = filter.rsplit('/').enumerate();
-        let valid = levels.all(|level| matches!(level, (0, "#") | (_, "+")) || !level.1.contains(['#', '+']));
-        if filter.is_empty() || !valid {
+        if !is_filter(filter) {
             return Err(invalid(format!("{filter:?} is not a topic filter")));
         }
         let mut body = [id.to_be_bytes().to_vec(), section(version, &[]), text(filter)?].concat();
@@ -333,22 +312,6 @@ pub fn reason(code: u8) -> String {
     meaning.to_owned()
 }
 
-fn qos(number: u8) -> Option<Qos> {
-    [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce].get(usize::from(number)).copied()
-}
-
-/// Bytes after their length, which is written with seven bits a byte.
-fn with_length(bytes: &[u8]) -> Vec<u8> {
-    let (mut all, mut rest) = (Vec::new(), bytes.len());
-    while rest >= 0x80 {
-        all.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    all.push(rest as u8);
-    all.extend(bytes);
-    all
-}
-
 fn section(version: Version, properties: &[u8]) -> Vec<u8> {
     if version == Version::V5 { with_length(properties) } else { Vec::new() }
 }
@@ -360,7 +323,7 @@ fn binary(bytes: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Brokers close the connection on control characters and on Unicode's noncharacters.
 fn text(text: &str) -> io::Result<Vec<u8>> {
-    if text.contains(|c: char| c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || c as u16 >= 0xfffe) {
+    if !is_text(text) {
         return Err(invalid(format!("{text:?} contains a character that MQTT does not allow")));
     }
     binary(text.as_bytes())
@@ -390,35 +353,7 @@ fn properties(all: &Properties) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
-        self.0.split_off(..length)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.bytes(N)?.try_into().ok()
-    }
-
-    fn word(&mut self) -> Option<u16> {
-        self.array().map(u16::from_be_bytes)
-    }
-
-    fn length(&mut self) -> Option<usize> {
-        let count = self.0.iter().take(4).position(|byte| *byte < 0x80)? + 1;
-        Some(self.bytes(count)?.iter().rfold(0, |length, byte| length << 7 | usize::from(byte & 0x7f)))
-    }
-
-    fn binary(&mut self) -> Option<Vec<u8>> {
-        let length = self.word()?;
-        Some(self.bytes(length.into())?.to_vec())
-    }
-
-    fn text(&mut self) -> Option<String> {
-        String::from_utf8(self.binary()?).ok()
-    }
-
+impl Reader<'_> {
     fn properties(&mut self, version: Version) -> Option<(Properties, Limits, Capabilities)> {
         let length = if version == Version::V5 { self.length()? } else { 0 };
         let (mut reader, mut message) = (Reader(self.bytes(length)?), Properties::default());
@@ -450,13 +385,7 @@ impl<'a> Reader<'a> {
                 ASSIGNED_CLIENT_ID => more.assigned_client_id = String::from_utf8(reader.binary()?).ok(),
                 REASON_STRING => more.reason = String::from_utf8(reader.binary()?).ok(),
                 SERVER_REFERENCE => more.server_reference = String::from_utf8(reader.binary()?).ok(),
-                // The others are skipped, by their types.
-                0x01 | 0x17 | 0x19 => _ = reader.bytes(1)?,
-                0x23 => _ = reader.bytes(2)?,
-                0x18 => _ = reader.bytes(4)?,
-                0x0b => _ = reader.length()?,
-                0x15 | 0x16 | 0x1a => _ = reader.binary()?,
-                _ => return None,
+                _ => _ = reader.value(id)?,
             }
         }
         Some((message, limits, more))

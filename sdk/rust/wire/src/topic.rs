@@ -25,6 +25,18 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
+/// Whether a string can be the topic of a message: it is not empty, and has no wildcards.
+pub fn is_name(name: &str) -> bool {
+    !name.is_empty() && !name.bytes().any(|byte| matches!(byte, b'+' | b'#'))
+}
+
+/// Whether a string is a filter: each wildcard is a whole level, and `#` is the last one.
+pub fn is_filter(filter: &str) -> bool {
+    let mut levels = filter.rsplit('/').enumerate();
+    !filter.is_empty()
+        && levels.all(|level| matches!(level, (0, "#") | (_, "+")) || !level.1.contains(['#', '+']))
+}
+
 /// The topic of a subject.
 pub fn from_subject(subject: &str) -> String {
     match subject.strip_prefix(VERBATIM) {
