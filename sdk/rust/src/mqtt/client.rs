@@ -2,14 +2,14 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::connection::{Connection, Wait, silence};
 use super::sender::Now;
 use super::session::Session;
 use super::wire::{self, Capabilities, Packet};
-use super::{Acknowledge, Delivery, Event, Message, Options, Qos, Receipt, known};
+use super::{Acknowledge, Delivery, Event, Message, Options, Qos, Receipt, Version, known};
 use crate::host::{self, Deadline};
 use crate::net::{self, Dial, Pollable};
 
@@ -31,6 +31,7 @@ pub struct Client {
     pause: Duration,
     started: Instant,
     acknowledge: Acknowledge,
+    negotiates_version: bool,
     /// The message of the last [`Event::Message`].
     delivery: Delivery,
 }
@@ -59,6 +60,7 @@ impl Client {
             pause: FIRST_PAUSE,
             started: Instant::now(),
             acknowledge: Acknowledge::Automatically,
+            negotiates_version: false,
         })
     }
 
@@ -83,6 +85,23 @@ impl Client {
     /// Sets who acknowledges received messages; [`Acknowledge::Automatically`].
     pub fn set_acknowledge(&mut self, mode: Acknowledge) {
         self.acknowledge = mode;
+    }
+
+    /// Sets the most unacknowledged messages that a broker of MQTT 5 may send, from the next connection on. Without it
+    /// the broker decides; Mosquitto sends 20.
+    pub fn set_receive_maximum(&mut self, count: NonZeroU16) {
+        self.session.receive_maximum = Some(count.get());
+    }
+
+    /// Tries MQTT 5 for each connection, and MQTT 3.1.1 if the broker does not accept that, instead of
+    /// [`Options::version`]. Call it before the first poll.
+    pub fn negotiate_version(&mut self) {
+        (self.negotiates_version, self.session.options.version) = (true, Version::V5);
+    }
+
+    /// The version of the open connection, or of the next attempt.
+    pub fn version(&self) -> Version {
+        self.session.options.version
     }
 
     /// Adds a message to the outbox; it is on the disk when this returns. Messages are sent in this order.
@@ -219,12 +238,26 @@ impl Client {
                     }
                     return event;
                 }
+                Err(_) if self.falls_back() => self.session.disconnected(),
                 Err(error) => {
                     self.pause();
                     return Some(Event::Disconnected(error));
                 }
             }
         }
+    }
+
+    /// Prepares an attempt with MQTT 3.1.1 if the broker has just not accepted MQTT 5.
+    fn falls_back(&mut self) -> bool {
+        let is_refused = matches!(self.state, State::Open(_)) && self.session.limits.is_none();
+        let falls_back = self.negotiates_version && is_refused && self.version() == Version::V5;
+        if self.negotiates_version {
+            self.session.options.version = if falls_back { Version::V311 } else { Version::V5 };
+        }
+        if falls_back {
+            self.state = State::Paused(Deadline::after(Duration::ZERO));
+        }
+        falls_back
     }
 
     fn pause(&mut self) {

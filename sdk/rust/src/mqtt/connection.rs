@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::sender::Now;
 use super::session::Session;
-use super::wire::{Packet, kind};
+use super::wire::{Connect, Packet, kind};
 use super::{Event, Message};
 use crate::host::Deadline;
 use crate::net::{Link, Pollable};
@@ -38,7 +38,8 @@ impl Connection {
     /// Sends the CONNECT.
     pub(super) fn open(mut link: Box<dyn Link>, session: &Session) -> io::Result<Self> {
         let timeout = session.options.timeout;
-        link.send(&Packet::connect(&session.options.connect())?.encode(), timeout)?;
+        let connect = Connect { max_in_flight: session.receive_maximum, ..session.options.connect() };
+        link.send(&Packet::connect(&connect)?.encode(), timeout)?;
         let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(STABLE));
         let acknowledged = session.sender.acknowledged;
         Ok(Self { link, input: Vec::new(), unwanted: 0, ping: None, answer, stable, acknowledged })

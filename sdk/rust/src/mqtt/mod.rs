@@ -18,6 +18,7 @@
 
 mod client;
 mod connection;
+mod environment;
 mod inbox;
 mod known;
 mod outbox;

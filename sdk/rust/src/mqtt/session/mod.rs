@@ -36,6 +36,8 @@ pub(super) struct Session {
     /// Whether the broker had the session at the last connection.
     pub is_resumed: bool,
     pub max_qos: Qos,
+    /// The most unacknowledged messages that a broker of MQTT 5 may send.
+    pub receive_maximum: Option<u16>,
     /// The bytes to send.
     pub output: Vec<u8>,
     pub sender: Sender,
@@ -63,6 +65,7 @@ impl Session {
             capabilities: None,
             is_resumed: false,
             max_qos: Qos::ExactlyOnce,
+            receive_maximum: None,
             output: Vec::new(),
             pings: 0,
             last_ping: Duration::ZERO,
