@@ -18,11 +18,16 @@ impl Options {
     }
 }
 
-fn read(get: &dyn Fn(&str) -> Option<String>, client_id: &str, outbox: PathBuf) -> io::Result<Option<Options>> {
+fn read(
+    get: &dyn Fn(&str) -> Option<String>,
+    client_id: &str,
+    outbox: PathBuf,
+) -> io::Result<Option<Options>> {
     let trimmed = |name| get(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
     let Some(url) = trimmed("BROKER") else { return Ok(None) };
-    let (address, is_secure) = parse_url(&url)
-        .ok_or_else(|| invalid("invalid SAMPAN_MQTT_BROKER: expected mqtt://HOST:PORT or mqtts://HOST:PORT"))?;
+    let (address, is_secure) = parse_url(&url).ok_or_else(|| {
+        invalid("invalid SAMPAN_MQTT_BROKER: expected mqtt://HOST:PORT or mqtts://HOST:PORT")
+    })?;
     let mut options = Options::new(address, trimmed("CLIENT_ID").as_deref().unwrap_or(client_id), outbox);
     options.tls = match (trimmed("TLS_DIR"), is_secure) {
         (None, _) => is_secure.then(Tls::default),

@@ -1,0 +1,370 @@
+//! The event loop. A turn starts the calls that are due, carries out what the scripts ask for, stores all their messages
+//! with one sync, ends the finished calls, and waits.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant, SystemTime};
+
+use log::{error, info, warn};
+use sampan_guest::mqtt::Message;
+use sampan_guest::mqtt::wire::topic;
+use sampan_guest::{readiness, shutdown};
+
+use crate::broker::{Broker, Outcome};
+use crate::engine::{Action, Arguments, CallId, Limits, Operation, Plain};
+use crate::http::{ConnectionId, Fetch, Request, Response, Server};
+use crate::node;
+use crate::settings::Settings;
+use crate::versions::{Exports, Versions};
+
+/// The most calls for messages that one turn starts.
+const BATCH: usize = 64;
+/// The part of the grace period that is kept for the broker.
+const CLOSING_TIME: Duration = Duration::from_secs(3);
+
+/// What a call in progress is for.
+enum Call {
+    Load,
+    /// `is_unsafe`: the outbox has refused messages, of which some may be this call's.
+    Message {
+        topic: String,
+        is_unsafe: bool,
+    },
+    Schedule(String),
+    /// With the method and the path, for the log.
+    Request(ConnectionId, String),
+}
+
+pub struct App {
+    limits: Limits,
+    port: u16,
+    versions: Versions,
+    exports: Exports,
+    /// The next time of each schedule.
+    due: Vec<Option<u64>>,
+    calls: BTreeMap<CallId, Call>,
+    last_call: u64,
+    /// Each with its version.
+    fetches: Vec<(CallId, Operation, Fetch)>,
+    broker: Option<Broker>,
+    server: Option<Server>,
+    is_ready: bool,
+}
+
+impl App {
+    pub fn new(Settings { directory, file, port, limits, broker }: Settings) -> io::Result<Self> {
+        Ok(Self {
+            limits,
+            port,
+            versions: Versions::new(directory, file, limits, Instant::now()),
+            exports: Exports::default(),
+            due: Vec::new(),
+            calls: BTreeMap::new(),
+            last_call: 0,
+            fetches: Vec::new(),
+            broker: broker.map(Broker::open).transpose()?,
+            server: None,
+            is_ready: false,
+        })
+    }
+
+    /// Runs until the container must stop, and then lets the calls in progress finish.
+    pub fn run(mut self) -> io::Result<()> {
+        let stop = shutdown::subscribe();
+        while !shutdown::requested() {
+            self.start_calls();
+            self.advance()?;
+            self.report_readiness();
+            let time = self.time_to_next_start();
+            self.wait(time, stop.as_ref());
+        }
+        self.server.iter_mut().for_each(Server::stop_listening);
+        let grace = shutdown::grace_left().unwrap_or_default();
+        let (closing, now) = (CLOSING_TIME.min(grace / 3), Instant::now());
+        let deadline = now + (grace - closing * 2).min(self.limits.call_timeout + closing);
+        loop {
+            self.advance()?;
+            let is_done = self.calls.is_empty() && !self.server.as_ref().is_some_and(Server::is_writing);
+            let time = deadline.saturating_duration_since(Instant::now());
+            if is_done || time.is_zero() {
+                break;
+            }
+            self.wait(time, None);
+        }
+        self.broker.into_iter().for_each(|broker| broker.close(closing));
+        Ok(())
+    }
+
+    fn start_calls(&mut self) {
+        let now = Instant::now();
+        self.last_call += 1;
+        if self.versions.check(CallId(self.last_call), now) {
+            self.calls.insert(CallId(self.last_call), Call::Load);
+        }
+        self.start_schedules();
+        self.start_messages(now);
+        for (connection, request) in
+            self.server.as_mut().map(|server| server.receive(now)).unwrap_or_default()
+        {
+            let Request { method, url, headers, body } = request;
+            let call =
+                Call::Request(connection, format!("{method} {}", url.split('?').next().unwrap_or_default()));
+            if self.exports.has_http && self.versions.working().is_some() {
+                self.call(
+                    call,
+                    "http",
+                    vec![Plain::Text(method), Plain::Text(url), Plain::pairs(&headers), Plain::Bytes(body)],
+                );
+            } else if let Some(server) = &mut self.server {
+                server.respond(connection, Response::plain(503), now);
+            }
+        }
+    }
+
+    fn start_schedules(&mut self) {
+        let (now, mut starting) = (unix_time().as_secs(), Vec::new());
+        for ((expression, schedule), due) in self.exports.schedules.iter().zip(&mut self.due) {
+            *due = schedule.due(*due, now);
+            if due.is_some_and(|due| due <= now) {
+                *due = schedule.next(now);
+                starting.push(expression.clone());
+            }
+        }
+        for expression in starting {
+            if !self.calls.values().any(|call| matches!(call, Call::Schedule(other) if *other == expression))
+            {
+                let values = vec![Plain::Text(expression.clone()), Plain::Number(now as f64 * 1000.0)];
+                self.call(Call::Schedule(expression), "schedule", values);
+            }
+        }
+    }
+
+    fn start_messages(&mut self, now: Instant) {
+        for _ in 0..BATCH {
+            let Some(broker) = self.broker.as_mut().filter(|_| self.versions.working().is_some()) else {
+                return;
+            };
+            let Some(message) = broker.inbox.start(now) else { return };
+            let (topic, fields) = (message.topic.clone(), Plain::message(message));
+            let matches = |filter: &&String| topic::matches(filter, &topic) && !broker.is_dead_letter(&topic);
+            let filters = Plain::Texts(self.exports.filters.iter().filter(matches).cloned().collect());
+            self.call(
+                Call::Message { topic, is_unsafe: false },
+                "message",
+                [filters].into_iter().chain(fields).collect(),
+            );
+            // Slow handlers must not keep the loop from the broker's pings and from clients.
+            if now.elapsed() > self.limits.busy_timeout / 4 {
+                return;
+            }
+        }
+    }
+
+    fn call(&mut self, call: Call, kind: &str, values: Vec<Plain>) {
+        if let Some(script) = self.versions.working() {
+            self.last_call += 1;
+            self.calls.insert(CallId(self.last_call), call);
+            script.call(CallId(self.last_call), kind, values);
+        }
+    }
+
+    /// Moves the calls in progress on.
+    fn advance(&mut self) -> io::Result<()> {
+        self.advance_fetches();
+        let (mut operations, mut messages, mut finished) = (Vec::new(), Vec::new(), Vec::new());
+        for version in self.versions.all() {
+            version.script.tick(Instant::now());
+            for action in version.script.take_actions() {
+                match action {
+                    Action::Finish(call, result) => finished.push((call, result)),
+                    Action::Publish(operation, message) => {
+                        operations.push((version.id, operation));
+                        messages.push(message);
+                    }
+                    Action::Fetch(operation, request) => {
+                        match Fetch::start(request, self.limits.call_timeout) {
+                            Ok(fetch) => self.fetches.push((version.id, operation, fetch)),
+                            Err(why) => version.script.complete(operation, Err(why)),
+                        }
+                    }
+                    Action::Cancel(operation) => {
+                        self.fetches.retain(|other| (other.0, other.1) != (version.id, operation))
+                    }
+                    Action::Uncaught(why) => error!(target: "js", "uncaught error: {why}"),
+                }
+            }
+        }
+        let stored = self.publish(&messages);
+        for (call, result) in finished {
+            self.finish(call, result)?;
+        }
+        for (version, operation) in operations {
+            self.complete(version, operation, stored.clone().map(|()| Vec::new()));
+        }
+        self.versions.clean_up(Instant::now());
+        self.fetches.retain(|(id, ..)| self.versions.all().any(|version| version.id == *id));
+        self.server.iter_mut().for_each(|server| server.send(Instant::now()));
+        Ok(())
+    }
+
+    fn advance_fetches(&mut self) {
+        // One response may have the largest size, and all together twice that.
+        let limit = self.limits.body_bytes();
+        for (version, operation, mut fetch) in std::mem::take(&mut self.fetches) {
+            let others: usize = self.fetches.iter().map(|(.., other)| other.received()).sum();
+            match fetch.advance(limit.min((2 * limit).saturating_sub(others))).transpose() {
+                None => self.fetches.push((version, operation, fetch)),
+                Some(result) => {
+                    let values = |Response { status, headers, body }| {
+                        vec![Plain::Number(status.into()), Plain::pairs(&headers), Plain::Bytes(body)]
+                    };
+                    self.complete(version, operation, result.map(values));
+                }
+            }
+        }
+    }
+
+    fn complete(&mut self, id: CallId, operation: Operation, result: Result<Vec<Plain>, String>) {
+        if let Some(version) = self.versions.all().find(|version| version.id == id) {
+            version.script.complete(operation, result);
+        }
+    }
+
+    fn publish(&mut self, messages: &[Message]) -> Result<(), String> {
+        let Some(broker) = self.broker.as_mut().filter(|_| !messages.is_empty()) else { return Ok(()) };
+        let Err(error) = broker.publish(messages) else { return Ok(()) };
+        error!(target: "js", "failed to store {} messages in the outbox: {error}", messages.len());
+        for call in self.calls.values_mut() {
+            if let Call::Message { is_unsafe, .. } = call {
+                *is_unsafe = true;
+            }
+        }
+        Err(format!("failed to store the message in the outbox: {error}"))
+    }
+
+    fn finish(&mut self, call: CallId, result: Result<Vec<Plain>, String>) -> io::Result<()> {
+        let now = Instant::now();
+        match (self.calls.remove(&call), result) {
+            (Some(Call::Load), result) => match result.and_then(|values| self.prepare(values)) {
+                Ok(exports) => self.accept(exports, now)?,
+                Err(why) => self.versions.reject(&why, now),
+            },
+            (Some(Call::Message { topic, is_unsafe }), result) => {
+                let outcome = if is_unsafe {
+                    Outcome::Unsafe
+                } else {
+                    result.map_or_else(Outcome::Failed, |_| Outcome::Handled)
+                };
+                if let Some(broker) = &mut self.broker {
+                    broker.end(&topic, outcome, now);
+                }
+            }
+            (Some(Call::Request(connection, request)), result) => {
+                let response = result.and_then(read_response).unwrap_or_else(|why| {
+                    error!(target: "js", "the handler for {request} failed: {why}");
+                    Response::plain(500)
+                });
+                if let Some(server) = &mut self.server {
+                    server.respond(connection, response, now);
+                }
+            }
+            (Some(Call::Schedule(expression)), Err(why)) => {
+                error!(target: "js", "the handler for \"{expression}\" failed: {why}");
+            }
+            (Some(Call::Schedule(_)), Ok(_)) | (None, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that the container can serve a candidate's exports, and opens the port for it.
+    fn prepare(&mut self, values: Vec<Plain>) -> Result<Exports, String> {
+        let exports = Exports::read(values, unix_time().as_secs())?;
+        if !exports.filters.is_empty()
+            && !self.broker.as_ref().is_some_and(|broker| broker.settings.has_session)
+        {
+            return Err(
+                "the export \"messages\" needs the variables SAMPAN_MQTT_BROKER and SAMPAN_MQTT_CLIENT_ID"
+                    .into(),
+            );
+        }
+        if exports.has_http && self.server.is_none() {
+            let server = Server::listen(self.port, &self.limits);
+            self.server =
+                Some(server.map_err(|why| format!("failed to listen on port {}: {why}", self.port))?);
+        }
+        Ok(exports)
+    }
+
+    fn accept(&mut self, exports: Exports, now: Instant) -> io::Result<()> {
+        let (filters, schedules) = (exports.filters.len(), exports.schedules.len());
+        let http = if exports.has_http { format!("port {}", self.port) } else { "none".to_owned() };
+        info!(target: "js", "loaded {}: topic filters: {filters}, schedules: {schedules}, HTTP: {http}", self.versions.file);
+        if filters + schedules == 0 && !exports.has_http {
+            warn!(target: "js", "the script exports no handler: expected messages, schedules or http");
+        }
+        let earlier = |expression: &String| {
+            let mut schedules = self.exports.schedules.iter().zip(&self.due);
+            schedules.find(|((other, _), _)| other == expression).and_then(|(_, due)| *due)
+        };
+        let time = unix_time().as_secs();
+        self.due = exports
+            .schedules
+            .iter()
+            .map(|(expression, schedule)| schedule.due(earlier(expression), time))
+            .collect();
+        self.versions.accept();
+        self.exports = exports;
+        self.broker.iter_mut().try_for_each(|broker| broker.subscribe(&self.exports.filters, now))
+    }
+
+    fn report_readiness(&mut self) {
+        let serves = |broker: &Broker| {
+            if broker.is_unreachable() {
+                self.exports.has_http || self.exports.filters.is_empty()
+            } else {
+                broker.is_subscribed()
+            }
+        };
+        let is_ready = self.broker.as_ref().is_none_or(serves) && self.versions.current.is_some();
+        if std::mem::replace(&mut self.is_ready, is_ready) != is_ready {
+            readiness::set(is_ready);
+        }
+    }
+
+    fn time_to_next_start(&mut self) -> Duration {
+        let (now, is_working) = (Instant::now(), self.versions.working().is_some());
+        let message =
+            self.broker.as_ref().filter(|_| is_working).and_then(|broker| broker.inbox.next_start());
+        let request = self.server.as_ref().is_some_and(Server::has_unread).then_some(now);
+        let next = [message, request].into_iter().flatten().fold(self.versions.next_check(), Instant::min);
+        let schedules =
+            self.due.iter().flatten().map(|due| Duration::from_secs(*due).saturating_sub(unix_time()));
+        schedules.fold(next.saturating_duration_since(now), Duration::min)
+    }
+
+    /// Waits at most this time for something to do, or for `stop`.
+    fn wait(&mut self, time: Duration, stop: Option<&sampan_guest::net::Pollable>) {
+        let now = Instant::now();
+        let ticks = self.versions.all().filter_map(|version| version.script.next_tick(now));
+        let deadlines = ticks.chain(self.fetches.iter().map(|(.., fetch)| fetch.deadline));
+        let time = deadlines.map(|at| at.saturating_duration_since(now)).fold(time, Duration::min);
+        let mut events = self.server.as_ref().map(Server::events).unwrap_or_default();
+        self.fetches.iter().for_each(|(.., fetch)| fetch.add_events(&mut events));
+        let events: Vec<_> = events.iter().chain(stop).collect();
+        // Before the first version, the session's messages would find no handler.
+        match self.broker.as_mut().filter(|_| self.versions.has_loaded) {
+            Some(broker) => broker.wait(time, &events),
+            None => node::wait(time, &events),
+        }
+    }
+}
+
+fn read_response(values: Vec<Plain>) -> Result<Response, String> {
+    let mut values = Arguments(values.into_iter());
+    let status = u16::try_from(values.integer()?).ok().filter(|status| (200..600).contains(status));
+    Ok(Response { status: status.ok_or("invalid status")?, headers: values.pairs()?, body: values.bytes()? })
+}
+
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}

@@ -1,0 +1,205 @@
+//! The one native function, `host(operation, ...arguments)`, on which `web/runtime.js` builds the script's interface.
+//! What takes time becomes an [`Action`] for the event loop.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use rquickjs::context::EvalOptions;
+use rquickjs::{Coerced, Ctx, Exception, IntoJs as _, Value};
+use sampan_guest::mqtt::Version;
+use sampan_guest::mqtt::wire::Packet;
+use sampan_guest::{Store, config};
+
+use super::heap::Usage;
+use super::value::{Arguments, Plain};
+use super::{Action, CallId, Limits, Operation};
+use crate::http::Outgoing;
+use crate::source::Source;
+
+/// The longest text in the log.
+const MAX_LOG_BYTES: usize = 8 << 10;
+/// The longest delay of a timer, as in browsers.
+const MAX_DELAY_MILLIS: f64 = i32::MAX as f64;
+/// What a message costs in memory beside its packet.
+const MESSAGE_OVERHEAD: usize = 128;
+
+/// The state that the engine shares with the functions that JavaScript calls.
+pub struct Host {
+    pub source: Rc<Source>,
+    pub limits: Limits,
+    pub heap: Rc<Usage>,
+    /// When the running code is interrupted.
+    pub deadline: Cell<Instant>,
+    pub is_interrupted: Cell<bool>,
+    /// The call for which the code runs: the one that has started the operation that has woken it.
+    pub current: Cell<Option<CallId>>,
+    pub state: RefCell<State>,
+}
+
+#[derive(Default)]
+pub struct State {
+    pub actions: Vec<Action>,
+    /// The bytes of the messages among the actions.
+    pub published: usize,
+    /// The deadlines of the calls in progress.
+    pub calls: BTreeMap<CallId, Instant>,
+    pub operations: BTreeMap<Operation, Pending>,
+    /// Rejected promises without a handler so far: a hash of each, and its error.
+    pub rejections: Vec<(u64, String)>,
+}
+
+pub struct Pending {
+    pub owner: Option<CallId>,
+    /// When it ends, if it is a timer.
+    pub due: Option<Instant>,
+}
+
+impl Host {
+    pub fn call<'js>(&self, ctx: &Ctx<'js>, values: &[Value<'js>]) -> rquickjs::Result<Value<'js>> {
+        let throw = |why: String| Exception::throw_type(ctx, &why);
+        let Some((name, values)) = values.split_first() else { return Plain::Undefined.into_js(ctx) };
+        let result = match (name.get::<String>()?.as_str(), values) {
+            ("library", [name]) => return library(ctx, &name.get::<String>()?),
+            ("describe", [error]) => Plain::Text(self.describe(error)),
+            ("fail", [call, error]) => {
+                self.finish(CallId(call.get::<f64>()? as u64), Err(self.describe(error)));
+                Plain::Undefined
+            }
+            (name, values) => {
+                let is_kept = matches!(name, "publish" | "fetch" | "set" | "succeed");
+                let max_bytes = if is_kept { self.limits.body_bytes() } else { self.limits.heap_bytes / 2 };
+                let values: Result<Vec<_>, _> =
+                    values.iter().map(|value| Plain::read(value, max_bytes)).collect();
+                self.run(name, Arguments(values.map_err(throw)?.into_iter())).map_err(throw)?
+            }
+        };
+        result.into_js(ctx)
+    }
+
+    fn run(&self, name: &str, mut arguments: Arguments) -> Result<Plain, String> {
+        match name {
+            "encode" => return arguments.bytes().map(Plain::Bytes),
+            "decode" => return Ok(Plain::Text(String::from_utf8_lossy(&arguments.bytes()?).into_owned())),
+            "decodeStrictly" => {
+                return String::from_utf8(arguments.bytes()?)
+                    .map(Plain::Text)
+                    .map_err(|_| "invalid UTF-8".into());
+            }
+            "succeed" => self.finish(CallId(arguments.integer()? as u64), Ok(arguments.0.collect())),
+            "timer" | "cancel" | "publish" | "fetch" => self.operate(name, arguments)?,
+            // QuickJS checks the time only after thousands of steps, which is long if each of them waits for the disk.
+            _ if Instant::now() > self.deadline.get() => return Err(self.limits.busy_error()),
+            "log" => log(&arguments.text()?, arguments.text()?),
+            "config" => {
+                let value = config::get(&arguments.text()?).map_err(|error| error.to_string())?;
+                return Ok(value.map_or(Plain::Undefined, Plain::Text));
+            }
+            _ => return use_store(name, arguments).map_err(|why| format!("the store failed: {why}")),
+        }
+        Ok(Plain::Undefined)
+    }
+
+    fn operate(&self, name: &str, mut arguments: Arguments) -> Result<(), String> {
+        let operation = Operation(arguments.integer()? as u64);
+        let (state, mut due) = (&mut *self.state.borrow_mut(), None);
+        match name {
+            "timer" => {
+                due = Some(
+                    Instant::now() + Duration::from_millis(arguments.number()?.min(MAX_DELAY_MILLIS) as u64),
+                )
+            }
+            "cancel" => {
+                if state.operations.remove(&operation).is_some_and(|pending| pending.due.is_none()) {
+                    state.actions.push(Action::Cancel(operation));
+                }
+                return Ok(());
+            }
+            "publish" if !self.limits.has_broker => {
+                return Err("publish needs the variable SAMPAN_MQTT_BROKER".into());
+            }
+            "publish" => {
+                let (message, limit) = (arguments.message()?, self.limits.body_bytes());
+                let packet = Packet::publish(Version::V5, &message, 1).map_err(|error| error.to_string())?;
+                let bytes = packet.encode().len();
+                if bytes > limit {
+                    return Err(format!("a message of {bytes} bytes is larger than the limit of {limit}"));
+                }
+                if state.published > limit {
+                    return Err("too many messages at once: await publish()".into());
+                }
+                state.published += bytes + MESSAGE_OVERHEAD;
+                state.actions.push(Action::Publish(operation, message));
+            }
+            _ => {
+                let (method, scheme, host) = (arguments.text()?, arguments.text()?, arguments.text()?);
+                let (path, headers, body) = (arguments.text()?, arguments.pairs()?, arguments.bytes()?);
+                state
+                    .actions
+                    .push(Action::Fetch(operation, Outgoing { method, scheme, host, path, headers, body }));
+            }
+        }
+        state.operations.insert(operation, Pending { owner: self.current.get(), due });
+        Ok(())
+    }
+
+    /// Ends a call. The error of one that has already ended, by its timeout, is only logged.
+    pub fn finish(&self, call: CallId, result: Result<Vec<Plain>, String>) {
+        let state = &mut *self.state.borrow_mut();
+        match (state.calls.remove(&call), result) {
+            (Some(_), result) => state.actions.push(Action::Finish(call, result)),
+            (None, Err(why)) => state.actions.push(Action::Uncaught(why)),
+            (None, Ok(_)) => {}
+        }
+    }
+
+    /// A thrown value as text, with the script's line and the stack.
+    pub fn describe(&self, error: &Value<'_>) -> String {
+        let text = |value: &Value<'_>| match value.get::<Coerced<rquickjs::String<'_>>>() {
+            Ok(text) => text.0.to_string_lossy().ok(),
+            Err(_) => value.ctx().catch().get::<String>().ok(),
+        };
+        let mut summary = match text(error) {
+            _ if self.is_interrupted.get() => self.limits.busy_error(),
+            // QuickJS throws null if it cannot allocate the error.
+            Some(text) if !(self.heap.has_refused.get() && error.is_null()) => text,
+            _ if self.heap.has_refused.get() => "out of memory".to_owned(),
+            _ => "an error that cannot be converted to a string".to_owned(),
+        };
+        summary.truncate(summary.floor_char_boundary(MAX_LOG_BYTES));
+        summary + &self.source.explain(&error.as_exception().and_then(Exception::stack).unwrap_or_default())
+    }
+}
+
+fn library<'js>(ctx: &Ctx<'js>, name: &str) -> rquickjs::Result<Value<'js>> {
+    let code = match name {
+        "text" => include_str!("../web/text.js"),
+        "url" => include_str!("../web/url.js"),
+        "http" => include_str!("../web/http.js"),
+        _ => include_str!("../web/fetch.js"),
+    };
+    let mut options = EvalOptions::default();
+    options.filename = Some(format!("sampan:{name}"));
+    ctx.eval_with_options(code, options)
+}
+
+fn log(level: &str, mut text: String) {
+    let level = level.parse().unwrap_or(log::Level::Info);
+    text.truncate(text.floor_char_boundary(MAX_LOG_BYTES));
+    log::log!(target: "script", level, "{text}");
+}
+
+fn use_store(name: &str, mut arguments: Arguments) -> Result<Plain, String> {
+    let store = Store::open(&arguments.text()?).map_err(|error| error.to_string())?;
+    let result = match name {
+        "get" => store.get(&arguments.text()?).map(|value| value.map_or(Plain::Undefined, Plain::Bytes)),
+        "set" => store.set(&arguments.text()?, arguments.bytes()?).map(|()| Plain::Undefined),
+        "delete" => store.delete(&arguments.text()?).map(|()| Plain::Undefined),
+        "increment" => {
+            store.increment(&arguments.text()?, arguments.integer()?).map(|sum| Plain::Number(sum as f64))
+        }
+        _ => store.keys().map(Plain::Texts),
+    };
+    result.map_err(|error| error.to_string())
+}

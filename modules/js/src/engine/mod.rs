@@ -1,0 +1,278 @@
+//! One version of a script, in a QuickJS runtime of its own. The event loop starts calls and completes operations; the
+//! script responds with [`Action`]s. No mistake of a script leaves this module as anything but the error of a call.
+
+mod heap;
+mod host;
+mod imports;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use std::cell::Cell;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use humantime::format_duration;
+use rquickjs::function::Rest;
+use rquickjs::{Context, Ctx, Function, Module, Runtime, Value};
+use sampan_guest::mqtt::Message;
+
+use self::heap::{Heap, Usage};
+use self::host::Host;
+use self::imports::{BUILT_IN, Imports};
+pub use self::value::{Arguments, Plain};
+use crate::http::Outgoing;
+use crate::source::Source;
+
+/// QuickJS measures the stack in linear memory. The node's own stack of 512 KiB grows several times as fast, and its
+/// overflow would end the container. Unoptimised native code has far larger frames.
+const STACK_BYTES: usize = if cfg!(target_os = "wasi") { 64 << 10 } else { 1 << 20 };
+/// The most unhandled rejections that are reported for one turn of the event loop.
+const MAX_REJECTIONS: usize = 16;
+/// The growth of the heap after which QuickJS first collects cycles.
+const GC_BYTES: usize = 256 << 10;
+/// The time that other calls get for their pending jobs after a loop was interrupted.
+const GRACE: Duration = Duration::from_millis(500);
+/// After so many interruptions in one turn, the script's jobs multiply faster than they can be ended.
+const MAX_INTERRUPTIONS: u32 = 4;
+
+/// Identifies a call of a handler, among all versions of the script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CallId(pub u64);
+
+/// Identifies a timer, a publication or a request within one version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Operation(u64);
+
+/// What a script asks of the event loop.
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    Finish(CallId, Result<Vec<Plain>, String>),
+    Publish(Operation, Message),
+    Fetch(Operation, Outgoing),
+    Cancel(Operation),
+    /// An error that belongs to no call in progress.
+    Uncaught(String),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    pub heap_bytes: usize,
+    pub call_timeout: Duration,
+    /// How long code may run without returning to the event loop.
+    pub busy_timeout: Duration,
+    pub has_broker: bool,
+}
+
+pub struct Script {
+    context: Context,
+    host: Rc<Host>,
+    /// The size of the heap after the last collection that this module has caused.
+    collected: usize,
+    /// Why the script cannot go on.
+    pub failure: Option<&'static str>,
+}
+
+impl Limits {
+    /// The largest message, body or stored value.
+    pub fn body_bytes(&self) -> usize {
+        (self.heap_bytes / 8).min(16 << 20)
+    }
+
+    fn busy_error(&self) -> String {
+        let time = format_duration(self.busy_timeout);
+        format!("interrupted: the script ran for {time} without waiting (SAMPAN_JS_BUSY_TIMEOUT)")
+    }
+}
+
+impl Script {
+    /// Creates the runtime. The call `load` then runs the script's files.
+    pub fn new(source: Rc<Source>, limits: Limits) -> rquickjs::Result<Self> {
+        let heap = Rc::new(Usage { limit: Cell::new(usize::MAX), ..Usage::default() });
+        let runtime = Runtime::new_with_alloc(Heap(heap.clone()))?;
+        runtime.set_max_stack_size(STACK_BYTES);
+        runtime.set_loader(Imports(source.clone()), Imports(source.clone()));
+        let host = Rc::new(Host {
+            source,
+            limits,
+            heap,
+            deadline: Cell::new(Instant::now()),
+            is_interrupted: Cell::default(),
+            current: Cell::default(),
+            state: Default::default(),
+        });
+        let context = Context::full(&runtime)?;
+        context.with(|ctx| install(&ctx, host.clone()))?;
+        let watched = host.clone();
+        runtime.set_interrupt_handler(Some(Box::new(move || {
+            let is_late = Instant::now() > watched.deadline.get();
+            watched.is_interrupted.set(watched.is_interrupted.get() || is_late);
+            is_late
+        })));
+        let tracked = host.clone();
+        runtime.set_host_promise_rejection_tracker(Some(Box::new(move |_, promise, error, is_handled| {
+            track_rejection(&tracked, &promise, (!is_handled).then_some(&error));
+        })));
+        host.heap.limit.set(limits.heap_bytes);
+        Ok(Self { context, host, collected: 0, failure: None })
+    }
+
+    pub fn source(&self) -> Rc<Source> {
+        self.host.source.clone()
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.host.heap.used.get()
+    }
+
+    pub fn limit_heap(&self, bytes: usize) {
+        self.host.heap.limit.set(bytes);
+    }
+
+    /// Starts a call of a kind that `web/runtime.js` knows. Exactly one [`Action::Finish`] follows.
+    pub fn call(&mut self, call: CallId, kind: &str, values: Vec<Plain>) {
+        self.host.state.borrow_mut().calls.insert(call, Instant::now() + self.host.limits.call_timeout);
+        self.enter(Some(call), kind, call.0, values);
+    }
+
+    /// Resolves or rejects the promise of an operation.
+    pub fn complete(&mut self, operation: Operation, result: Result<Vec<Plain>, String>) {
+        let Some(pending) = self.host.state.borrow_mut().operations.remove(&operation) else { return };
+        let values = match result {
+            Ok(values) => [Plain::Undefined].into_iter().chain(values).collect(),
+            Err(why) => vec![Plain::Text(why)],
+        };
+        self.enter(
+            pending.owner,
+            if pending.due.is_some() { "timer" } else { "complete" },
+            operation.0,
+            values,
+        );
+    }
+
+    /// Runs the earliest timer that is due, and fails the calls whose time is over.
+    pub fn tick(&mut self, now: Instant) {
+        if let Some((_, operation)) = self.first_timer().filter(|(due, _)| *due <= now) {
+            self.complete(operation, Ok(Vec::new()));
+        }
+        let timeout = format_duration(self.host.limits.call_timeout);
+        self.fail_calls(Some(now), &|| {
+            format!("the call did not finish within {timeout} (SAMPAN_JS_TIMEOUT)")
+        });
+    }
+
+    /// When [`Script::tick`] has something to do; now if actions wait.
+    pub fn next_tick(&self, now: Instant) -> Option<Instant> {
+        let state = self.host.state.borrow();
+        let actions = (!state.actions.is_empty()).then_some(now);
+        state.calls.values().copied().chain(self.first_timer().map(|(due, _)| due)).chain(actions).min()
+    }
+
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        let state = &mut *self.host.state.borrow_mut();
+        state.published = 0;
+        std::mem::take(&mut state.actions)
+    }
+
+    /// Whether no call is in progress, and all actions were taken.
+    pub fn is_idle(&self) -> bool {
+        let state = self.host.state.borrow();
+        state.calls.is_empty() && state.actions.is_empty()
+    }
+
+    fn first_timer(&self) -> Option<(Instant, Operation)> {
+        let state = self.host.state.borrow();
+        state.operations.iter().filter_map(|(operation, pending)| Some((pending.due?, *operation))).min()
+    }
+
+    /// Fails the calls whose deadline is not after `until`, or all.
+    fn fail_calls(&self, until: Option<Instant>, why: &dyn Fn() -> String) {
+        let is_late = |deadline: &Instant| until.is_none_or(|until| *deadline <= until);
+        let late =
+            || self.host.state.borrow().calls.iter().find(|(_, at)| is_late(at)).map(|(call, _)| *call);
+        while let Some(call) = late() {
+            self.host.finish(call, Err(why()));
+        }
+    }
+
+    /// Runs JavaScript until it has no job left.
+    fn enter(&mut self, owner: Option<CallId>, kind: &str, number: u64, values: Vec<Plain>) {
+        if self.failure.is_none() {
+            self.host.current.set(owner);
+            self.host.deadline.set(Instant::now() + self.host.limits.busy_timeout);
+            let values =
+                [Plain::Text(kind.to_owned()), Plain::Number(number as f64)].into_iter().chain(values);
+            self.failure = self.context.with(|ctx| run(&ctx, &self.host, values.collect())).err();
+            self.check_heap();
+            let state = &mut *self.host.state.borrow_mut();
+            state.actions.extend(state.rejections.drain(..).map(|(_, why)| Action::Uncaught(why)));
+        }
+        if let Some(why) = self.failure {
+            self.host.state.borrow_mut().operations.clear();
+            self.fail_calls(None, &|| why.to_owned());
+        }
+    }
+
+    /// Collects cycles when the heap is nearly full, since QuickJS would wait until it has grown by half.
+    fn check_heap(&mut self) {
+        let (heap, runtime) = (&self.host.heap, self.context.runtime());
+        let (limit, has_refused) = (heap.limit.get(), heap.has_refused.take());
+        self.collected = self.collected.min(heap.used.get());
+        if has_refused || heap.used.get() > (limit / 4 * 3).max(self.collected + limit / 16) {
+            runtime.run_gc();
+            self.collected = heap.used.get();
+            runtime.set_gc_threshold(self.collected + GC_BYTES);
+        }
+        if has_refused && self.collected > limit / 8 * 7 {
+            self.failure = Some("out of memory: the script's variables fill its heap");
+        }
+    }
+}
+
+fn install<'js>(ctx: &Ctx<'js>, host: Rc<Host>) -> rquickjs::Result<()> {
+    let call = move |ctx: Ctx<'js>, values: Rest<Value<'js>>| host.call(&ctx, &values);
+    ctx.globals().set("sampanHost", Function::new(ctx.clone(), call)?)?;
+    Module::evaluate(ctx.clone(), BUILT_IN, include_str!("../web/runtime.js"))?.finish()
+}
+
+/// Calls the entry point, and then the jobs of promises. An error means that the script cannot go on.
+fn run(ctx: &Ctx<'_>, host: &Host, values: Vec<Plain>) -> Result<(), &'static str> {
+    let enter = ctx.globals().get::<_, Function<'_>>("sampanEnter");
+    let mut thrown = enter.and_then(|enter| enter.call::<_, ()>((Rest(values),))).err().map(|_| ctx.catch());
+    let (mut interruptions, mut is_drained) = (0, false);
+    loop {
+        let why = thrown.map(|error| host.describe(&error));
+        let is_interrupted = host.is_interrupted.take();
+        if let Some(why) = why.or_else(|| is_interrupted.then(|| host.limits.busy_error())) {
+            match host.current.get() {
+                Some(call) => host.finish(call, Err(why)),
+                None => host.state.borrow_mut().actions.push(Action::Uncaught(why)),
+            }
+        }
+        if is_interrupted {
+            interruptions += 1;
+            host.deadline.set(Instant::now() + GRACE);
+        }
+        if is_drained {
+            return Ok(());
+        } else if interruptions == MAX_INTERRUPTIONS {
+            return Err("the script creates promise jobs without end");
+        }
+        let drained = ctx.drain_jobs();
+        is_drained = drained.is_ok();
+        thrown = drained.err().and_then(|error| error.into_value(ctx).ok());
+    }
+}
+
+/// Records a rejected promise, or forgets it when it gets a handler.
+fn track_rejection(host: &Host, promise: &Value<'_>, error: Option<&Value<'_>>) {
+    let key = BuildHasherDefault::<DefaultHasher>::default().hash_one(promise);
+    let why = error.map(|error| host.describe(error));
+    let rejections = &mut host.state.borrow_mut().rejections;
+    match (why, rejections.iter().rposition(|(other, _)| *other == key)) {
+        (Some(why), _) if rejections.len() < MAX_REJECTIONS => rejections.push((key, why)),
+        (None, Some(at)) => drop(rejections.remove(at)),
+        _ => {}
+    }
+}

@@ -1,0 +1,230 @@
+//! Requests and responses of HTTP/1.1 as bytes, without I/O. A refusal is the status of its response.
+
+use std::fmt::Write as _;
+
+use httparse::Status;
+
+use super::{Request, Response, is_managed};
+
+pub const MAX_HEAD_BYTES: usize = 16 << 10;
+const MAX_HEADERS: usize = 64;
+
+/// Reads the requests of one connection.
+#[derive(Default)]
+pub struct Parser {
+    /// The bytes that have not been parsed.
+    pub input: Vec<u8>,
+    /// A request whose body is incomplete, and what comes next.
+    partial: Option<(Request, Expected)>,
+    /// Whether the client waits for `100 Continue`.
+    pub expects_continue: bool,
+    /// Whether the connection ends after the response to the last request.
+    pub is_last: bool,
+    /// Whether that response has no body.
+    is_head: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Expected {
+    Body(usize),
+    ChunkSize,
+    Chunk(usize),
+    ChunkEnd,
+    Trailer,
+}
+
+impl Parser {
+    pub fn buffered(&self) -> usize {
+        self.input.len() + self.partial.as_ref().map_or(0, |(request, _)| request.body.len())
+    }
+
+    /// Takes the next request from the input, if it is complete.
+    pub fn take(&mut self, max_body_bytes: usize) -> Result<Option<Request>, u16> {
+        if self.partial.is_none() {
+            self.partial = self.take_head()?;
+        }
+        let Some((Request { body, .. }, expected)) = &mut self.partial else { return Ok(None) };
+        loop {
+            *expected = match *expected {
+                Expected::Body(left) | Expected::Chunk(left) if left > max_body_bytes - body.len() => {
+                    return Err(413);
+                }
+                Expected::Body(0) => break,
+                Expected::Chunk(0) => Expected::ChunkEnd,
+                _ if self.input.is_empty() => return Ok(None),
+                Expected::Body(left) => Expected::Body(left - transfer(&mut self.input, body, left)),
+                Expected::Chunk(left) => Expected::Chunk(left - transfer(&mut self.input, body, left)),
+                Expected::ChunkSize | Expected::ChunkEnd | Expected::Trailer => {
+                    let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
+                        return if self.input.len() > MAX_HEAD_BYTES { Err(400) } else { Ok(None) };
+                    };
+                    match (*expected, self.input.drain(..=end).as_slice()) {
+                        (Expected::Trailer, b"\r\n") => break,
+                        (Expected::Trailer, _) => Expected::Trailer,
+                        (Expected::ChunkEnd, b"\r\n") => Expected::ChunkSize,
+                        (Expected::ChunkEnd, _) => return Err(400),
+                        (_, line) => match httparse::parse_chunk_size(line) {
+                            Ok(Status::Complete((_, 0))) => Expected::Trailer,
+                            Ok(Status::Complete((_, size))) => {
+                                Expected::Chunk(size.try_into().unwrap_or(usize::MAX))
+                            }
+                            _ => return Err(400),
+                        },
+                    }
+                }
+            };
+        }
+        self.expects_continue = false;
+        self.input.shrink_to_fit();
+        Ok(self.partial.take().map(|(request, _)| request))
+    }
+
+    fn take_head(&mut self) -> Result<Option<(Request, Expected)>, u16> {
+        let mut fields = [httparse::EMPTY_HEADER; MAX_HEADERS];
+        let mut head = httparse::Request::new(&mut fields);
+        let length = match head.parse(&self.input) {
+            Ok(Status::Complete(length)) if length <= MAX_HEAD_BYTES => length,
+            Ok(Status::Partial) if self.input.len() <= MAX_HEAD_BYTES => return Ok(None),
+            Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(431),
+            Err(_) => return Err(400),
+        };
+        let text = |field: &httparse::Header<'_>| {
+            (field.name.to_ascii_lowercase(), String::from_utf8_lossy(field.value).into_owned())
+        };
+        let headers: Vec<_> = head.headers.iter().map(text).collect();
+        let values = |wanted: &str| -> Vec<_> {
+            headers
+                .iter()
+                .filter(|(name, _)| name == wanted)
+                .map(|(_, value)| value.to_ascii_lowercase())
+                .collect()
+        };
+        let expected = match (values("transfer-encoding").as_slice(), values("content-length").as_slice()) {
+            ([], []) => Expected::Body(0),
+            ([], [length]) if !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit()) => {
+                Expected::Body(length.parse().unwrap_or(usize::MAX))
+            }
+            ([coding], []) if coding == "chunked" => Expected::ChunkSize,
+            _ => return Err(400),
+        };
+        let (method, path) = (head.method.unwrap_or_default().to_owned(), head.path.unwrap_or_default());
+        let host =
+            values("host").pop().filter(|host| !host.is_empty()).unwrap_or_else(|| "localhost".to_owned());
+        if !path.starts_with('/')
+            || !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte))
+        {
+            return Err(400);
+        }
+        self.is_last =
+            head.version == Some(0) || values("connection").iter().any(|value| value.contains("close"));
+        (self.expects_continue, self.is_head) = (values("expect") == ["100-continue"], method == "HEAD");
+        let request = Request { method, url: format!("http://{host}{path}"), headers, body: Vec::new() };
+        self.input.drain(..length);
+        Ok(Some((request, expected)))
+    }
+
+    /// The bytes of the response to the last request.
+    pub fn encode(&self, Response { status, headers, body }: &Response) -> Vec<u8> {
+        let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(*status));
+        let breaks_line = |text: &String| text.contains(['\r', '\n']);
+        for (name, value) in headers
+            .iter()
+            .filter(|(name, value)| !is_managed(name) && !breaks_line(name) && !breaks_line(value))
+        {
+            let _ = write!(head, "{name}: {value}\r\n");
+        }
+        let has_body = !matches!(status, 204 | 304);
+        if has_body {
+            let _ = write!(head, "content-length: {}\r\n", body.len());
+        }
+        head += if self.is_last { "connection: close\r\n\r\n" } else { "\r\n" };
+        [head.as_bytes(), if has_body && !self.is_head { body } else { &[] }].concat()
+    }
+
+    /// Frees what was read of a refused request, and makes it the last.
+    pub fn abandon(&mut self) {
+        *self = Self { is_last: true, ..Self::default() };
+    }
+}
+
+impl Response {
+    /// A response that only names its status.
+    pub fn plain(status: u16) -> Self {
+        let headers = vec![("content-type".to_owned(), "text/plain".to_owned())];
+        Self { status, headers, body: format!("{}\n", reason(status)).into_bytes() }
+    }
+}
+
+fn transfer(input: &mut Vec<u8>, body: &mut Vec<u8>, most: usize) -> usize {
+    let length = most.min(input.len());
+    body.extend(input.drain(..length));
+    length
+}
+
+fn reason(status: u16) -> &'static str {
+    match status {
+        200 => "OK",
+        400 => "Bad Request",
+        404 => "Not Found",
+        413 => "Content Too Large",
+        431 => "Request Header Fields Too Large",
+        500 => "Internal Server Error",
+        503 => "Service Unavailable",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Feeds the text byte by byte, and returns the URL and body of each request.
+    fn parse(text: &str) -> Result<Vec<String>, u16> {
+        let (mut parser, mut requests) = (Parser::default(), Vec::new());
+        for bytes in text.as_bytes().chunks(if text.len() > 1000 { 1000 } else { 1 }) {
+            parser.input.extend(bytes);
+            requests.extend(
+                parser.take(10)?.map(|request| format!("{} {}", request.url, request.body.escape_ascii())),
+            );
+        }
+        Ok(requests)
+    }
+
+    #[test]
+    fn requests_follow_each_other_with_both_framings() {
+        let text = "GET /a?b HTTP/1.1\r\nHost: h:1\r\n\r\nPOST /b HTTP/1.1\r\nContent-Length: 10\r\n\r\n0123456789\
+                    PUT /c HTTP/1.1\r\nTransfer-Encoding: Chunked\r\n\r\n2;x\r\nab\r\n1\r\nc\r\n0\r\nT: v\r\n\r\n";
+        assert_eq!(
+            parse(text).unwrap(),
+            ["http://h:1/a?b ", "http://localhost/b 0123456789", "http://localhost/c abc"]
+        );
+    }
+
+    #[test]
+    fn what_is_too_large_or_ambiguous_is_refused() {
+        for (rest, status) in [
+            ("Content-Length: 11\r\n\r\n", 413),
+            ("Content-Length: 99999999999999999999999\r\n\r\n", 413),
+            ("Transfer-Encoding: chunked\r\n\r\n6\r\nabcdef\r\n5\r\n", 413),
+            ("Transfer-Encoding: chunked\r\n\r\n1\r\nab\r\n", 400),
+            ("Transfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n", 400),
+            ("Content-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
+            ("Content-Length: +1\r\n\r\n", 400),
+            ("Host: a/b\r\n\r\n", 400),
+            (&"A: b\r\n".repeat(MAX_HEADERS + 1), 431),
+            (&"a".repeat(MAX_HEAD_BYTES), 431),
+        ] {
+            assert_eq!(parse(&format!("POST / HTTP/1.1\r\n{rest}")), Err(status), "{rest}");
+        }
+    }
+
+    #[test]
+    fn the_script_cannot_change_the_framing_of_a_response() {
+        let mut parser = Parser { input: b"HEAD / HTTP/1.0\r\n\r\n".to_vec(), ..Parser::default() };
+        parser.take(0).unwrap().unwrap();
+        let headers = [("content-length", "1"), ("a", "b\r\nc: d"), ("e", "f")]
+            .map(|(name, value)| (name.into(), value.into()));
+        let bytes = parser.encode(&Response { status: 200, headers: headers.into(), body: b"abc".to_vec() });
+        assert_eq!(bytes, b"HTTP/1.1 200 OK\r\ne: f\r\ncontent-length: 3\r\nconnection: close\r\n\r\n");
+    }
+}

@@ -1,0 +1,26 @@
+//! `sampan/js`: runs a script from a ConfigMap, with handlers for MQTT messages, HTTP requests and schedules.
+//! docs/scripts.md is its manual.
+
+mod app;
+mod broker;
+mod cron;
+mod engine;
+mod http;
+mod inbox;
+mod node;
+mod settings;
+mod source;
+mod versions;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    sampan_guest::logging::init();
+    match settings::Settings::from_env().and_then(app::App::new).and_then(app::App::run) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log::error!(target: "js", "{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
