@@ -7,11 +7,17 @@
 //! let energy = bus.read_input_registers(1, 0x0156, 2)?;
 //! # Ok::<(), sampan_guest::modbus::Error>(())
 //! ```
+//!
+//! A [`Channel`] sends the same requests without blocking, for programs with several buses.
 
+mod channel;
 mod client;
 mod frame;
+mod request;
 mod server;
 
+pub use channel::Channel;
 pub use client::{Client, Error};
 pub use frame::Framing;
+pub use request::{Failure, Request, Table};
 pub use server::Server;

@@ -7,6 +7,7 @@ use super::frame::*;
 const ILLEGAL_FUNCTION: u8 = 1;
 const ILLEGAL_ADDRESS: u8 = 2;
 const ILLEGAL_VALUE: u8 = 3;
+const NO_SUCH_UNIT: u8 = 11;
 
 /// The tables of a device, each from address 0 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,26 +30,16 @@ impl Server {
     /// # Errors
     /// When a TCP client does not speak Modbus: close its connection.
     pub fn answer(&mut self, framing: Framing, input: &mut Vec<u8>) -> io::Result<Vec<u8>> {
-        let own = self.unit;
-        let rtu_length = |bytes: &[u8]| match *bytes {
-            [unit, ..] if unit != own && unit != BROADCAST => None,
-            [_, READ_COILS..=WRITE_REGISTER, ..] => Some(8),
-            [_, WRITE_COILS | WRITE_REGISTERS, ..] => Some(9 + usize::from(*bytes.get(6)?)),
-            [unit, ..] if unit == own => Some(bytes.len()),
-            _ => None,
-        };
-        let mut output = Vec::new();
-        while let Some(request) = framing.take(input, rtu_length)? {
-            let Some((&function, data)) = request.pdu.split_first() else { continue };
-            let pdu = match self.execute(function, data) {
-                Ok(data) => [vec![function], data].concat(),
-                Err(code) => vec![function | EXCEPTION, code],
-            };
-            if framing == Framing::Tcp || request.unit != BROADCAST {
-                output.extend(framing.encode(&Frame { pdu, ..request }));
-            }
-        }
-        Ok(output)
+        serve(std::slice::from_mut(self), framing, input, |own, unit| framing == Framing::Tcp || own == unit)
+    }
+
+    /// As [`Server::answer`], for several devices behind one gateway. A request goes to the device with its unit;
+    /// over TCP, one for another unit gets exception 11.
+    ///
+    /// # Errors
+    /// As [`Server::answer`].
+    pub fn answer_all(devices: &mut [Self], framing: Framing, input: &mut Vec<u8>) -> io::Result<Vec<u8>> {
+        serve(devices, framing, input, |own, unit| own == unit)
     }
 
     fn execute(&mut self, function: u8, data: &[u8]) -> Result<Vec<u8>, u8> {
@@ -83,4 +74,39 @@ impl Server {
         };
         answer.ok_or(ILLEGAL_ADDRESS)
     }
+}
+
+fn serve(
+    devices: &mut [Server],
+    framing: Framing,
+    input: &mut Vec<u8>,
+    is_addressed: impl Fn(u8, u8) -> bool,
+) -> io::Result<Vec<u8>> {
+    let units: Vec<u8> = devices.iter().map(|device| device.unit).collect();
+    let rtu_length = |bytes: &[u8]| match *bytes {
+        [unit, ..] if !units.contains(&unit) && unit != BROADCAST => None,
+        [_, READ_COILS..=WRITE_REGISTER, ..] => Some(8),
+        [_, WRITE_COILS | WRITE_REGISTERS, ..] => Some(9 + usize::from(*bytes.get(6)?)),
+        [unit, ..] if units.contains(&unit) => Some(bytes.len()),
+        _ => None,
+    };
+    let mut output = Vec::new();
+    while let Some(request) = framing.take(input, rtu_length)? {
+        let Some((&function, data)) = request.pdu.split_first() else { continue };
+        let is_broadcast = framing == Framing::Rtu && request.unit == BROADCAST;
+        let mut result = Err(NO_SUCH_UNIT);
+        for device in
+            devices.iter_mut().filter(|device| is_broadcast || is_addressed(device.unit, request.unit))
+        {
+            result = device.execute(function, data);
+        }
+        let pdu = match result {
+            Ok(data) => [vec![function], data].concat(),
+            Err(code) => vec![function | EXCEPTION, code],
+        };
+        if !is_broadcast {
+            output.extend(framing.encode(&Frame { pdu, ..request }));
+        }
+    }
+    Ok(output)
 }

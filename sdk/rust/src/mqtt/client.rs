@@ -82,6 +82,12 @@ impl Client {
         self.session.sender.ack_timeout = timeout;
     }
 
+    /// Begins a new session on each connection, so that the broker keeps no message for this client while it is away.
+    /// The outbox works as before, but an exactly-once message may then arrive twice.
+    pub fn use_clean_sessions(&mut self) {
+        self.session.is_clean = true;
+    }
+
     /// Sets who acknowledges received messages; [`Acknowledge::Automatically`].
     pub fn set_acknowledge(&mut self, mode: Acknowledge) {
         self.acknowledge = mode;

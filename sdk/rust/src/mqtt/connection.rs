@@ -38,7 +38,8 @@ impl Connection {
     /// Sends the CONNECT.
     pub(super) fn open(mut link: Box<dyn Link>, session: &Session) -> io::Result<Self> {
         let timeout = session.options.timeout;
-        let connect = Connect { max_in_flight: session.receive_maximum, ..session.options.connect() };
+        let mut connect = Connect { max_in_flight: session.receive_maximum, ..session.options.connect() };
+        connect.session_expiry.take_if(|_| session.is_clean);
         link.send(&Packet::connect(&connect)?.encode(), timeout)?;
         let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(STABLE));
         let acknowledged = session.sender.acknowledged;

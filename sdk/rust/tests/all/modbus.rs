@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use rustix::pty;
-use sampan_guest::modbus::{Client, Error, Framing, Server};
+use sampan_guest::modbus::{Channel, Client, Error, Failure, Framing, Request, Server};
 use sampan_guest::net::{self, Link};
 
 use crate::{TEST_TIMEOUT, run};
@@ -130,4 +130,25 @@ fn noise_is_skipped_and_wrong_answers_are_errors() {
         kind(read(Framing::Tcp, 17, |answer| *answer = b"HTTP/1.1 400".into())),
         ErrorKind::InvalidData
     );
+}
+
+#[test]
+fn a_channel_tells_unsent_requests_from_unconfirmed_ones() {
+    let write = |mut channel: Channel| {
+        channel.start(17, Request::write_register(0, 1));
+        channel.poll(TEST_TIMEOUT).unwrap()
+    };
+    let faulty =
+        |fault| Channel::over(Framing::Tcp, move |_| Ok(Box::new(Faulty(Framing::Tcp, fault, Vec::new()))));
+    assert_eq!(write(faulty(|_| ())).unwrap(), [0_u16; 0]);
+    // Another unit, another value.
+    assert!(matches!(write(faulty(|answer| answer[6] = 18)), Err(Failure::Unconfirmed(_))));
+    assert!(matches!(write(faulty(|answer| answer[11] = 2)), Err(Failure::Unconfirmed(_))));
+    let closed = Channel::over(Framing::Tcp, |_| Err(ErrorKind::ConnectionRefused.into()));
+    assert!(matches!(write(closed), Err(Failure::NotSent(_))));
+
+    let mut silent = faulty(Vec::clear);
+    silent.timeout = TEST_TIMEOUT;
+    silent.start(17, Request::write_register(0, 1));
+    assert!(silent.poll(Duration::ZERO).is_none() && silent.is_pending());
 }

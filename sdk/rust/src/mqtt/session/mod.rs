@@ -38,6 +38,8 @@ pub(super) struct Session {
     pub max_qos: Qos,
     /// The most unacknowledged messages that a broker of MQTT 5 may send.
     pub receive_maximum: Option<u16>,
+    /// Whether the broker is to keep no session.
+    pub is_clean: bool,
     /// The bytes to send.
     pub output: Vec<u8>,
     pub sender: Sender,
@@ -66,6 +68,7 @@ impl Session {
             is_resumed: false,
             max_qos: Qos::ExactlyOnce,
             receive_maximum: None,
+            is_clean: false,
             output: Vec::new(),
             pings: 0,
             last_ping: Duration::ZERO,
