@@ -1,0 +1,214 @@
+//! A bus against scripted devices, on a clock that the tests move.
+
+use sampan_guest::mqtt::Message;
+use serde_json::json;
+
+use super::*;
+use crate::command::{Command, Seen};
+use crate::map::tests::load;
+
+const SECOND: Duration = Duration::from_secs(1);
+type Reply = Result<Vec<u16>, Failure>;
+
+/// A request: its time in milliseconds, unit, function, address, and count or value.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Sent(u128, u8, u8, u16, u16);
+
+struct Rig {
+    bus: Bus,
+    time: Duration,
+    sent: Vec<Sent>,
+}
+
+fn silence() -> Reply {
+    Err(Failure::Unconfirmed(ErrorKind::TimedOut.into()))
+}
+
+/// Each register holds its address.
+fn addresses(Sent(_, _, function, first, count): Sent) -> Reply {
+    Ok(if function == 3 { (first..first + count).collect() } else { Vec::new() })
+}
+
+impl Rig {
+    /// Each unit has the fields `f0` to `f7`, is polled every five seconds, and has a timeout of one.
+    fn new(keys: &str, units: &[u8]) -> Self {
+        let field = |n| format!("{{address={n}, name='f{n}', type='UINT16', writable=true, deadband={n}}}");
+        let fields = (0..8).map(field).collect::<Vec<_>>().join(",");
+        let request = |unit| format!("[[inputs.modbus.request]]\nslave_id = {unit}\nfields = [{fields}]\n");
+        let head = "[[inputs.modbus]]\nname='m'\ncontroller='tcp://m:502'\ninterval='5s'\nconfiguration_type='request'";
+        let map =
+            load(&format!("{head}\n{keys}\n{}", units.iter().map(request).collect::<String>())).unwrap();
+        Self { bus: Bus::new(map.devices, Duration::ZERO), time: Duration::ZERO, sent: Vec::new() }
+    }
+
+    fn now(&self) -> Now {
+        Now { running: self.time, unix: self.time }
+    }
+
+    /// A response takes 10 ms, and a timeout one second.
+    fn run(&mut self, seconds: u32, mut device: impl FnMut(Sent) -> Reply) {
+        let end = self.time + SECOND * seconds;
+        while let Some(at) = self.bus.wakeup().filter(|at| *at < end) {
+            self.time = self.time.max(at);
+            let Some((target, request)) = self.bus.next(self.time) else { continue };
+            let word = |at: usize| u16::from_be_bytes([request.pdu()[at], request.pdu()[at + 1]]);
+            let sent = Sent(self.time.as_millis(), target.unit, request.pdu()[0], word(1), word(3));
+            let reply = device(sent);
+            self.time += if matches!(reply, Err(Failure::Unconfirmed(_))) { SECOND } else { SECOND / 100 };
+            self.sent.push(sent);
+            self.bus.complete(&reply, self.now());
+        }
+        self.time = self.time.max(end);
+    }
+
+    fn write(&mut self, value: u16) {
+        let command = Command::parse("m/1", "f0", &Message::new("t", value.to_string()));
+        let write = command.check(&self.bus.jobs[0].device, 0, &mut Seen::default(), self.now()).unwrap();
+        self.bus.write(0, write, self.time);
+    }
+
+    fn readings(&self, topic: &str) -> Vec<&Reading> {
+        let all = self.bus.output.iter().filter_map(|output| match output {
+            Output::Reading(reading) => Some(reading),
+            _ => None,
+        });
+        all.filter(|reading| reading.topic == topic).collect()
+    }
+
+    fn outcomes(&self) -> Vec<(Status, Option<Value>)> {
+        let outcome = |output: &Output| match output {
+            Output::Outcome(outcome) => Some((outcome.status, outcome.value.clone())),
+            _ => None,
+        };
+        self.bus.output.iter().filter_map(outcome).collect()
+    }
+
+    fn health(&self, job: usize) -> (State, Vec<&str>) {
+        let health = self.bus.jobs[job].health.as_ref().unwrap();
+        (health.state, health.errors.keys().map(String::as_str).collect())
+    }
+
+    fn writes(&self) -> Vec<u16> {
+        self.sent.iter().filter(|sent| sent.2 == 6).map(|sent| sent.4).collect()
+    }
+}
+
+fn touches(Sent(.., first, count): Sent, address: u16) -> bool {
+    (first..first + count).contains(&address)
+}
+
+#[test]
+fn a_refused_address_is_isolated_in_the_first_poll_and_recovers() {
+    let mut rig = Rig::new("", &[1]);
+    rig.run(1, |sent| if touches(sent, 5) { Err(Failure::Exception(2)) } else { addresses(sent) });
+    let expected = json!({"f0": 0, "f1": 1, "f2": 2, "f3": 3, "f4": 4, "f6": 6, "f7": 7});
+    assert_eq!(json!(rig.readings("m/1")[0].fields), expected);
+    assert_eq!(rig.health(0), (State::Partial, vec!["f5 (holding 5)"]));
+    rig.run(3700, addresses);
+    assert_eq!(rig.health(0), (State::Ok, vec![]));
+    assert!(matches!(rig.sent.last(), Some(Sent(_, 1, 3, 0, 8))), "the requests are joined again");
+}
+
+#[test]
+fn an_ignored_address_is_isolated_wherever_it_is() {
+    for (keys, bad) in
+        ["", "transmission_mode = 'RTUoverTCP'"].into_iter().flat_map(|keys| (0..8).map(move |n| (keys, n)))
+    {
+        let mut rig = Rig::new(keys, &[1]);
+        let device = |sent| if touches(sent, bad) { silence() } else { addresses(sent) };
+        rig.run(100, device);
+        rig.bus.output.clear();
+        rig.run(300, device);
+        let readings = rig.readings("m/1");
+        assert!(
+            readings.len() == 60 && readings.iter().all(|reading| reading.fields.len() == 7),
+            "{keys} {bad}"
+        );
+        assert_eq!(rig.health(0), (State::Partial, vec![format!("f{bad} (holding {bad})").as_str()]));
+    }
+}
+
+#[test]
+fn dead_devices_delay_a_poll_by_one_timeout_at_most_and_recover() {
+    let mut rig = Rig::new("", &[1, 2, 3, 4, 5, 6, 7, 8, 9]);
+    let device = |sent: Sent| if sent.1 == 9 { addresses(sent) } else { silence() };
+    rig.run(10, device);
+    rig.bus.output.clear();
+    rig.sent.clear();
+    rig.run(600, device);
+    assert!(rig.readings("m/9").len() >= 120);
+    assert!(rig.readings("m/9").iter().all(|reading| reading.unix.as_millis() % 5000 <= 1010));
+    assert!(rig.sent.iter().filter(|sent| sent.1 == 1).count() < 25);
+    assert!(rig.readings("m/1").is_empty() && rig.health(0) == (State::Unreachable, vec!["m:502"]));
+    rig.run(35, addresses);
+    assert!((0..9).all(|job| rig.health(job).0 == State::Ok));
+}
+
+#[test]
+fn after_a_timeout_with_rtu_the_first_response_is_discarded_and_the_unit_rests() {
+    let mut rig = Rig::new("transmission_mode = 'RTUoverTCP'", &[1]);
+    rig.run(4, addresses);
+    let mut replies = [silence(), Ok(vec![99; 8])].into_iter();
+    rig.run(8, |sent| replies.next().unwrap_or_else(|| addresses(sent)));
+    assert_eq!(rig.sent.iter().map(|sent| sent.0).collect::<Vec<_>>(), [0, 1010, 5000, 7000, 10_000]);
+    assert!(rig.readings("m/1").iter().all(|reading| reading.fields["f0"] == 0));
+    let mut replies = [silence(), Ok(vec![99; 8])].into_iter();
+    rig.write(1);
+    rig.run(4, |sent| replies.next().unwrap_or_else(|| addresses(sent)));
+    assert_eq!(rig.sent[5..8].iter().map(|sent| sent.0).collect::<Vec<_>>(), [12_000, 14_000, 15_010]);
+}
+
+#[test]
+fn a_write_is_sent_once_whatever_becomes_of_it() {
+    let refused = || Err(Failure::NotSent(ErrorKind::ConnectionRefused.into()));
+    for (reply, expected) in [
+        (Ok(Vec::new()), (Status::Written, Some(json!(0)))),
+        (silence(), (Status::Unknown, Some(json!(0)))),
+        (Err(Failure::Exception(11)), (Status::Unknown, Some(json!(0)))),
+        (Err(Failure::Exception(6)), (Status::Failed, Some(json!(0)))),
+        (refused(), (Status::Refused, None)),
+    ] {
+        let (mut rig, mut reply) = (Rig::new("busy_retries = 3", &[1]), Some(reply));
+        rig.write(42);
+        rig.run(60, |sent| if sent.2 == 6 { reply.take().unwrap() } else { addresses(sent) });
+        assert_eq!((rig.outcomes(), rig.writes()), (vec![expected], vec![42]));
+    }
+}
+
+#[test]
+fn commands_keep_their_order_and_none_waits_for_a_dead_device() {
+    let mut rig = Rig::new("", &[1]);
+    (0..33).for_each(|value| rig.write(value));
+    assert_eq!(rig.outcomes(), [(Status::Refused, None)]);
+    rig.run(1, addresses);
+    assert_eq!(rig.writes(), (0..32).collect::<Vec<_>>());
+    rig.bus.output.clear();
+    (100..102).for_each(|value| rig.write(value));
+    rig.run(10, |_| silence());
+    rig.run(60, addresses);
+    assert_eq!(rig.outcomes(), [(Status::Unknown, None), (Status::Refused, None)]);
+    assert_eq!(rig.writes()[32..], [100]);
+}
+
+#[test]
+fn on_change_heeds_deadbands_heartbeats_and_failures_for_each_slave() {
+    let mut rig = Rig::new("on_change = true\nheartbeat = '1m'", &[1, 2]);
+    rig.run(100, |Sent(time, unit, ..)| {
+        let f2 = if unit == 1 { (time / 5000).min(4) as u16 } else { 0 };
+        if unit == 2 && time / 1000 == 30 { silence() } else { Ok(vec![0, 0, f2, 0, 0, 0, 0, 0]) }
+    });
+    let times = |topic| rig.readings(topic).iter().map(|reading| reading.unix.as_secs()).collect::<Vec<_>>();
+    assert_eq!((times("m/1"), times("m/2")), (vec![0, 15, 75], vec![0, 35, 95]));
+}
+
+#[test]
+fn a_busy_device_is_asked_again_after_the_wait_and_pauses_are_kept() {
+    let workarounds = "workarounds = {pause_between_requests = '50ms', close_connection_after_gather = true}";
+    let mut rig = Rig::new(&format!("busy_retries = 2\nbusy_retries_wait = '0.1s'\n{workarounds}"), &[1, 2]);
+    rig.run(1, |sent| if sent.1 == 1 { Err(Failure::Exception(6)) } else { addresses(sent) });
+    assert_eq!(
+        rig.sent.iter().map(|sent| (sent.0, sent.1)).collect::<Vec<_>>(),
+        [(0, 1), (60, 2), (120, 1), (230, 1)]
+    );
+    assert_eq!((rig.health(0).0, rig.bus.output.last()), (State::Failed, Some(&Output::Close)));
+}

@@ -1,0 +1,52 @@
+//! `sampan/modbus`: polls Modbus devices by a map in Telegraf's format, and publishes their values over MQTT.
+
+mod broker;
+mod bus;
+mod codec;
+mod command;
+mod map;
+mod poller;
+mod report;
+mod settings;
+mod simulate;
+mod source;
+
+use std::process::ExitCode;
+
+use crate::source::Source;
+
+fn main() -> ExitCode {
+    sampan_guest::logging::init();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let ended = match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+        [] => poller::run(),
+        ["simulate"] => simulate::run(),
+        ["check"] => check(),
+        _ => Err("usage: modbus [simulate | check]".into()),
+    };
+    match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("modbus: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Prints the map's warnings and requests.
+fn check() -> Result<(), String> {
+    let map = Source::new(settings::map_path(), None).changed().ok_or("failed to read the map")?;
+    let map = map.map_err(|error| format!("invalid map: {error}"))?;
+    map.warnings.iter().for_each(|warning| println!("warning: {warning}"));
+    for device in &map.devices {
+        let interval = humantime::format_duration(device.options.interval);
+        println!("{} at {}, every {interval}", device.topic, device.link.controller());
+        for block in &device.blocks {
+            let fields = block.fields.iter().filter_map(|index| device.fields.get(*index));
+            let names: Vec<_> = fields.map(|field| field.name.as_str()).collect();
+            let (table, addresses) = (map::table_name(block.table), &block.addresses);
+            println!("  {table} {} to {}: {}", addresses.start, addresses.end - 1, names.join(", "));
+        }
+    }
+    Ok(())
+}

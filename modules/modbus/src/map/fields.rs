@@ -1,0 +1,331 @@
+//! The three styles in which Telegraf's input lists fields: `register`, `request` and `metric`.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use sampan_guest::modbus::Table;
+
+use super::plan::Optimization;
+use super::section::{Result, Section};
+use super::{Field, Series, Tags};
+use crate::codec::{Codec, Kind, Location, Order, Output};
+
+const MEASUREMENT: &str = "modbus";
+/// The most registers in a read and in a write request.
+const MAX_READ: u16 = 125;
+const MAX_WRITTEN: u16 = 123;
+const TABLES: [(&str, Table); 4] = [
+    ("coil", Table::Coils),
+    ("discrete", Table::DiscreteInputs),
+    ("holding", Table::HoldingRegisters),
+    ("input", Table::InputRegisters),
+];
+const LISTS: [(&str, Table); 4] = [
+    ("coils", Table::Coils),
+    ("discrete_inputs", Table::DiscreteInputs),
+    ("holding_registers", Table::HoldingRegisters),
+    ("input_registers", Table::InputRegisters),
+];
+const ABCD: Order = Order { swaps_bytes: false, swaps_words: false };
+const BADC: Order = Order { swaps_bytes: true, swaps_words: false };
+const CDAB: Order = Order { swaps_bytes: false, swaps_words: true };
+const DCBA: Order = Order { swaps_bytes: true, swaps_words: true };
+#[rustfmt::skip]
+const ORDERS: [(&str, Order); 8] = [
+    ("ABCD", ABCD), ("BADC", BADC), ("CDAB", CDAB), ("DCBA", DCBA),
+    ("MSW-BE", ABCD), ("MSW-LE", BADC), ("LSW-BE", CDAB), ("LSW-LE", DCBA),
+];
+#[rustfmt::skip]
+const REGISTER_ORDERS: [(&str, Order); 10] = [
+    ("AB", ABCD), ("BA", DCBA),
+    ("ABCD", ABCD), ("BADC", BADC), ("CDAB", CDAB), ("DCBA", DCBA),
+    ("ABCDEFGH", ABCD), ("BADCFEHG", BADC), ("GHEFCDAB", CDAB), ("HGFEDCBA", DCBA),
+];
+
+/// Fields that may share requests.
+pub struct Group {
+    pub unit: u8,
+    pub table: Table,
+    pub optimization: Optimization,
+    pub entries: Vec<Entry>,
+}
+
+pub enum Entry {
+    Field(Field, Series),
+    /// Addresses that are read only to join requests.
+    Omitted(Range<usize>),
+}
+
+/// What a `request` or a `metric` sets for its fields.
+struct Parent<'a> {
+    unit: u8,
+    order: Order,
+    location: Location,
+    measurement: &'a str,
+    tags: Tags,
+    fields: Vec<Section<'a>>,
+}
+
+pub fn read(input: &Section<'_>, location: Location, warnings: &mut Vec<String>) -> Result<Vec<Group>> {
+    let styles = ["register", "request", "metric"].map(|style| (style, style));
+    let style = input.choice("configuration_type", &styles)?.unwrap_or("register");
+    let groups = match style {
+        "request" => input.sections("request")?.iter().map(|section| request(section, location)).collect(),
+        "metric" => metrics(input, location),
+        _ => registers(input, location, warnings),
+    }?;
+    let others = ["slave_id", "request", "metric", "optimization", "optimization_max_register_fill"];
+    for key in input.unread() {
+        if (others.contains(&key) || LISTS.iter().any(|(list, _)| *list == key)) && input.has(key) {
+            warnings.push(input.about(key, &format!("has no effect with configuration_type = {style:?}")));
+        }
+    }
+    Ok(groups)
+}
+
+fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>) -> Result<Vec<Group>> {
+    let (unit, mut groups) = (input.integer("slave_id", u8::MAX)?.unwrap_or(0), Vec::new());
+    for (key, table) in LISTS {
+        let mut entries = Vec::new();
+        for section in input.sections(key)? {
+            let addresses = section.addresses("address")?.unwrap_or_default();
+            let first = *addresses.first().ok_or_else(|| section.missing("address"))?;
+            if !addresses
+                .iter()
+                .map(|address| u32::from(*address))
+                .eq((u32::from(first)..).take(addresses.len()))
+            {
+                return Err(section.about("address", "must be consecutive"));
+            }
+            let words = u16::try_from(addresses.len()).unwrap_or(u16::MAX);
+            let codec = if table.has_bits() {
+                flag(&section, "data_type")?
+            } else {
+                register_codec(&section, words, location, warnings)?
+            };
+            if codec.kind.length() != words {
+                return Err(section
+                    .about("address", &format!("must have {} entries for this type", codec.kind.length())));
+            }
+            let measurement = section.string("measurement")?.unwrap_or(MEASUREMENT).into();
+            entries.push(Entry::Field(
+                field(&section, table, first, codec)?,
+                Series { measurement, tags: Tags::new() },
+            ));
+        }
+        if !entries.is_empty() {
+            groups.push(Group { unit, table, optimization: Optimization::None, entries });
+        }
+    }
+    Ok(groups)
+}
+
+fn register_codec(
+    section: &Section<'_>,
+    words: u16,
+    location: Location,
+    warnings: &mut Vec<String>,
+) -> Result<Codec> {
+    let name = section.string("data_type")?.ok_or_else(|| section.missing("data_type"))?;
+    let order =
+        section.choice("byte_order", &REGISTER_ORDERS)?.ok_or_else(|| section.missing("byte_order"))?;
+    let (kind, output) = match name {
+        "FIXED" | "UFIXED" if matches!(words, 1 | 2 | 4) => {
+            (Kind::Integer { words, signed: name == "FIXED" }, Output::Float)
+        }
+        "FIXED" | "UFIXED" => return Err(section.about("address", "must have 1, 2 or 4 entries")),
+        "FLOAT32" => {
+            let history =
+                "FLOAT32 is read as IEEE 754; in maps for older versions of Telegraf it means UFIXED";
+            if words != 2 {
+                return Err(section.about("data_type", history));
+            }
+            warnings.push(section.about("data_type", history));
+            (Kind::Float { words }, Output::Float)
+        }
+        "FLOAT16-IEEE" | "FLOAT32-IEEE" | "FLOAT64-IEEE" => {
+            (kind(section, "data_type", name.trim_end_matches("-IEEE"), words, location)?, Output::Native)
+        }
+        _ => (kind(section, "data_type", name, words, location)?, Output::Native),
+    };
+    let scale = section.number("scale")?.filter(|scale| *scale != 0.0);
+    if matches!(kind, Kind::Bit(_) | Kind::Text { .. }) {
+        return Ok(Codec { kind, order, scale: 1.0, output });
+    }
+    if section.string("byte_order")?.map(str::len) != Some(2 * usize::from(words)) {
+        return Err(section.about("byte_order", "must have two letters for each address"));
+    }
+    Ok(Codec {
+        kind,
+        order,
+        scale: scale.ok_or_else(|| section.about("scale", "is missing or zero"))?,
+        output,
+    })
+}
+
+fn request(section: &Section<'_>, location: Location) -> Result<Group> {
+    let parent = Parent::read(section, location)?;
+    let table = section.choice("register", &TABLES)?.unwrap_or(Table::HoldingRegisters);
+    let optimization = optimization(section, None)?;
+    section.finish()?;
+    let entries = parent.fields.iter().map(|field| parent.entry(field, table)).collect::<Result<_>>()?;
+    Ok(Group { unit: parent.unit, table, optimization, entries })
+}
+
+fn metrics(input: &Section<'_>, location: Location) -> Result<Vec<Group>> {
+    let (optimization, mut groups) = (optimization(input, Some(50))?, BTreeMap::<_, Vec<_>>::new());
+    for section in input.sections("metric")? {
+        let parent = Parent::read(&section, location)?;
+        section.finish()?;
+        for field in &parent.fields {
+            let table = field.choice("register", &TABLES)?.unwrap_or(Table::HoldingRegisters);
+            groups.entry((parent.unit, table)).or_default().push(parent.entry(field, table)?);
+        }
+    }
+    Ok(groups
+        .into_iter()
+        .map(|((unit, table), entries)| Group { unit, table, optimization, entries })
+        .collect())
+}
+
+fn optimization(section: &Section<'_>, default_fill: Option<u16>) -> Result<Optimization> {
+    const FILL: &str = "optimization_max_register_fill";
+    let fill = section.integer(FILL, 2000_u16)?.filter(|fill| *fill > 0).or(default_fill);
+    let choices = [
+        ("none", Some(Optimization::None)),
+        ("shrink", Some(Optimization::Shrink)),
+        ("rearrange", Some(Optimization::Shrink)),
+        ("aggressive", Some(Optimization::MaxInsert(usize::from(u16::MAX)))),
+        ("max_insert", fill.map(|fill| Optimization::MaxInsert(fill.into()))),
+    ];
+    let choice = section.choice("optimization", &choices)?.unwrap_or(Some(Optimization::None));
+    choice.ok_or_else(|| section.about(FILL, "is missing or zero"))
+}
+
+impl<'a> Parent<'a> {
+    fn read(section: &Section<'a>, location: Location) -> Result<Self> {
+        let fields = section.sections("fields")?;
+        if fields.is_empty() {
+            return Err(section.about("fields", "is missing or empty"));
+        }
+        Ok(Self {
+            unit: section.integer("slave_id", u8::MAX)?.unwrap_or(0),
+            order: section.choice("byte_order", &ORDERS)?.unwrap_or(ABCD),
+            location,
+            measurement: section.string("measurement")?.unwrap_or(MEASUREMENT),
+            tags: section.tags("tags")?,
+            fields,
+        })
+    }
+
+    fn entry(&self, section: &Section<'_>, table: Table) -> Result<Entry> {
+        let address = section.integer("address", u16::MAX)?.ok_or_else(|| section.missing("address"))?;
+        let codec = if table.has_bits() { flag(section, "output")? } else { self.codec(section)? };
+        let addresses = usize::from(address)..usize::from(address) + usize::from(codec.kind.length());
+        if addresses.end > 0x1_0000 {
+            return Err(section.about("address", "leaves no room for the field's type"));
+        }
+        if section.flag("omit")? {
+            if section.flag("writable")? {
+                return Err(section.about("writable", "cannot be set for an omitted field"));
+            }
+            return Ok(Entry::Omitted(addresses));
+        }
+        let measurement = section.string("measurement")?.unwrap_or(self.measurement).into();
+        Ok(Entry::Field(
+            field(section, table, address, codec)?,
+            Series { measurement, tags: self.tags.clone() },
+        ))
+    }
+
+    fn codec(&self, section: &Section<'_>) -> Result<Codec> {
+        let name = section.string("type")?.ok_or_else(|| section.missing("type"))?;
+        let length = section.integer("length", u16::MAX)?.unwrap_or(0);
+        let kind = kind(section, "type", name, length, self.location)?;
+        let scale = section.number("scale")?.filter(|scale| *scale != 0.0);
+        let numbers = [("INT64", Output::Signed), ("UINT64", Output::Unsigned), ("FLOAT64", Output::Float)];
+        let (scale, output) = match kind {
+            Kind::Text { .. } if scale.is_some() => {
+                return Err(section.about("scale", "cannot be set for a string"));
+            }
+            Kind::Text { .. } => (None, section.choice("output", &[("STRING", Output::Native)])?),
+            _ if length > 0 => return Err(section.about("length", "can be set only for a string")),
+            Kind::Bit(_) => (None, section.choice("output", &numbers)?.and(None)),
+            Kind::Float { .. } => {
+                (scale, section.choice("output", &[("FLOAT64", ())])?.and(None).or(Some(Output::Float)))
+            }
+            _ => (scale, section.choice("output", &numbers)?.or(scale.map(|_| Output::Float))),
+        };
+        Ok(Codec {
+            kind,
+            order: self.order,
+            scale: scale.unwrap_or(1.0),
+            output: output.unwrap_or(Output::Native),
+        })
+    }
+}
+
+/// The codec of a coil or a discrete input, whose output type is named by `key`.
+fn flag<'a>(section: &Section<'a>, key: &'a str) -> Result<Codec> {
+    let output = section.choice(key, &[("UINT16", Output::Native), ("BOOL", Output::Bool)])?;
+    // Telegraf's own sample sets some of these for coils, and documents that they do not apply.
+    for ignored in ["type", "length", "bit", "scale", "byte_order"] {
+        section.has(ignored);
+    }
+    Ok(Codec { kind: Kind::Flag, order: ABCD, scale: 1.0, output: output.unwrap_or(Output::Native) })
+}
+
+/// The type that `key` names; `words` is the length of a string.
+fn kind(section: &Section<'_>, key: &str, name: &str, words: u16, location: Location) -> Result<Kind> {
+    let (bit, signed) = (section.integer("bit", 15_u8)?.unwrap_or(0), name.starts_with("INT"));
+    Ok(match name {
+        "BIT" => Kind::Bit(bit),
+        _ if bit > 0 => return Err(section.about("bit", "can be set only for the type BIT")),
+        "INT8L" | "UINT8L" => Kind::Byte { shift: 0, signed },
+        "INT8H" | "UINT8H" => Kind::Byte { shift: 8, signed },
+        "INT16" | "UINT16" => Kind::Integer { words: 1, signed },
+        "INT32" | "UINT32" => Kind::Integer { words: 2, signed },
+        "INT64" | "UINT64" => Kind::Integer { words: 4, signed },
+        "FLOAT16" => Kind::Float { words: 1 },
+        "FLOAT32" => Kind::Float { words: 2 },
+        "FLOAT64" => Kind::Float { words: 4 },
+        "STRING" if (1..=MAX_READ).contains(&words) => Kind::Text { words, location },
+        "STRING" => {
+            return Err(section.about(key, &format!("STRING needs a length of 1 to {MAX_READ} registers")));
+        }
+        _ => return Err(section.about(key, &format!("{name:?} is not a known type"))),
+    })
+}
+
+/// Reads the keys that all styles share, and refuses unknown ones.
+fn field(section: &Section<'_>, table: Table, address: u16, codec: Codec) -> Result<Field> {
+    let field = Field {
+        name: section.string("name")?.ok_or_else(|| section.missing("name"))?.into(),
+        table,
+        address,
+        codec,
+        series: None,
+        is_writable: section.flag("writable")?,
+        min: section.number("min")?,
+        max: section.number("max")?,
+        deadband: section.number("deadband")?.unwrap_or(0.0),
+    };
+    section.finish()?;
+    let refusal = match (table, codec.kind) {
+        _ if field.deadband < 0.0 => ("deadband", "must not be negative"),
+        _ if field.min.zip(field.max).is_some_and(|(min, max)| min > max) => ("min", "is greater than max"),
+        (_, Kind::Text { .. }) if field.min.or(field.max).is_some() => {
+            ("min", "and max cannot be set for a string")
+        }
+        _ if !field.is_writable => return Ok(field),
+        (Table::DiscreteInputs | Table::InputRegisters, _) => {
+            ("writable", "needs a coil or a holding register")
+        }
+        (_, Kind::Bit(_) | Kind::Byte { .. }) => {
+            ("writable", "needs a whole register: writing a part would overwrite the rest")
+        }
+        (_, kind) if kind.length() > MAX_WRITTEN => ("writable", "allows at most 123 registers"),
+        _ => return Ok(field),
+    };
+    Err(section.about(refusal.0, refusal.1))
+}

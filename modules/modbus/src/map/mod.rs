@@ -1,0 +1,144 @@
+//! The register map: Telegraf's configuration, checked and turned into devices with their requests. Pure.
+
+mod fields;
+mod file;
+mod filter;
+mod input;
+mod plan;
+mod section;
+#[cfg(test)]
+pub mod tests;
+mod text;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sampan_guest::device::serial::Parity;
+use sampan_guest::modbus::{Framing, Table};
+
+pub use self::file::parse;
+pub use self::plan::Block;
+pub use self::text::{decode, without_comments};
+use crate::codec::Codec;
+
+pub type Tags = BTreeMap<String, String>;
+
+#[derive(Debug)]
+pub struct Map {
+    pub devices: Vec<Device>,
+    /// The settings that have no effect, and other things that the user should know.
+    pub warnings: Vec<String>,
+}
+
+/// What one input reads from one slave.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Device {
+    pub name: String,
+    /// Its levels in topics. Two inputs share them only for the same slave on the same controller.
+    pub topic: String,
+    pub unit: u8,
+    pub link: Link,
+    pub options: Options,
+    pub series: Vec<Series>,
+    pub fields: Vec<Field>,
+    pub blocks: Vec<Block>,
+}
+
+/// How a controller is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Link {
+    Tcp { address: String, framing: Framing },
+    Serial { path: String, baud: u32, data_bits: u8, parity: Parity, stop_bits: u8 },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    pub interval: Duration,
+    pub timeout: Duration,
+    pub busy_retries: u32,
+    pub busy_wait: Duration,
+    pub pause_after_connect: Duration,
+    pub pause_between_requests: Duration,
+    pub closes_after_poll: bool,
+    /// With `on_change`, the time after which an unchanged reading is published again.
+    pub heartbeat: Option<Duration>,
+    pub requires_timestamp: bool,
+    pub writes_multiple: bool,
+}
+
+/// The fields of one series are published in one reading.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Series {
+    pub measurement: String,
+    pub tags: Tags,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Field {
+    pub name: String,
+    pub table: Table,
+    pub address: u16,
+    pub codec: Codec,
+    /// An index into the device's series; `None` if a filter keeps the field out of the readings.
+    pub series: Option<usize>,
+    pub is_writable: bool,
+    pub min: Option<f64>,
+    pub max: Option<f64>,
+    pub deadband: f64,
+}
+
+impl Link {
+    /// The address or the path.
+    pub fn controller(&self) -> &str {
+        match self {
+            Self::Tcp { address, .. } => address,
+            Self::Serial { path, .. } => path,
+        }
+    }
+
+    pub fn framing(&self) -> Framing {
+        match self {
+            Self::Tcp { framing, .. } => *framing,
+            Self::Serial { .. } => Framing::Rtu,
+        }
+    }
+}
+
+impl Field {
+    /// The address after its last one.
+    pub fn end(&self) -> usize {
+        usize::from(self.address) + usize::from(self.codec.kind.length())
+    }
+}
+
+impl std::fmt::Display for Field {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ({} {})", self.name, table_name(self.table), self.address)
+    }
+}
+
+/// The value of `register` for a table.
+pub fn table_name(table: Table) -> &'static str {
+    match table {
+        Table::Coils => "coil",
+        Table::DiscreteInputs => "discrete",
+        Table::HoldingRegisters => "holding",
+        Table::InputRegisters => "input",
+    }
+}
+
+/// A name as one level of a topic. Different names give different levels.
+pub fn topic_level(name: &str) -> String {
+    let mut level = String::new();
+    for character in name.chars() {
+        // Brokers close the connection at control characters and noncharacters.
+        let is_noncharacter =
+            matches!(character, '\u{fdd0}'..='\u{fdef}') || u32::from(character) & 0xfffe == 0xfffe;
+        if "/+#%@".contains(character) || character.is_control() || is_noncharacter {
+            level.extend(character.to_string().bytes().map(|byte| format!("%{byte:02X}")));
+        } else {
+            level.push(character);
+        }
+    }
+    level
+}

@@ -1,0 +1,149 @@
+//! Maps as people write them.
+
+use serde_json::json;
+
+use super::*;
+
+const HEAD: &str = "[[inputs.modbus]]\nname = 'm'\ncontroller = 'tcp://meter:502'\n";
+
+pub fn load(text: &str) -> Result<Map, String> {
+    parse(&[("a.conf".to_owned(), text.to_owned())].into(), &|name| (name == "UNIT").then(|| "7".into()))
+}
+
+/// The devices of an input with slave 1.
+pub fn devices(keys: &str) -> Vec<Device> {
+    load(&format!("{HEAD}slave_id = 1\n{keys}")).unwrap().devices
+}
+
+fn request(keys: &str, fields: &str) -> Result<Map, String> {
+    load(&format!(
+        "{HEAD}configuration_type = 'request'\n[[inputs.modbus.request]]\nfields = [{fields}]\n{keys}"
+    ))
+}
+
+#[test]
+fn a_whole_telegraf_file_gives_its_devices_in_any_encoding() {
+    let text = r#"
+[global_tags]
+  site = "${SITE:-hall}"   # it's ${NOT_SET}
+[agent]
+  interval = "1m30s"
+  flush_interval = "10s"
+[[outputs.influxdb_v2]]
+  token = "${INFLUX_TOKEN}"
+[[inputs.cpu]]
+[[inputs.modbus]]
+  name = "Zähler/1"
+  controller = "file:///dev/ttyUSB0"
+  slave_id = ${UNIT}
+  name_prefix = "x_"
+  fieldexclude = ["d*g"]
+  tagexclude = ["type"]
+  input_registers = [
+    { name = "energy", byte_order = "CDAB", data_type = "UFIXED",
+      scale = 0.5, address = [0x10, 0x11], },
+    { name = "debug", byte_order = "AB", data_type = "INT16", scale = 1.0, address = [40] },
+  ]
+"#;
+    let windows = text.replace('\n', " \r\n");
+    let utf16 = format!("\u{feff}{windows}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.into(), format!("\u{feff}{windows}").into_bytes(), utf16] {
+        let Map { devices, warnings } = load(&without_comments(&decode(&bytes))).unwrap();
+        assert_eq!(
+            warnings,
+            ["a.conf: these have no effect: agent.flush_interval, inputs.cpu, outputs.influxdb_v2"]
+        );
+        let [device] = devices.as_slice() else { panic!("{devices:?}") };
+        assert_eq!((device.topic.as_str(), device.options.interval.as_secs()), ("Zähler%2F1/7", 90));
+        assert!(matches!(device.link, Link::Serial { baud: 19_200, parity: Parity::Even, .. }));
+        assert_eq!(device.series[0].measurement, "x_modbus");
+        assert_eq!(
+            json!(device.series[0].tags),
+            json!({"name": "Zähler/1", "site": "hall", "slave_id": "7"})
+        );
+        assert_eq!((device.fields.len(), device.fields[0].codec.decode(&[3, 1])), (1, Ok(json!(32_769.5))));
+    }
+}
+
+#[test]
+fn requests_follow_the_optimization_and_the_workarounds() {
+    let fields = "{address=0, type='INT16', omit=true}, {address=1, name='a', type='INT32'}, {address=3, name='b', type='INT16'},
+        {address=4, type='INT16', omit=true}, {address=8, name='c', type='INT64'}, {address=20, type='INT16', omit=true}";
+    for (keys, expected) in [
+        ("", "0..5 8..12"),
+        ("optimization = 'shrink'", "1..4 8..12"),
+        ("optimization = 'max_insert'\noptimization_max_register_fill = 4", "1..12"),
+        ("optimization = 'max_insert'\noptimization_max_register_fill = 3", "1..4 8..12"),
+        ("[inputs.modbus.workarounds]\none_request_per_field = true", "1..3 3..4 8..12"),
+        ("[inputs.modbus.workarounds]\nmax_word_registers_per_request = 3", "0..3 3..5 8..12"),
+        (
+            "register = 'coil'\n[inputs.modbus.workarounds]\nread_coils_starting_at_zero = true",
+            "0..2 3..5 8..9",
+        ),
+    ] {
+        let blocks = request(keys, fields).unwrap().devices.remove(0).blocks;
+        let ranges: Vec<_> = blocks.iter().map(|block| format!("{:?}", block.addresses)).collect();
+        assert_eq!(ranges.join(" "), expected, "{keys}");
+    }
+    let many: Vec<_> =
+        (0..63).map(|n| format!("{{address={}, name='f{n}', type='INT32'}}", 65_410 + 2 * n)).collect();
+    let blocks = request("", &many.join(",")).unwrap().devices.remove(0).blocks;
+    assert_eq!([&blocks[0].addresses, &blocks[1].addresses], [&(65_410..65_534), &(65_534..65_536)]);
+}
+
+#[test]
+fn the_metric_style_joins_requests_across_measurements() {
+    let metric = |name, address| {
+        format!(
+            "[[inputs.modbus.metric]]\nmeasurement = '{name}'\nfields = [{{address={address}, name='v', type='INT16'}}]\n"
+        )
+    };
+    let keys = "configuration_type = 'metric'\noptimization = 'max_insert'\n";
+    let device = load(&[HEAD, keys, &metric("a", 0), &metric("b", 30)].concat()).unwrap().devices.remove(0);
+    assert_eq!((device.series.len(), device.blocks.len(), &device.blocks[0].addresses), (2, 1, &(0..31)));
+}
+
+#[test]
+fn what_cannot_be_honoured_is_refused_by_name_and_line() {
+    let serial = HEAD.replace("tcp://meter:502", "/dev/ttyS0");
+    let coil = "coils = [{name = 'a', address = [0]}]\n";
+    for (result, expected) in [
+        (
+            load(&format!("{HEAD}transmission_mode = 'ASCIIoverTCP'")),
+            "a.conf:4: transmission_mode is ASCIIoverTCP",
+        ),
+        (load(&format!("{serial}[inputs.modbus.rs485]")), "a.conf:4: rs485 is not supported"),
+        (load(&format!("{serial}{coil}")), "broadcast"),
+        (load(&format!("{HEAD}{coil}timeot = '1s'")), "a.conf:5: timeot is not a known key"),
+        (load(&format!("{HEAD}slave_id = ${{NONE}}")), "a.conf:4: a variable is not set"),
+        (load(&HEAD.replace("meter", "${NONE}")), "a.conf:3: controller has a variable that is not set"),
+        (load(&format!("{HEAD}slave_id = 256\n{coil}")), "from 0 to 255"),
+        (load(&format!("{HEAD}metricpass = 'true'")), "metricpass is not supported"),
+        (load(&format!("a = {}", "[".repeat(10_000))), "a.conf:1"),
+        (load(""), "no [[inputs.modbus]]"),
+        (request("", "{address=65535, name='a', type='INT32'}"), "a.conf:6: address leaves no room"),
+        (request("", "{address=0, name='a', type='INT24'}"), "\"INT24\" is not a known type"),
+        (request("", "{address=0, name='a', type='INT16', scale=nan}"), "scale must be a finite number"),
+        (request("", "{address=0, name='a', type='BIT', writable=true}"), "whole register"),
+        (
+            request("register = 'input'", "{address=0, name='a', type='INT16', writable=true}"),
+            "holding register",
+        ),
+        (
+            request("", "{address=0, name='a', type='INT16'}, {address=1, name='a', type='INT16'}"),
+            "duplicated",
+        ),
+    ] {
+        let error = result.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn devices_of_one_name_on_two_controllers_differ_in_topic_and_tags() {
+    let input = format!("{HEAD}slave_id = 1\ncoils = [{{name = 'a', address = [0], writable = true}}]\n");
+    let devices = load(&[input.clone(), input.replace("meter:", "other:")].concat()).unwrap().devices;
+    assert_eq!([&devices[0].topic, &devices[1].topic], ["m@meter:502/1", "m@other:502/1"]);
+    assert_eq!(devices[1].series[0].tags["controller"], "other:502");
+    assert!(load(&input.repeat(2)).unwrap_err().contains("two writable fields"));
+}

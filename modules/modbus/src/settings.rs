@@ -1,0 +1,155 @@
+//! The container's variables.
+
+use std::fs;
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sampan_guest::mqtt::Options;
+use sampan_guest::net::Tls;
+
+use crate::source::replace;
+
+const VOLUME: &str = "/data";
+const SMALLEST_OUTBOX: u64 = 64 << 10;
+/// The node's variables for handlers, which mean nothing to a poller.
+const IGNORED: [&str; 7] =
+    ["TOPICS", "SUBJECTS", "QOS", "GROUP", "CONCURRENCY", "MAX_ATTEMPTS", "DEAD_LETTER_TOPIC"];
+
+pub struct Settings {
+    /// For the connection that publishes.
+    pub mqtt: Options,
+    /// The first levels of all topics.
+    pub prefix: String,
+    pub data: PathBuf,
+    pub timestamp_unit: Duration,
+}
+
+/// A variable that is set and not blank.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+fn parsed<T>(name: &str, expected: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, String> {
+    variable(name)
+        .map(|text| parse(&text).ok_or_else(|| format!("invalid {name}: expected {expected}")))
+        .transpose()
+}
+
+pub fn map_path() -> PathBuf {
+    variable("SAMPAN_MODBUS_MAP").unwrap_or_else(|| "/etc/config".into()).into()
+}
+
+impl Settings {
+    pub fn from_environment() -> Result<Self, String> {
+        let (address, is_tls) =
+            parsed("SAMPAN_MQTT_BROKER", "mqtt://HOST:PORT or mqtts://HOST:PORT", broker)?
+                .ok_or("SAMPAN_MQTT_BROKER is not set")?;
+        let prefix = parsed("SAMPAN_MODBUS_TOPIC", "a topic without wildcards", |topic| {
+            let is_invalid = |character: char| "+#".contains(character) || character.is_control();
+            Some(topic.trim_end_matches('/').to_owned())
+                .filter(|topic| !topic.is_empty() && !topic.contains(is_invalid))
+        })?;
+        let timestamp_unit = parsed("SAMPAN_MODBUS_TIMESTAMP_UNITS", "1s, 1ms, 1us or 1ns", |unit| {
+            humantime::parse_duration(unit).ok().filter(|_| ["1s", "1ms", "1us", "1ns"].contains(&unit))
+        })?;
+        let data = data_directory()?;
+        let id = variable("SAMPAN_MQTT_CLIENT_ID").unwrap_or_else(|| stored_id(&data));
+        let mut mqtt = Options::new(address, id, data.join("outbox"));
+        mqtt.outbox_bytes =
+            parsed("SAMPAN_MODBUS_OUTBOX_BYTES", "at least 64Ki", bytes)?.unwrap_or(mqtt.outbox_bytes);
+        mqtt.keep_alive =
+            parsed("SAMPAN_MQTT_KEEP_ALIVE", "seconds", |text| text.parse().ok())?.unwrap_or(mqtt.keep_alive);
+        mqtt.login = match (variable("SAMPAN_MQTT_USERNAME"), std::env::var("SAMPAN_MQTT_PASSWORD").ok()) {
+            (None, Some(password)) if !password.is_empty() => {
+                return Err("SAMPAN_MQTT_PASSWORD needs SAMPAN_MQTT_USERNAME".into());
+            }
+            (user, password) => user.map(|user| (user, password.unwrap_or_default())),
+        };
+        mqtt.tls = match (variable("SAMPAN_MQTT_TLS_DIR"), is_tls) {
+            (Some(_), false) => return Err("SAMPAN_MQTT_TLS_DIR needs a broker with mqtts://".into()),
+            (Some(secret), true) => Some(
+                Tls::from_secret(secret.as_ref())
+                    .map_err(|error| format!("invalid SAMPAN_MQTT_TLS_DIR: {error}"))?,
+            ),
+            (None, _) => is_tls.then(Tls::default),
+        };
+        for name in
+            IGNORED.map(|name| format!("SAMPAN_MQTT_{name}")).iter().filter(|name| variable(name).is_some())
+        {
+            log::warn!("{name} has no effect on the poller");
+        }
+        let (prefix, timestamp_unit) =
+            (prefix.unwrap_or_else(|| "modbus".into()), timestamp_unit.unwrap_or(Duration::from_secs(1)));
+        Ok(Self { mqtt, prefix, data, timestamp_unit })
+    }
+}
+
+/// The address in a broker's URL, and whether it uses TLS.
+fn broker(url: &str) -> Option<(String, bool)> {
+    let (is_tls, port, rest) = match url.split_once("://").unwrap_or(("mqtt", url)) {
+        ("mqtt" | "tcp", rest) => (false, 1883, rest),
+        ("mqtts" | "ssl" | "tls", rest) => (true, 8883, rest),
+        _ => return None,
+    };
+    let rest = Some(rest.trim_end_matches('/'))
+        .filter(|rest| !rest.is_empty() && !rest.contains(['/', '@', '?']))?;
+    match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {
+        Some((_, port)) => port.parse::<u16>().ok().map(|_| (rest.to_owned(), is_tls)),
+        None => Some((format!("{rest}:{port}"), is_tls)),
+    }
+}
+
+fn bytes(text: &str) -> Option<u64> {
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let units = [
+        ("", 1),
+        ("k", 1000),
+        ("M", 1_000_000),
+        ("G", 1_000_000_000),
+        ("Ki", 1 << 10),
+        ("Mi", 1 << 20),
+        ("Gi", 1 << 30),
+    ];
+    let (_, unit) = units.into_iter().find(|(suffix, _)| text.strip_prefix(number) == Some(suffix))?;
+    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= SMALLEST_OUTBOX)
+}
+
+fn data_directory() -> Result<PathBuf, String> {
+    let volume = || Path::new(VOLUME).is_dir().then(|| VOLUME.into());
+    let path = variable("SAMPAN_MODBUS_DATA_DIR").or_else(volume).unwrap_or_else(|| {
+        log::warn!(
+            "no volume is mounted at {VOLUME}: readings that wait for the broker are lost with the container"
+        );
+        "/tmp".into()
+    });
+    fs::create_dir_all(&path).map_err(|error| format!("failed to create {path}: {error}"))?;
+    Ok(path.into())
+}
+
+/// The client ID of earlier runs, or a new one.
+fn stored_id(data: &Path) -> String {
+    let path = data.join("client-id");
+    let is_valid = |id: &String| id.starts_with("modbus-") && id.bytes().all(|byte| byte.is_ascii_graphic());
+    fs::read_to_string(&path).ok().filter(is_valid).unwrap_or_else(|| {
+        let id = format!("modbus-{:08x}", RandomState::new().hash_one(0) as u32);
+        if let Err(error) = replace(&path, id.as_bytes()) {
+            log::warn!("failed to save the client ID in {}: {error}", path.display());
+        }
+        id
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_and_sizes_are_parsed_or_refused() {
+        assert_eq!(broker("mqtt://b"), Some(("b:1883".into(), false)));
+        assert_eq!(broker("mqtts://[::1]/"), Some(("[::1]:8883".into(), true)));
+        assert_eq!(broker("b:1"), Some(("b:1".into(), false)));
+        assert_eq!(["ws://b", "mqtt://u:p@b", "mqtt://b:x", "mqtt://"].map(broker), [None, None, None, None]);
+        assert_eq!(["500Mi", "100000", "1", "1MB"].map(bytes), [Some(500 << 20), Some(100_000), None, None]);
+    }
+}

@@ -1,0 +1,136 @@
+//! `modbus simulate`: serves the map's devices over TCP, and follows changes of the map.
+
+mod model;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Instant;
+
+use sampan_guest::{readiness, shutdown};
+use wasip2::clocks::monotonic_clock::subscribe_duration;
+use wasip2::io::poll::poll;
+use wasip2::io::streams::{InputStream, OutputStream};
+use wasip2::sockets::instance_network::instance_network;
+use wasip2::sockets::network::{ErrorCode, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress};
+use wasip2::sockets::tcp::TcpSocket;
+use wasip2::sockets::tcp_create_socket::create_tcp_socket;
+
+use self::model::Model;
+use crate::map::Map;
+use crate::poller::CHECK_INTERVAL;
+use crate::settings;
+use crate::source::Source;
+
+/// A further client replaces the oldest one.
+const MAX_CLIENTS: usize = 16;
+const READ_BYTES: u64 = 512;
+
+struct Port {
+    clients: VecDeque<Client>,
+    listener: TcpSocket,
+    model: Model,
+}
+
+/// The streams must be dropped before their socket.
+struct Client {
+    received: Vec<u8>,
+    input: InputStream,
+    output: OutputStream,
+    _socket: TcpSocket,
+}
+
+pub fn run() -> Result<(), String> {
+    let (mut source, mut ports) = (Source::new(settings::map_path(), None), BTreeMap::new());
+    load(source.changed().ok_or("failed to read the map")?, &mut ports)?;
+    readiness::set(true);
+    let (started, mut checked) = (Instant::now(), Instant::now());
+    while !shutdown::requested() {
+        wait(&ports);
+        ports.values_mut().for_each(|port| port.serve(started.elapsed().as_secs_f64()));
+        if checked.elapsed() >= CHECK_INTERVAL {
+            checked = Instant::now();
+            if let Some(Err(error)) = source.changed().map(|map| load(map, &mut ports)) {
+                log::error!("{error}; the last valid map keeps running");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn load(map: Result<Map, String>, ports: &mut BTreeMap<u16, Port>) -> Result<(), String> {
+    let models =
+        map.and_then(|map| model::models(map.devices)).map_err(|error| format!("invalid map: {error}"))?;
+    let mut listeners = BTreeMap::new();
+    for &port in models.keys().filter(|port| !ports.contains_key(port)) {
+        listeners.insert(
+            port,
+            listen(port).map_err(|code| format!("failed to listen on port {port}: {}", code.name()))?,
+        );
+    }
+    ports.retain(|port, _| models.contains_key(port));
+    for (number, model) in models {
+        if let Some(listener) = listeners.remove(&number) {
+            log::info!("simulating the map on port {number}");
+            ports.insert(number, Port { clients: VecDeque::new(), listener, model });
+        } else if let Some(port) = ports.get_mut(&number).filter(|port| !port.model.has_same_map(&model)) {
+            port.model = model;
+        }
+    }
+    Ok(())
+}
+
+fn listen(port: u16) -> Result<TcpSocket, ErrorCode> {
+    let socket = create_tcp_socket(IpAddressFamily::Ipv4)?;
+    let finish = |step: fn(&TcpSocket) -> Result<(), ErrorCode>| loop {
+        match step(&socket) {
+            Err(ErrorCode::WouldBlock) => socket.subscribe().block(),
+            result => return result,
+        }
+    };
+    socket.start_bind(
+        &instance_network(),
+        IpSocketAddress::Ipv4(Ipv4SocketAddress { port, address: (0, 0, 0, 0) }),
+    )?;
+    finish(TcpSocket::finish_bind)?;
+    socket.start_listen()?;
+    finish(TcpSocket::finish_listen)?;
+    Ok(socket)
+}
+
+/// Waits for a client, a request, the stop, or the next check of the map.
+fn wait(ports: &BTreeMap<u16, Port>) {
+    let mut events = vec![subscribe_duration(CHECK_INTERVAL.as_secs() * 1_000_000_000)];
+    events.extend(shutdown::subscribe());
+    for port in ports.values() {
+        events.push(port.listener.subscribe());
+        events.extend(port.clients.iter().map(|client| client.input.subscribe()));
+    }
+    poll(&events.iter().collect::<Vec<_>>());
+}
+
+impl Port {
+    fn serve(&mut self, seconds: f64) {
+        if let Ok((socket, input, output)) = self.listener.accept() {
+            if self.clients.len() == MAX_CLIENTS {
+                self.clients.pop_front();
+            }
+            self.clients.push_back(Client { received: Vec::new(), input, output, _socket: socket });
+        }
+        self.clients.retain_mut(|client| client.serve(&mut self.model, seconds).is_some());
+    }
+}
+
+impl Client {
+    /// `None` if the connection has ended, does not speak Modbus, or does not take its responses.
+    fn serve(&mut self, model: &mut Model, seconds: f64) -> Option<()> {
+        let bytes = self.input.read(READ_BYTES).ok()?;
+        if bytes.is_empty() {
+            return Some(());
+        }
+        self.received.extend(bytes);
+        let responses = model.answer(&mut self.received, seconds).ok()?;
+        if self.output.check_write().ok()? < responses.len() as u64 {
+            return None;
+        }
+        self.output.write(&responses).ok()
+    }
+}

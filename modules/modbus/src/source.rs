@@ -1,0 +1,124 @@
+//! The map's files: reading them when they change, and keeping the last valid ones for the next start.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use crate::map::{self, Map};
+
+/// The limit of a ConfigMap.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// Texts by the names of their files.
+type Files = BTreeMap<String, String>;
+/// Differs after a change: the node's link to a ConfigMap's version, and the size and time of each file.
+type Version = (Option<PathBuf>, Vec<(PathBuf, u64, Option<SystemTime>)>);
+
+pub struct Source {
+    path: PathBuf,
+    /// Where the last valid files are kept.
+    copy: Option<PathBuf>,
+    /// The content of the copy, while it could not be written.
+    unsaved: Option<Vec<u8>>,
+    seen: Option<Result<Version, String>>,
+}
+
+impl Source {
+    pub fn new(path: PathBuf, copy: Option<PathBuf>) -> Self {
+        Self { path, copy, unsaved: None, seen: None }
+    }
+
+    /// The map or its error, at the first call and after the files have changed.
+    pub fn changed(&mut self) -> Option<Result<Map, String>> {
+        // A failure was logged at the first attempt.
+        let _ = self.save();
+        let version = self.version();
+        if self.seen.as_ref() == Some(&version) {
+            return None;
+        }
+        let files = version.clone().and_then(|version| read(&version));
+        // The files may be of two versions. The next call reads them again.
+        if self.seen.is_some() && self.version() != version {
+            return None;
+        }
+        self.seen = Some(version);
+        Some(files.and_then(|files| {
+            let map = parse(&files)?;
+            self.unsaved = self.copy.as_ref().and_then(|_| serde_json::to_vec(&files).ok());
+            drop(files);
+            if let Err(error) = self.save() {
+                log::warn!("failed to save a copy of the map: {error}");
+            }
+            Ok(map)
+        }))
+    }
+
+    /// The last valid map of an earlier run.
+    pub fn saved(&self) -> Option<Map> {
+        parse(&serde_json::from_slice(&fs::read(self.copy.as_ref()?).ok()?).ok()?).ok()
+    }
+
+    fn save(&mut self) -> io::Result<()> {
+        if let (Some(path), Some(bytes)) = (&self.copy, &self.unsaved)
+            && fs::read(path).ok().as_ref() != Some(bytes)
+        {
+            replace(path, bytes)?;
+        }
+        self.unsaved = None;
+        Ok(())
+    }
+
+    fn version(&self) -> Result<Version, String> {
+        let list = || -> io::Result<Version> {
+            let (mut paths, mut directory) =
+                (vec![self.path.clone()], self.path.parent().unwrap_or(&self.path));
+            if fs::metadata(&self.path)?.is_dir() {
+                directory = &self.path;
+                paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+                paths.retain(|path| path.extension().is_some_and(|end| end == "conf" || end == "toml"));
+                paths.sort();
+            }
+            let describe = |path| fs::metadata(&path).map(|file| (path, file.len(), file.modified().ok()));
+            Ok((
+                fs::read_link(directory.join("..data")).ok(),
+                paths.into_iter().map(describe).collect::<io::Result<_>>()?,
+            ))
+        };
+        match list() {
+            Ok((_, files)) if files.is_empty() => {
+                Err(format!("{} has no *.conf or *.toml file", self.path.display()))
+            }
+            listed => listed.map_err(|error| format!("failed to read {}: {error}", self.path.display())),
+        }
+    }
+}
+
+fn read((_, files): &Version) -> Result<Files, String> {
+    if files.iter().map(|(_, size, _)| size).sum::<u64>() > MAX_BYTES {
+        return Err("the map's files are larger than 1 MiB".into());
+    }
+    let text = |(path, size, _): &(PathBuf, u64, _)| {
+        let mut bytes = Vec::with_capacity(*size as usize);
+        let read = File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes));
+        read.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+        // Most of a generated telegraf.conf is comments.
+        let text = map::without_comments(&map::decode(&bytes));
+        Ok((path.file_name().unwrap_or_default().to_string_lossy().into_owned(), text))
+    };
+    files.iter().map(text).collect()
+}
+
+fn parse(files: &Files) -> Result<Map, String> {
+    map::parse(files, &|name| std::env::var(name).ok())
+}
+
+/// Replaces a file, so that a crash leaves its old or its new content.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let mut file = File::create(&new)?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    fs::rename(new, path)
+}
