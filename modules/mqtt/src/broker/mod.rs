@@ -1,0 +1,307 @@
+//! The broker without sockets or clocks: bytes and the time come in, and bytes go out.
+//!
+//! The shell works in rounds. It sets the time, passes on what the sockets have received, calls [`Broker::step`], and only
+//! then writes the connections' output. So all that a round has received shares one commit of the log.
+
+mod bridge;
+mod connect;
+mod connection;
+mod deliver;
+mod metrics;
+mod publish;
+mod queue;
+mod routes;
+mod start;
+mod state;
+mod storage;
+mod subscribe;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use sampan_mqtt_wire::server::{self, Frame, Request, Violation, code};
+use sampan_mqtt_wire::{Packet, kind};
+
+pub use self::bridge::Dial;
+pub use self::connection::ConnectionId;
+use self::connection::{Connection, Phase, Role};
+use self::metrics::Counters;
+pub use self::routes::is_shared;
+pub use self::start::Resources;
+use self::state::State;
+use crate::access::Access;
+use crate::config::Config;
+use crate::memory::{CONNECTION_BYTES, TLS_BYTES};
+use crate::message::QueueId;
+use crate::store::Log;
+
+/// The time for a TLS handshake and CONNECT.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The largest packet before a client has logged in.
+const CONNECT_BYTES: usize = 32 << 10;
+
+pub struct Broker {
+    config: Config,
+    /// For each listener.
+    access: Vec<Access>,
+    state: State,
+    log: Log,
+    storage: storage::Schedule,
+    connections: BTreeMap<ConnectionId, Connection>,
+    last_connection: u64,
+    bridges: Vec<bridge::Link>,
+    /// Queues that may have something to send, and those that wait for a window, a socket or their time.
+    ready: BTreeSet<QueueId>,
+    blocked: BTreeSet<QueueId>,
+    /// Whether something has happened that may unblock a queue.
+    has_progress: bool,
+    /// The bytes in the connections' outputs.
+    output_bytes: usize,
+    max_packet_bytes: usize,
+    /// The earliest time at which a timer can be due, and at which a blocked queue is tried again.
+    timer: Option<Duration>,
+    retry: Option<Duration>,
+    system_topics_at: Option<Duration>,
+    unix_time: u64,
+    random: u64,
+    counters: Counters,
+}
+
+/// Why a connection ends: the reason code for the client, and the explanation for the log.
+struct Ending(u8, String);
+
+impl Ending {
+    fn new(code: u8, why: &str) -> Self {
+        Self(code, why.to_owned())
+    }
+}
+
+impl From<Violation> for Ending {
+    fn from(Violation(code): Violation) -> Self {
+        match code {
+            code::PACKET_TOO_LARGE => Self::new(code, "a packet is too large"),
+            _ => Self(code, format!("a packet breaks the protocol (reason code {code:#04x})")),
+        }
+    }
+}
+
+fn earliest(deadline: &mut Option<Duration>, time: Duration) {
+    *deadline = Some(deadline.map_or(time, |other| other.min(time)));
+}
+
+impl Broker {
+    /// Sets the time since the broker's start, and the seconds since 1970.
+    pub fn set_time(&mut self, now: Duration, unix_time: u64) {
+        (self.state.now, self.unix_time) = (now, unix_time);
+    }
+
+    /// Admits a new connection of a listener, unless there are too many.
+    pub fn accept(&mut self, listener: usize, peer: String) -> Option<ConnectionId> {
+        let settings = self.config.listeners.get(listener)?;
+        let bytes = CONNECTION_BYTES + if settings.tls.certificate.is_some() { TLS_BYTES } else { 0 };
+        let own = self
+            .connections
+            .values()
+            .filter(|other| other.role == Role::Client(listener) && other.phase != Phase::Closed);
+        let is_at_limit = settings.max_connections.is_some_and(|limit| own.count() >= limit);
+        if is_at_limit || !self.state.memory.connections.has(bytes) {
+            // Connections that never log in must not keep clients out.
+            let is_idle = |other: &Connection| {
+                let competes = if is_at_limit {
+                    other.role == Role::Client(listener)
+                } else {
+                    matches!(other.role, Role::Client(_))
+                };
+                competes
+                    && other.phase == Phase::Opening
+                    && other.heard_at + Duration::from_secs(1) <= self.state.now
+            };
+            let Some((&idle, _)) = self.connections.iter().find(|(_, other)| is_idle(other)) else {
+                let limit = if is_at_limit { "max_connections" } else { "the container's memory limit" };
+                self.counters.refuse(self.state.now, &peer, &format!("{limit} allows no more connections"));
+                return None;
+            };
+            self.close(
+                idle,
+                Ending::new(code::QUOTA_EXCEEDED, "it has not logged in, and another client needs its place"),
+            );
+        }
+        Some(self.add_connection(Role::Client(listener), peer, CONNECT_TIMEOUT, bytes))
+    }
+
+    fn add_connection(&mut self, role: Role, peer: String, timeout: Duration, bytes: usize) -> ConnectionId {
+        self.last_connection += 1;
+        let (id, lease) = (ConnectionId(self.last_connection), self.state.memory.connections.lease(bytes));
+        self.connections.insert(id, Connection::new(role, peer, self.state.now, timeout, lease));
+        earliest(&mut self.timer, self.state.now + timeout);
+        id
+    }
+
+    /// Notes the name in a client's verified certificate.
+    pub fn identify(&mut self, id: ConnectionId, name: Option<String>) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.certificate = name;
+        }
+    }
+
+    /// Handles bytes from a connection.
+    pub fn receive(&mut self, id: ConnectionId, received: &[u8]) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        if connection.phase != Phase::Opening {
+            connection.heard_at = self.state.now;
+        }
+        let mut input = std::mem::take(&mut connection.input);
+        let mut bytes = received;
+        if !input.is_empty() {
+            input.extend_from_slice(received);
+            bytes = &input;
+        }
+        let length = bytes.len();
+        if let Err(ending) = self.handle_packets(id, &mut bytes) {
+            return self.close(id, ending);
+        }
+        let rest = if bytes.len() == length && !input.is_empty() { input } else { bytes.to_vec() };
+        if let Some(connection) =
+            self.connections.get_mut(&id).filter(|connection| connection.phase != Phase::Closed)
+        {
+            connection.input = rest;
+        }
+        self.limit_buffers_after(id);
+    }
+
+    fn handle_packets(&mut self, id: ConnectionId, bytes: &mut &[u8]) -> Result<(), Ending> {
+        while let Some(connection) =
+            self.connections.get_mut(&id).filter(|connection| connection.phase != Phase::Closed)
+        {
+            let skipped = connection.skip.min(bytes.len());
+            connection.skip -= skipped;
+            _ = bytes.split_off(..skipped);
+            let (role, phase, version) = (connection.role, connection.phase, connection.version);
+            let limit = if phase == Phase::Opening { CONNECT_BYTES } else { self.max_packet_bytes };
+            let frame = match (Frame::split(bytes, limit), role) {
+                (Ok(Some(frame)), _) => frame,
+                (Ok(None), _) => break,
+                (Err(Violation(code::PACKET_TOO_LARGE)), Role::Bridge(_)) if phase == Phase::Open => {
+                    let Some((beginning, size)) = Packet::beginning(bytes) else { break };
+                    self.skip_oversized(id, &beginning, size)?;
+                    continue;
+                }
+                (Err(violation), _) => return Err(violation.into()),
+            };
+            _ = bytes.split_off(..frame.size);
+            match (role, phase, frame.kind) {
+                (Role::Client(listener), Phase::Opening, _) => self.connect(id, listener, frame)?,
+                (Role::Bridge(index), Phase::Opening, _) => {
+                    self.bridge_accepted(id, index, &frame.to_packet())?
+                }
+                (Role::Client(_), ..) | (_, _, kind::PUBLISH..=kind::PUBCOMP) => {
+                    self.handle(id, frame.request(version)?)?
+                }
+                (Role::Bridge(index), ..) => self.bridge_response(index, version, &frame.to_packet())?,
+            }
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, id: ConnectionId, request: Request<'_>) -> Result<(), Ending> {
+        match request {
+            Request::Publish(publish) => self.publish(id, publish),
+            Request::Acknowledgement { kind: kind::PUBREL, id: packet, .. } => self.release(id, packet),
+            Request::Acknowledgement { kind, id: packet, code } => self.acknowledged(id, kind, packet, code),
+            Request::Subscribe { id: packet, subscriptions } => self.subscribe(id, packet, &subscriptions),
+            Request::Unsubscribe { id: packet, filters } => self.unsubscribe(id, packet, &filters),
+            Request::Ping => {
+                self.connection(id)?.direct().extend(Packet::new(kind::PINGRESP, &[]).encode());
+                Ok(())
+            }
+            Request::Disconnect { code, session_expiry } => self.disconnect(id, code, session_expiry),
+        }
+    }
+
+    fn connection(&mut self, id: ConnectionId) -> Result<&mut Connection, Ending> {
+        self.connections.get_mut(&id).ok_or_else(Ending::gone)
+    }
+
+    /// Ends a connection. A client learns the reason if its version of the protocol can tell it.
+    fn close(&mut self, id: ConnectionId, Ending(reason, why): Ending) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let phase = std::mem::replace(&mut connection.phase, Phase::Closed);
+        if phase == Phase::Open && reason != code::SUCCESS && matches!(connection.role, Role::Client(_)) {
+            server::disconnect(&mut connection.output, connection.version, reason);
+        }
+        (connection.input, connection.held, connection.parked, connection.parked_bytes) = Default::default();
+        self.has_progress = true;
+        match (connection.role, phase) {
+            (_, Phase::Closed) => {}
+            (Role::Client(_), Phase::Opening) if reason == code::SUCCESS => {
+                log::debug!("{}: {why}", connection.peer)
+            }
+            (Role::Client(_), Phase::Opening) => self.counters.refuse(self.state.now, &connection.peer, &why),
+            (Role::Client(_), _) => self.client_left(id, reason, &why),
+            (Role::Bridge(index), _) => self.bridge_lost(id, index, phase, &why),
+        }
+    }
+
+    /// Notes that a connection's socket is gone. `failure` is `None` if the peer or the broker has closed it.
+    pub fn remove(&mut self, id: ConnectionId, failure: Option<String>) {
+        let closed = || Ending::new(code::SUCCESS, "the other side closed the connection");
+        self.close(id, failure.map_or_else(closed, |why| Ending(code::UNSPECIFIED_ERROR, why)));
+        self.connections.remove(&id);
+    }
+
+    /// Does all that is due. Returns the time at which it must be called again if nothing happens before.
+    pub fn step(&mut self) -> Option<Duration> {
+        let now = self.state.now;
+        if self.timer.take_if(|time| *time <= now).is_some() {
+            self.run_timers();
+        }
+        self.has_progress |= self.retry.take_if(|time| *time <= now).is_some();
+        self.commit_if_due();
+        self.tidy_log();
+        self.admit_parked();
+        self.commit_if_due();
+        self.limit_buffers();
+        self.deliver();
+        self.commit_if_due();
+        self.deadline()
+    }
+
+    /// As the result of [`Broker::step`], but after later events.
+    pub fn deadline(&self) -> Option<Duration> {
+        let is_busy = !self.ready.is_empty() || (self.has_progress && !self.blocked.is_empty());
+        [is_busy.then_some(self.state.now), self.timer, self.retry, self.storage_deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// The bytes to send on a connection, and whether it ends after them.
+    pub fn output(&self, id: ConnectionId) -> (&[u8], bool) {
+        self.connections
+            .get(&id)
+            .map_or((&[], true), |connection| (&connection.output, connection.phase == Phase::Closed))
+    }
+
+    /// Notes that the socket has taken the first bytes of the output.
+    pub fn sent(&mut self, id: ConnectionId, count: usize) {
+        let Some(connection) = self.connections.get_mut(&id).filter(|_| count > 0) else { return };
+        connection.output.drain(..count.min(connection.output.len()));
+        connection.output.shrink_to(2 * connection.output.len());
+        (connection.wrote_at, self.has_progress) = (self.state.now, true);
+    }
+
+    /// Whether another broker has opened the log, so that this one must stop.
+    pub fn is_displaced(&self) -> bool {
+        self.log.is_displaced()
+    }
+}
+
+impl Ending {
+    /// A lookup of the connection or its session has failed.
+    fn gone() -> Self {
+        Self::new(code::UNSPECIFIED_ERROR, "its session has ended")
+    }
+}

@@ -1,0 +1,136 @@
+//! Bridges to remote brokers that behave like those in the cloud.
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const V5: &str = "bridge_protocol_version mqttv50\n";
+
+fn bridged(more: &str, count: usize) -> Lab {
+    let mut lab = Lab::new(&format!("connection cloud\naddress remote\ntopic # both 2 t/ site/\n{more}"));
+    let mut writer = lab.connect(&clean("writer"));
+    (0..count).for_each(|number| assert_eq!(lab.publish(&mut writer, &numbered("t/a", number, 1)), Some(0)));
+    lab
+}
+
+/// Waits for the next connection, and returns whether its CONNECT has the mark of a bridge.
+fn answer(lab: &mut Lab) -> (Peer, bool) {
+    let dial = (0..1000).find_map(|_| lab.broker.next_dial().or_else(|| (lab.wait(SECOND), None).1)).unwrap();
+    let mut peer = Peer { id: dial.id, version: Version::V5, input: Vec::new(), last_id: 0 };
+    let bytes = lab.next(&mut peer).unwrap().encode();
+    let login = Frame::split(&bytes, 999).unwrap().unwrap().login().unwrap();
+    (Peer { version: login.version, ..peer }, login.is_bridge)
+}
+
+fn accept(lab: &mut Lab, properties: &[u8]) -> Peer {
+    let (peer, _) = answer(lab);
+    let section = if peer.version == Version::V5 {
+        [&[properties.len() as u8], properties].concat()
+    } else {
+        Vec::new()
+    };
+    lab.send(&peer, &Packet::new(kind::CONNACK, &[&[0, 0], &section[..]].concat()));
+    peer
+}
+
+#[test]
+fn a_backlog_leaves_in_order_at_the_set_rate() {
+    let mut lab = bridged("sampan_bridge_rate 10", 50);
+    lab.crash();
+    let (mut remote, mut all) = (accept(&mut lab, &[]), Vec::new());
+    for _ in 0..6 {
+        lab.wait(SECOND);
+        let messages = lab.drain(&mut remote);
+        assert!(messages.len() <= 11 && messages.iter().all(|message| message.topic == "site/a"));
+        all.extend(messages.iter().map(number_of));
+    }
+    assert_eq!(all, up_to(50));
+}
+
+#[test]
+fn messages_that_are_dropped_above_a_rate_are_sent_again_more_slowly() {
+    let (mut lab, mut taken) = (bridged("", 500), std::collections::BTreeSet::new());
+    let (mut remote, mut quota) = (accept(&mut lab, &[]), 0);
+    for tick in 0..600 {
+        quota = if tick % 10 == 0 { 100 } else { quota };
+        while let Some((message, id)) = lab.message(&mut remote) {
+            if quota > 0 {
+                quota -= 1;
+                taken.insert(number_of(&message));
+                lab.acknowledge(&remote, kind::PUBACK, id);
+            }
+        }
+        lab.send(&remote, &Packet::new(kind::PINGRESP, &[]));
+        if lab.broker.output(remote.id).1 {
+            lab.leave(remote);
+            (remote, quota) = (accept(&mut lab, &[]), 100);
+        }
+        lab.wait(SECOND / 10);
+    }
+    assert_eq!((taken.len(), lab.metric("bridge_connections_total{bridge=\"cloud\"}")), (500, 2));
+}
+
+#[test]
+fn a_broker_that_accepts_and_drops_each_connection_costs_no_message() {
+    let mut lab = bridged("", 30);
+    for _ in 0..40 {
+        let mut remote = accept(&mut lab, &[]);
+        assert!(lab.message(&mut remote).is_some());
+        lab.leave(remote);
+    }
+    assert!(lab.now > 600 * SECOND);
+    let mut remote = accept(&mut lab, &[]);
+    assert_eq!(lab.numbers(&mut remote), up_to(30));
+}
+
+#[test]
+fn a_refused_message_is_kept_and_a_missing_permission_holds_up_no_other() {
+    for (reason, at_once) in [(0x87, vec![1, 2]), (0x97, vec![])] {
+        let mut lab = bridged(V5, 3);
+        let mut remote = accept(&mut lab, &[0x21, 0, 1]);
+        let (_, id) = lab.message(&mut remote).unwrap();
+        lab.send(&remote, &Packet::new(kind::PUBACK, &[&id.to_be_bytes()[..], &[reason]].concat()));
+        assert_eq!(lab.numbers(&mut remote), at_once);
+        lab.wait(31 * SECOND);
+        assert_eq!(lab.numbers(&mut remote), if at_once.is_empty() { up_to(3) } else { vec![0] });
+    }
+}
+
+#[test]
+fn the_remote_brokers_limits_are_kept() {
+    let mut lab = bridged(V5, 0);
+    let mut writer = lab.connect(&clean("writer"));
+    lab.publish(&mut writer, &Message { qos: Qos::ExactlyOnce, retain: true, ..numbered("t/a", 0, 1) });
+    let mut remote = accept(&mut lab, &[0x24, 1, 0x25, 0]);
+    let (message, _) = lab.message(&mut remote).unwrap();
+    assert_eq!((message.qos, message.retain), (Qos::AtLeastOnce, false));
+}
+
+#[test]
+fn a_message_does_not_loop_through_a_broker_that_knows_no_bridges() {
+    let mut lab = bridged("", 0);
+    let (first, is_marked) = answer(&mut lab);
+    lab.send(&first, &Packet::new(kind::CONNACK, &[0, 1]));
+    let (mut remote, is_still_marked) = answer(&mut lab);
+    assert!(is_marked && !is_still_marked);
+    lab.send(&remote, &Packet::new(kind::CONNACK, &[0, 0]));
+    let [mut writer, mut reader] = ["writer", "reader"].map(|name| lab.connect(&clean(name)));
+    lab.subscribe(&mut reader, "t/#", Qos::AtLeastOnce);
+    lab.publish(&mut writer, &numbered("t/a", 0, 1));
+    let echo = lab.drain(&mut remote).remove(0);
+    assert_eq!(lab.publish(&mut remote, &echo), Some(0));
+    assert_eq!(lab.publish(&mut remote, &Message::new("site/a", vec![0; 500_000])), Some(0));
+    assert_eq!(lab.publish(&mut remote, &numbered("site/a", 2, 1)), Some(0));
+    assert_eq!((lab.numbers(&mut reader), lab.numbers(&mut remote)), (vec![0, 2], up_to(0)));
+    assert_eq!(lab.dropped("too_large"), 1);
+}
+
+#[test]
+fn a_bridge_that_is_removed_for_a_while_keeps_its_backlog() {
+    let mut lab = bridged("", 5);
+    let config = std::mem::replace(&mut lab.config, OPEN.to_owned());
+    lab.crash();
+    lab.config = config;
+    lab.crash();
+    let mut remote = accept(&mut lab, &[]);
+    assert_eq!(lab.numbers(&mut remote), up_to(5));
+}

@@ -1,0 +1,70 @@
+//! Tests of reading `mosquitto.conf`.
+
+use super::*;
+
+fn parse(text: &str) -> Result<(Config, Vec<String>), String> {
+    let mut parser = Parser::new();
+    parser.parse("m.conf", text, 0)?;
+    Ok((parser.finish(None)?, parser.warnings))
+}
+
+#[test]
+fn without_a_listener_only_the_pod_itself_can_connect() {
+    let listener = parse("").unwrap().0.listeners.remove(0);
+    assert!(!listener.addresses.is_empty() && listener.addresses.iter().all(IpAddr::is_loopback));
+    assert_eq!(listener.security.allow_anonymous, Some(true));
+    let listener = Parser::new().finish(Some(&("u".into(), "p".into()))).unwrap().listeners.remove(0);
+    assert_eq!((listener.addresses, listener.security.allow_anonymous), (vec![], None));
+}
+
+#[test]
+fn a_restriction_that_would_not_hold_is_refused() {
+    for (text, message) in [
+        ("listener 1883\nplugin x.so", "m.conf:2: plugin"),
+        ("acl_fil a", "may restrict access"),
+        ("pasword_file a", "may restrict access"),
+        ("listener 1883\ncrlfile a", "may restrict access"),
+        ("listener 1883\nmount_point a/", "may restrict access"),
+        ("certfile a\nkeyfile b\nlistener 8883", "before the first"),
+        ("listener 8883\ncafile a\nrequire_certificate true", "needs both certfile and keyfile"),
+        ("listener 1\nallow_anonymous false\nlistener 2\nallow_anonymous true", "per_listener_settings"),
+        ("allow_anonymous yes", "expected true or false"),
+        ("connection a\naddress b\ntopic # out 1\nbridge_alpn x", "TLS needs bridge_cafile"),
+        ("topic # out 1", "must follow"),
+    ] {
+        let error = parse(text).unwrap_err();
+        assert!(error.contains(message), "{text}: {error}");
+    }
+}
+
+#[test]
+fn other_options_warn_by_name() {
+    let text = "listener 1883\nallow_anonymous true\npid_file x\nlistener 9001\nprotocol websockets";
+    let (config, warnings) = parse(text).unwrap();
+    assert_eq!(config.listeners.len(), 1);
+    assert!(matches!(&warnings[..], [a, b] if a.contains(":3: pid_file") && b.contains("WebSocket")));
+}
+
+#[test]
+fn a_listener_inherits_restrictions_but_no_permission() {
+    let text = "per_listener_settings true\nallow_anonymous true\nacl_file a\nlistener 1\npassword_file p";
+    let security = parse(text).unwrap().0.listeners.remove(0).security;
+    assert_eq!((security.allow_anonymous, security.acl_file), (None, Some("a".into())));
+}
+
+#[test]
+fn a_bridge_maps_topics_by_their_prefixes() {
+    let text = "connection c\naddress h [::1]:8883\ntopic # both 1 l/ r/x/\ntopic \"\" out 1 a \"b c\"\ntopic t/+ in 2 \"\" s/";
+    let bridge = parse(text).unwrap().0.bridges.remove(0);
+    assert_eq!(bridge.addresses, [("h".to_owned(), 1883), ("::1".to_owned(), 8883)]);
+    for (rules, from, to) in [
+        (&bridge.outgoing, "l/1", Some("r/x/1")),
+        (&bridge.outgoing, "l", Some("r/x")),
+        (&bridge.outgoing, "a", Some("b c")),
+        (&bridge.outgoing, "t/1", None),
+        (&bridge.incoming, "r/x/1", Some("l/1")),
+        (&bridge.incoming, "s/t/1", Some("t/1")),
+    ] {
+        assert_eq!(Rule::map(rules, from).as_deref(), to, "{from}");
+    }
+}

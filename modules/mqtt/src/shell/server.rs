@@ -1,0 +1,352 @@
+//! The loop: it waits for sockets and timers, and carries bytes between the sockets and the broker.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use sampan_guest::net::{Pollable, TlsAcceptor, TlsSession};
+use sampan_guest::shutdown;
+use wasip2::clocks::{monotonic_clock, wall_clock};
+
+use super::scrape::Scrape;
+use super::settings::{Settings, Source, Watch, bridge_tls};
+use super::socket::{Connecting, Listener, Socket};
+use crate::broker::{Broker, ConnectionId, Dial};
+use crate::config::Config;
+
+/// Files are looked at before a round if that was last done longer ago. An idle broker has nothing to decide with them.
+const FILE_CHECK: Duration = Duration::from_secs(2);
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+const ACCEPTS_PER_ROUND: usize = 32;
+const MAX_SCRAPES: usize = 4;
+/// The node keeps what the kernel does not take of a write, so writes become small once some sockets are stalled.
+const WRITE_BYTES: (usize, usize) = (64 << 10, 4 << 10);
+const FEW_STALLED: usize = 2;
+
+pub enum Stop {
+    Requested,
+    Displaced,
+    Reconfigured(Box<Settings>),
+}
+
+pub struct Server<'a> {
+    source: &'a Source,
+    config: Config,
+    broker: Broker,
+    /// The index of each listener in the configuration; `None` for that of the metrics.
+    listeners: Vec<(Listener, Option<usize>)>,
+    acceptors: Vec<Option<TlsAcceptor>>,
+    sockets: BTreeMap<ConnectionId, Socket>,
+    connecting: BTreeMap<ConnectionId, (Connecting, Option<TlsSession>)>,
+    scrapes: VecDeque<Scrape>,
+    shutdown: Option<Pollable>,
+    /// It is kept while no earlier one is needed.
+    timer: Option<(Duration, Pollable)>,
+    started: u64,
+    now: Duration,
+    accept_at: Duration,
+    checked_at: Duration,
+    config_files: Watch,
+    access_files: Watch,
+}
+
+#[derive(Clone, Copy)]
+enum Event {
+    Shutdown,
+    Timer,
+    Listener(usize),
+    Readable(ConnectionId),
+    Writable(ConnectionId),
+    Scrape,
+}
+
+/// Listens on the addresses, or on all. One of several may be of a family that the pod lacks.
+fn listen(port: u16, addresses: &[IpAddr]) -> Result<Vec<Listener>, String> {
+    let all = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    let (mut bound, mut failure) = (Vec::new(), None);
+    for address in if addresses.is_empty() { &all } else { addresses } {
+        match Listener::bind((*address, port).into()) {
+            Ok(listener) => bound.push(listener),
+            Err(error) => {
+                let report = format!("failed to listen on port {port} of {address}: {error}");
+                if error.to_string().contains("in use") {
+                    return Err(report);
+                }
+                failure.get_or_insert(report);
+            }
+        }
+    }
+    failure.filter(|_| bound.is_empty()).map_or(Ok(bound), Err)
+}
+
+impl<'a> Server<'a> {
+    pub fn start(settings: Settings, source: &'a Source) -> Result<Self, String> {
+        let Settings { config, access, acceptors, access_files, warnings } = settings;
+        warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        let ports = config
+            .listeners
+            .iter()
+            .enumerate()
+            .map(|(index, one)| (one.port, &one.addresses[..], Some(index)));
+        let mut listeners = Vec::new();
+        for (port, addresses, index) in ports.chain(config.metrics_port.map(|port| (port, &[][..], None))) {
+            listeners.extend(listen(port, addresses)?.into_iter().map(|listener| (listener, index)));
+        }
+        let config_files = Watch::new(source.parse().1.sources);
+        let broker = Broker::start(config.clone(), access, super::resources(&config)?);
+        let broker = broker.map_err(|error| format!("failed to open the log's directory: {error}"))?;
+        config.listeners.iter().for_each(|listener| log::info!("listening on port {}", listener.port));
+        Ok(Self {
+            source,
+            config,
+            broker,
+            listeners,
+            acceptors,
+            sockets: BTreeMap::new(),
+            connecting: BTreeMap::new(),
+            scrapes: VecDeque::new(),
+            shutdown: shutdown::subscribe(),
+            timer: None,
+            started: monotonic_clock::now(),
+            now: Duration::ZERO,
+            accept_at: Duration::ZERO,
+            checked_at: Duration::ZERO,
+            config_files,
+            access_files,
+        })
+    }
+
+    pub fn serve(&mut self) -> Stop {
+        let mut events = Vec::new();
+        loop {
+            self.now = Duration::from_nanos(monotonic_clock::now().saturating_sub(self.started));
+            self.broker.set_time(self.now, wall_clock::now().seconds);
+            if let Some(settings) = self.check_files() {
+                return Stop::Reconfigured(Box::new(settings));
+            }
+            for event in events {
+                match event {
+                    Event::Shutdown => return Stop::Requested,
+                    Event::Timer => self.timer = None,
+                    Event::Listener(index) => self.accept(index),
+                    Event::Readable(id) => self.read(id),
+                    Event::Writable(id) => {
+                        self.sockets.get_mut(&id).into_iter().for_each(|socket| socket.is_stalled = false)
+                    }
+                    Event::Scrape => {
+                        self.scrapes.retain_mut(|scrape| scrape.advance(|| self.broker.metrics()).is_some())
+                    }
+                }
+            }
+            self.broker.step();
+            if self.broker.is_displaced() {
+                return Stop::Displaced;
+            }
+            self.dial();
+            let has_output = self.write();
+            events = self.wait(has_output);
+        }
+    }
+
+    /// Ends all connections, and returns the configuration.
+    pub fn stop(mut self) -> Config {
+        self.broker.stop();
+        self.write();
+        self.config
+    }
+
+    /// Takes up changed passwords and ACLs, and returns a changed configuration if it is valid.
+    fn check_files(&mut self) -> Option<Settings> {
+        if self.now < self.checked_at + FILE_CHECK {
+            return None;
+        }
+        self.checked_at = self.now;
+        if self.config_files.has_changed() {
+            let (config, parser) = self.source.parse();
+            self.config_files = Watch::new(parser.sources);
+            match config.and_then(|config| {
+                (config != self.config).then(|| Settings::of(config, parser.warnings)).transpose()
+            }) {
+                Ok(None) => {}
+                Ok(settings) => return settings,
+                Err(error) => {
+                    log::error!(
+                        "the changed configuration is invalid, so the former one stays in use: {error}"
+                    );
+                }
+            }
+        }
+        if self.access_files.has_changed() {
+            log::info!("reading the changed passwords and ACLs");
+            self.broker.update_access(|listener, access| {
+                let mut warnings = Vec::new();
+                let results = [access.load_passwords(listener, &mut warnings), access.load_acl(listener)];
+                warnings.iter().for_each(|warning| log::warn!("{warning}"));
+                for error in results.into_iter().filter_map(Result::err) {
+                    log::error!("a changed file is invalid, so its former content stays in use: {error}");
+                }
+            });
+        }
+        None
+    }
+
+    fn accept(&mut self, index: usize) {
+        for _ in 0..ACCEPTS_PER_ROUND {
+            let Some((listener, settings)) = self.listeners.get(index) else { return };
+            let (mut socket, peer) = match listener.accept() {
+                Ok(Some(accepted)) => accepted,
+                Ok(None) => return,
+                Err(error) => {
+                    log::warn!("failed to accept a connection: {error}");
+                    self.accept_at = self.now + ACCEPT_PAUSE;
+                    return;
+                }
+            };
+            let Some(settings) = *settings else {
+                self.scrapes.drain(..usize::from(self.scrapes.len() >= MAX_SCRAPES));
+                self.scrapes.push_back(Scrape::new(socket));
+                continue;
+            };
+            let Some(id) = self.broker.accept(settings, peer) else { continue };
+            match self
+                .acceptors
+                .get_mut(settings)
+                .and_then(Option::as_mut)
+                .map(TlsAcceptor::accept)
+                .transpose()
+            {
+                Ok(tls) => {
+                    socket.tls = tls;
+                    self.sockets.insert(id, socket);
+                }
+                Err(error) => self.remove(id, Some(error)),
+            }
+        }
+    }
+
+    fn read(&mut self, id: ConnectionId) {
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        let is_handshake = socket.tls.as_ref().is_some_and(|tls| !tls.is_established());
+        match socket.read() {
+            Ok(bytes) => {
+                if let Some(tls) = socket.tls.as_ref().filter(|tls| is_handshake && tls.is_established()) {
+                    self.broker.identify(id, tls.peer_common_name());
+                }
+                if !bytes.is_empty() {
+                    self.broker.receive(id, &bytes);
+                }
+                if socket.tls.as_ref().is_some_and(TlsSession::is_closed) {
+                    self.remove(id, None);
+                }
+            }
+            Err(failure) => self.remove(id, failure),
+        }
+    }
+
+    fn remove(&mut self, id: ConnectionId, failure: Option<io::Error>) {
+        self.connecting.remove(&id);
+        if let Some(socket) = self.sockets.remove(&id) {
+            // A failed handshake has an alert to send.
+            socket.close(&[]);
+        }
+        self.broker.remove(id, failure.map(|error| error.to_string()));
+    }
+
+    /// Begins and continues the bridges' connections.
+    fn dial(&mut self) {
+        while let Some(Dial { id, bridge, host, port }) = self.broker.next_dial() {
+            let tls = self.config.bridges.get(bridge).and_then(|bridge| bridge_tls(bridge, &host, port));
+            match tls
+                .map(|tls| tls.connect(&host))
+                .transpose()
+                .and_then(|tls| Ok((Connecting::start(&host, port)?, tls)))
+            {
+                Ok(attempt) => _ = self.connecting.insert(id, attempt),
+                Err(error) => self.remove(id, Some(error)),
+            }
+        }
+        for id in self.connecting.keys().copied().collect::<Vec<_>>() {
+            let Some((connecting, tls)) = self.connecting.get_mut(&id) else { continue };
+            match connecting.advance(self.now) {
+                _ if self.broker.output(id).1 => self.remove(id, None),
+                Ok(None) => {}
+                Ok(Some(mut socket)) => {
+                    socket.tls = tls.take();
+                    self.sockets.insert(id, socket);
+                    self.connecting.remove(&id);
+                }
+                Err(error) => self.remove(id, Some(error)),
+            }
+        }
+    }
+
+    /// Writes the broker's output, and returns whether a socket could take more at once.
+    fn write(&mut self) -> bool {
+        let mut stalled = self.sockets.values().filter(|socket| socket.is_stalled).count();
+        let (mut ended, mut has_output) = (Vec::new(), false);
+        for (&id, socket) in &mut self.sockets {
+            let ((bytes, is_last), was_stalled) = (self.broker.output(id), socket.is_stalled);
+            if is_last {
+                ended.push((id, None));
+                continue;
+            }
+            match socket.write(bytes, if stalled < FEW_STALLED { WRITE_BYTES.0 } else { WRITE_BYTES.1 }) {
+                Ok(count) => {
+                    let can_write =
+                        !socket.is_stalled && socket.tls.as_ref().is_none_or(TlsSession::is_established);
+                    has_output |= can_write && count < bytes.len();
+                    self.broker.sent(id, count);
+                }
+                Err(failure) => ended.push((id, failure)),
+            }
+            stalled += usize::from(socket.is_stalled && !was_stalled);
+        }
+        for (id, failure) in ended {
+            if let Some(socket) = self.sockets.remove(&id) {
+                socket.close(self.broker.output(id).0);
+            }
+            self.remove(id, failure);
+        }
+        has_output
+    }
+
+    fn wait(&mut self, has_output: bool) -> Vec<Event> {
+        let is_accepting = self.accept_at <= self.now;
+        let own = [
+            has_output.then_some(self.now),
+            (!is_accepting).then_some(self.accept_at),
+            self.broker.deadline(),
+        ];
+        let dials = self.connecting.values().map(|(connecting, _)| connecting.deadline);
+        if let Some(deadline) = own.into_iter().chain(dials).flatten().min()
+            && self.timer.as_ref().is_none_or(|(time, _)| deadline < *time)
+        {
+            let nanoseconds = deadline.saturating_sub(self.now).as_nanos().try_into().unwrap_or(u64::MAX);
+            self.timer = Some((deadline, monotonic_clock::subscribe_duration(nanoseconds)));
+        }
+        let mut all: Vec<(&Pollable, Event)> =
+            self.shutdown.iter().map(|pollable| (pollable, Event::Shutdown)).collect();
+        all.extend(self.timer.iter().map(|(_, timer)| (timer, Event::Timer)));
+        all.extend(
+            self.connecting
+                .iter()
+                .filter_map(|(id, (connecting, _))| Some((connecting.pollable()?, Event::Readable(*id)))),
+        );
+        for (&id, socket) in &self.sockets {
+            all.push((&socket.readable, Event::Readable(id)));
+            all.extend(socket.is_stalled.then_some((&socket.writable, Event::Writable(id))));
+        }
+        let listeners = self.listeners.iter().enumerate().filter(|_| is_accepting);
+        all.extend(listeners.map(|(index, (listener, _))| (&listener.ready, Event::Listener(index))));
+        let scrapes = self.scrapes.iter().map(|scrape| &scrape.socket);
+        all.extend(scrapes.map(|socket| {
+            (if socket.is_stalled { &socket.writable } else { &socket.readable }, Event::Scrape)
+        }));
+        let (pollables, events): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+        let mut ready = wasip2::io::poll::poll(&pollables);
+        // A client's last bytes are read before its next connection is accepted.
+        ready.sort_unstable();
+        ready.into_iter().filter_map(|index| events.get(index as usize).copied()).collect()
+    }
+}

@@ -1,0 +1,257 @@
+//! TCP over `wasi:sockets`, with or without TLS. No call waits: each type has a pollable for the loop.
+//!
+//! WASI's resources must be dropped before their parents, which the order of the fields ensures.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use sampan_guest::net::{Pollable, TlsSession};
+use wasip2::io::streams::{InputStream, OutputStream, StreamError};
+use wasip2::sockets::instance_network::instance_network;
+use wasip2::sockets::ip_name_lookup::{ResolveAddressStream, resolve_addresses};
+use wasip2::sockets::network::{
+    ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress, Ipv6SocketAddress,
+};
+use wasip2::sockets::tcp::TcpSocket;
+use wasip2::sockets::tcp_create_socket::create_tcp_socket;
+
+const READ_BYTES: u64 = 16 << 10;
+const BACKLOG: u64 = 512;
+/// The time for each address of a host but the last.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub struct Listener {
+    pub ready: Pollable,
+    socket: TcpSocket,
+}
+
+pub struct Socket {
+    pub readable: Pollable,
+    pub writable: Pollable,
+    input: InputStream,
+    output: OutputStream,
+    _socket: TcpSocket,
+    pub tls: Option<TlsSession>,
+    encrypted: Vec<u8>,
+    /// Whether the kernel has not taken all that was written.
+    pub is_stalled: bool,
+}
+
+/// A connection that is being opened.
+pub struct Connecting {
+    step: Step,
+    untried: VecDeque<IpAddr>,
+    port: u16,
+    /// When the present address is given up.
+    pub deadline: Option<Duration>,
+}
+
+enum Step {
+    Resolving(Pollable, ResolveAddressStream),
+    Connecting(Pollable, TcpSocket),
+    Done,
+}
+
+fn failure(code: ErrorCode) -> io::Error {
+    io::Error::other(code.name().replace('-', " "))
+}
+
+/// `None` stands for the end of the stream.
+fn stream_failure(error: StreamError) -> Option<io::Error> {
+    match error {
+        StreamError::Closed => None,
+        StreamError::LastOperationFailed(error) => Some(io::Error::other(error.to_debug_string())),
+    }
+}
+
+fn create(address: SocketAddr) -> Result<(TcpSocket, IpSocketAddress), ErrorCode> {
+    let port = address.port();
+    let (family, address) = match address.ip() {
+        IpAddr::V4(ip) => (
+            IpAddressFamily::Ipv4,
+            IpSocketAddress::Ipv4(Ipv4SocketAddress { port, address: ip.octets().into() }),
+        ),
+        IpAddr::V6(ip) => {
+            let address =
+                Ipv6SocketAddress { port, flow_info: 0, address: ip.segments().into(), scope_id: 0 };
+            (IpAddressFamily::Ipv6, IpSocketAddress::Ipv6(address))
+        }
+    };
+    Ok((create_tcp_socket(family)?, address))
+}
+
+impl Listener {
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        let bind = || {
+            let (socket, address) = create(address)?;
+            let ready = socket.subscribe();
+            let listener = Self { ready, socket };
+            listener.socket.start_bind(&instance_network(), address)?;
+            listener.ready.block();
+            listener.socket.finish_bind()?;
+            _ = listener.socket.set_listen_backlog_size(BACKLOG);
+            listener.socket.start_listen()?;
+            listener.ready.block();
+            listener.socket.finish_listen()?;
+            Ok(listener)
+        };
+        bind().map_err(failure)
+    }
+
+    /// A new connection and its peer's address, if one waits.
+    pub fn accept(&self) -> io::Result<Option<(Socket, String)>> {
+        let (socket, input, output) = match self.socket.accept() {
+            Err(ErrorCode::WouldBlock | ErrorCode::ConnectionAborted) => return Ok(None),
+            other => other.map_err(failure)?,
+        };
+        let peer = match socket.remote_address() {
+            Ok(IpSocketAddress::Ipv4(peer)) => {
+                SocketAddr::from((<[u8; 4]>::from(peer.address), peer.port)).to_string()
+            }
+            Ok(IpSocketAddress::Ipv6(peer)) => {
+                SocketAddr::from((<[u16; 8]>::from(peer.address), peer.port)).to_string()
+            }
+            Err(_) => "an unknown address".to_owned(),
+        };
+        // Otherwise a client without a keep-alive interval that vanishes would keep its place for ever.
+        _ = socket.set_keep_alive_enabled(true);
+        Ok(Some((Socket::new(socket, input, output), peer)))
+    }
+}
+
+impl Socket {
+    fn new(socket: TcpSocket, input: InputStream, output: OutputStream) -> Self {
+        let (readable, writable) = (input.subscribe(), output.subscribe());
+        Self {
+            readable,
+            writable,
+            input,
+            output,
+            _socket: socket,
+            tls: None,
+            encrypted: Vec::new(),
+            is_stalled: false,
+        }
+    }
+
+    /// The bytes that have arrived. The error is `None` if the peer has closed the connection.
+    pub fn read(&mut self) -> Result<Vec<u8>, Option<io::Error>> {
+        let bytes = self.input.read(READ_BYTES).map_err(stream_failure)?;
+        let Some(tls) = &mut self.tls else { return Ok(bytes) };
+        Ok(tls.receive(&bytes)?)
+    }
+
+    /// Writes what TLS has to say, and at most `limit` of the bytes. Returns how many of them it has taken.
+    pub fn write(&mut self, bytes: &[u8], limit: usize) -> Result<usize, Option<io::Error>> {
+        let bytes = bytes.get(..limit).unwrap_or(bytes);
+        let Some(tls) = &mut self.tls else { return self.write_raw(bytes) };
+        let taken =
+            if tls.is_established() && !self.is_stalled && self.encrypted.is_empty() { bytes } else { &[] };
+        tls.send(taken)?;
+        let mut encrypted = std::mem::take(&mut self.encrypted);
+        encrypted.extend(tls.take_output());
+        let count = self.write_raw(&encrypted)?;
+        self.encrypted = encrypted.split_off(count);
+        self.is_stalled |= !self.encrypted.is_empty();
+        if self.encrypted.len() > 4 * limit.max(READ_BYTES as usize) {
+            return Err(Some(io::Error::other("the other side does not read the messages of TLS")));
+        }
+        Ok(taken.len())
+    }
+
+    fn write_raw(&mut self, bytes: &[u8]) -> Result<usize, Option<io::Error>> {
+        if bytes.is_empty() || self.is_stalled {
+            return Ok(0);
+        }
+        let room = self.output.check_write().map_err(stream_failure)?;
+        let part = usize::try_from(room).ok().and_then(|room| bytes.get(..room)).unwrap_or(bytes);
+        if !part.is_empty() {
+            self.output.write(part).map_err(stream_failure)?;
+        }
+        // A small write that the node must keep shows at the next one.
+        let is_kept = part.len() > 1024 && self.output.check_write().map_err(stream_failure)? == 0;
+        self.is_stalled = part.len() < bytes.len() || is_kept;
+        Ok(part.len())
+    }
+
+    /// Sends the last bytes if the socket takes them at once.
+    pub fn close(mut self, bytes: &[u8]) {
+        _ = self.write(bytes, usize::MAX / 4);
+        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.is_established()) {
+            tls.close();
+            _ = self.write(&[], 0);
+        }
+        // With unread bytes the kernel would reset the connection, and the peer might miss the last packet.
+        _ = self.input.skip(4 * READ_BYTES);
+    }
+}
+
+impl Connecting {
+    pub fn start(host: &str, port: u16) -> io::Result<Self> {
+        let lookup = resolve_addresses(&instance_network(), host).map_err(failure)?;
+        Ok(Self {
+            step: Step::Resolving(lookup.subscribe(), lookup),
+            untried: VecDeque::new(),
+            port,
+            deadline: None,
+        })
+    }
+
+    pub fn pollable(&self) -> Option<&Pollable> {
+        match &self.step {
+            Step::Resolving(pollable, _) | Step::Connecting(pollable, _) => Some(pollable),
+            Step::Done => None,
+        }
+    }
+
+    /// The socket, once it is connected.
+    pub fn advance(&mut self, now: Duration) -> io::Result<Option<Socket>> {
+        let mut error = ErrorCode::NameUnresolvable;
+        match &self.step {
+            Step::Resolving(_, lookup) => loop {
+                match lookup.resolve_next_address() {
+                    Ok(Some(IpAddress::Ipv4(ip))) => self.untried.push_back(<[u8; 4]>::from(ip).into()),
+                    Ok(Some(IpAddress::Ipv6(ip))) => {
+                        self.untried.push_back(Ipv6Addr::from(<[u16; 8]>::from(ip)).into())
+                    }
+                    Ok(None) => break,
+                    Err(ErrorCode::WouldBlock) => return Ok(None),
+                    Err(code) => return Err(failure(code)),
+                }
+            },
+            Step::Connecting(_, socket) => match socket.finish_connect() {
+                Ok((input, output)) => {
+                    let Step::Connecting(pollable, socket) = std::mem::replace(&mut self.step, Step::Done)
+                    else {
+                        return Ok(None);
+                    };
+                    drop(pollable);
+                    return Ok(Some(Socket::new(socket, input, output)));
+                }
+                Err(ErrorCode::WouldBlock) if self.deadline.is_none_or(|deadline| now < deadline) => {
+                    return Ok(None);
+                }
+                Err(ErrorCode::WouldBlock) => error = ErrorCode::Timeout,
+                Err(code) => error = code,
+            },
+            Step::Done => {}
+        }
+        while let Some(ip) = self.untried.pop_front() {
+            let started = create((ip, self.port).into()).and_then(|(socket, address)| {
+                socket.start_connect(&instance_network(), address)?;
+                Ok(socket)
+            });
+            match started {
+                Ok(socket) => {
+                    self.step = Step::Connecting(socket.subscribe(), socket);
+                    self.deadline = (!self.untried.is_empty()).then_some(now + ADDRESS_TIMEOUT);
+                    return Ok(None);
+                }
+                Err(code) => error = code,
+            }
+        }
+        Err(failure(error))
+    }
+}
