@@ -27,7 +27,7 @@ for guest in "${@%/Cargo.toml}"; do
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build sqlite wasm32-wasip1 sqlite ;;
     # So is QuickJS. Its build script would download a compiler.
     js) RQUICKJS_SYS_NO_WASI_SDK=1 CC_wasm32_wasip2=${WASI_CC:-clang} \
-      CFLAGS_wasm32_wasip2="--target=wasm32-wasi -isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi} -Oz -mbulk-memory -msign-ext -mnontrapping-fptoint" \
+      CFLAGS_wasm32_wasip2="--target=wasm32-wasi -isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi} -include $PWD/js/stack.h -Oz -mbulk-memory -msign-ext -mnontrapping-fptoint" \
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=196608" build js wasm32-wasip2 js ;;
     *) build "$guest" wasm32-wasip2 "$guest" ;;
   esac

@@ -210,10 +210,14 @@ impl App {
     fn advance_fetches(&mut self) {
         // One response may have the largest size, and all together twice that.
         let limit = self.limits.body_bytes();
+        let mut total: usize = self.fetches.iter().map(|(.., fetch)| fetch.received()).sum();
         for (version, operation, mut fetch) in std::mem::take(&mut self.fetches) {
-            let others: usize = self.fetches.iter().map(|(.., other)| other.received()).sum();
-            match fetch.advance(limit.min((2 * limit).saturating_sub(others))).transpose() {
-                None => self.fetches.push((version, operation, fetch)),
+            total -= fetch.received();
+            match fetch.advance(limit.min((2 * limit).saturating_sub(total))).transpose() {
+                None => {
+                    total += fetch.received();
+                    self.fetches.push((version, operation, fetch));
+                }
                 Some(result) => {
                     let values = |Response { status, headers, body }| {
                         vec![Plain::Number(status.into()), Plain::pairs(&headers), Plain::Bytes(body)]

@@ -298,3 +298,31 @@ fn a_broker_that_falls_silent_is_noticed() {
     until(&mut client, "does not answer");
     assert!(broker.join().unwrap().ends_with(&[0xc0, 0]));
 }
+
+#[test]
+fn a_client_that_negotiates_speaks_the_newest_version_that_the_broker_accepts() {
+    let mut broker = Broker::new(60);
+    broker.start("");
+    let mut client = Client::open(broker.options(Version::V311)).unwrap();
+    client.negotiate_version();
+    client.publish(&Message::new("out/a", "new")).unwrap();
+    until(&mut client, "Connected");
+    assert_eq!(client.version(), Version::V5);
+    client.close(TEST_TIMEOUT).unwrap();
+    assert_eq!(broker.collected(1, "%p"), ["new"]);
+
+    broker.stop();
+    let old = TcpListener::bind((broker.host.as_str(), broker.port)).unwrap();
+    let accepting = std::thread::spawn(move || {
+        [1, 0].map(|code| {
+            let (mut stream, mut connect) = (old.accept().unwrap().0, [0; 9]);
+            stream.read_exact(&mut connect).unwrap();
+            stream.write_all(&[0x20, 2, 0, code]).unwrap();
+            (connect[8], stream)
+        })
+    });
+    let mut client = Client::open(broker.options(Version::V5)).unwrap();
+    client.negotiate_version();
+    assert!(matches!(client.poll(TEST_TIMEOUT), Some(Event::Connected)));
+    assert_eq!(accepting.join().unwrap().map(|(level, _)| level), [5, 4]);
+}

@@ -71,7 +71,8 @@ pub(super) struct Sender {
     pub ack_timeout: Duration,
     /// How many messages the broker has acknowledged.
     pub acknowledged: u64,
-    version: Version,
+    /// Of the connection.
+    pub version: Version,
     flights: VecDeque<Flight>,
     /// A later message that is sent ahead of the first; see [`Trial`].
     probe: Option<Flight>,

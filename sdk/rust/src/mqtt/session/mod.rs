@@ -200,6 +200,7 @@ impl Session {
 
     fn accepted(&mut self, packet: &Packet, now: Now) -> io::Result<()> {
         let (is_resumed, limits) = packet.acceptance(self.options.version)?;
+        self.sender.version = self.options.version;
         let capabilities = packet.capabilities(self.options.version).ok_or_else(wire::malformed)?;
         let (wanted, known) = (self.options.session_expiry, self.capabilities.as_ref());
         if let Some(seconds) = capabilities.session_expiry
