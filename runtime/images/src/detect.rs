@@ -6,21 +6,26 @@ use wasmparser::{
 };
 
 use super::Flavor;
+use crate::candidates::is_like_final;
 
 /// The name of the custom section with which a guest lets its instances serve further requests.
 const REUSE_SECTION: &str = "sampan.reuse";
 /// The exports that are called for messages or on a schedule, without their versions.
 pub const TRIGGERS: [&str; 3] = ["handle-cron-event", "handle-message", "wasmcloud:messaging/handler"];
+/// The function that a core module of Spin 1 exports for HTTP requests, and the component that is made of it here.
+pub const SPIN_V1_HANDLER: &str = "handle-http-request";
+/// The interface in which that function is exported by a component that Spin's tools have made.
+pub const SPIN_V1_INTERFACE: &str = "fermyon:spin/inbound-http";
 /// How many names an error message lists.
 const MAX_LISTED: usize = 5;
 
-const OLD_SPIN: &str = "rebuild it with a current Spin SDK, which exports wasi:http/incoming-handler@0.2";
+const OLD_SPIN: &str = "import or pull the image again, or rebuild it with a current Spin SDK";
 const REDIS: &str = "sampan has no Redis trigger; use the MQTT trigger";
 const CANDIDATE: &str = "rebuild it for a final version of WASI 0.2 or 0.3";
 /// Exports that show a module's purpose, by the beginnings of their names, each with its cure.
 const FOREIGN_HANDLERS: [(&str, &str); 7] = [
-    ("handle-http-request", OLD_SPIN),
-    ("fermyon:spin/inbound-http", OLD_SPIN),
+    (SPIN_V1_HANDLER, OLD_SPIN),
+    (SPIN_V1_INTERFACE, OLD_SPIN),
     ("handle-redis-message", REDIS),
     ("fermyon:spin/inbound-redis", REDIS),
     ("spin:redis/inbound-redis", REDIS),
@@ -135,9 +140,13 @@ pub fn flavor(bytes: &[u8]) -> Option<Flavor> {
 #[must_use]
 pub fn is_synchronous(bytes: &[u8]) -> bool {
     let mut validator = Validator::new_with_features(FEATURES.difference(WasmFeatures::CM_ASYNC));
-    // The host defines whole interfaces, whichever of their functions a guest imports.
-    let is_plain =
-        |name: &String| (name.starts_with("wasi:") && !name.contains("@0.3")) || name.starts_with("fermyon:");
+    // The host defines whole interfaces, whichever of their functions a guest imports. The names without a package are
+    // those of Spin 1.
+    let is_plain = |name: &String| {
+        (name.starts_with("wasi:") && !name.contains("@0.3"))
+            || name.starts_with("fermyon:")
+            || !name.contains(':')
+    };
     ModuleSummary::read(bytes).is_ok_and(|outline| outline.interfaces.iter().all(is_plain))
         && Parser::new(0)
             .parse_all(bytes)
@@ -288,9 +297,15 @@ impl ModuleSummary {
         let mut names = self.entries.iter().chain(&self.others).filter_map(|export| export.split('@').next());
         match found.map(|(_, _, flavor)| flavor) {
             Some(handler @ (Flavor::HttpP2 | Flavor::HttpP3)) => Ok(handler),
+            _ if self.has_spin_v1_handler() => Ok(Flavor::HttpP2),
             _ if names.any(|name| TRIGGERS.contains(&name)) => Ok(Flavor::Reactor),
             command => command.ok_or_else(|| Unrunnable::NoEntry { exports: self.exports() }),
         }
+    }
+
+    fn has_spin_v1_handler(&self) -> bool {
+        self.entries.iter().any(|name| name == SPIN_V1_INTERFACE)
+            || self.others.iter().any(|name| name == SPIN_V1_HANDLER)
     }
 
     fn core_flavor(&self) -> Result<Flavor, Unrunnable> {
@@ -319,12 +334,13 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// Whether a name is the interface in any released version of a series (`0.2` has `0.2.7`;
-/// release candidates are interfaces of their own).
+/// Whether a name is the interface in any released version of a series (`0.2` has `0.2.7`), or in a release candidate
+/// that is renamed to one.
 fn is_version_of(name: &str, interface: &str, series: &str) -> bool {
     let version = name.strip_prefix(interface).and_then(|rest| rest.strip_prefix('@'));
     let patch = version.and_then(|version| version.strip_prefix(series)?.strip_prefix('.'));
-    patch.is_some_and(|patch| !patch.is_empty() && patch.bytes().all(|byte| byte.is_ascii_digit()))
+    let is_number = |patch: &str| !patch.is_empty() && patch.bytes().all(|byte| byte.is_ascii_digit());
+    patch.is_some_and(|patch| is_number(patch) || is_like_final(name))
 }
 
 #[cfg(test)]
@@ -361,6 +377,10 @@ mod tests {
             (&[command, http], Flavor::HttpP2),
             (&[command, "wasmcloud:messaging/handler@0.2.0"], Flavor::Reactor),
             (&[http, "wasi:http/handler@0.3.2"], Flavor::HttpP3),
+            (&["wasi:http/handler@0.3.0-rc-2026-03-15"], Flavor::HttpP3),
+            (&["wasi:cli/run@0.3.0-rc-2026-03-15"], Flavor::CommandP3),
+            (&["wasi:http/incoming-handler@0.2.0-rc-2023-10-18"], Flavor::HttpP2),
+            (&[command, SPIN_V1_INTERFACE], Flavor::HttpP2),
         ] {
             assert_eq!(detect(&component(exports)), Ok(expected), "{exports:?}");
         }
@@ -368,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_component_without_a_released_entry_is_refused_with_its_exports() {
-        for exports in [&[][..], &["wasi:cli/run@0.3.0-rc-2026-03-15"], &["wasi:cli/run@1.0.0"], &["a:b/c"]] {
+        for exports in [&[][..], &["wasi:cli/run@0.3.0-rc-2026-01-06"], &["wasi:cli/run@1.0.0"], &["a:b/c"]] {
             let error = detect(&component(exports)).unwrap_err().to_string();
             let expected = exports.first().copied().unwrap_or("nothing");
             assert!(error.ends_with(&format!("it exports {expected}")), "{error}");
@@ -399,7 +419,7 @@ mod tests {
             ),
             (
                 "(func (export \"handle-http-request\"))".to_owned(),
-                Err("exports handle-http-request, which sampan does not call; rebuild it"),
+                Err("exports handle-http-request, which sampan does not call; import or pull"),
             ),
             (
                 "(tag) (type (struct)) (table 1 externref) (func (export \"_start\"))".to_owned(),

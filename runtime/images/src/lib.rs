@@ -5,6 +5,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod application;
+mod candidates;
 mod cluster;
 mod detect;
 mod digest;
@@ -30,8 +31,12 @@ mod tar_reader;
 mod volume_store;
 mod volumes;
 
+pub use candidates::{RC_2023_10_18, RC_2023_11_10, rename_candidates};
 pub use cluster::{Cluster, ImageRequest, PullOrder, Scope};
-pub use detect::{TRIGGERS, Unrunnable, allows_reuse, detect, flavor, foreign_handler_cure, is_synchronous};
+pub use detect::{
+    SPIN_V1_HANDLER, SPIN_V1_INTERFACE, TRIGGERS, Unrunnable, allows_reuse, detect, flavor,
+    foreign_handler_cure, is_synchronous,
+};
 use digest::Hashing;
 pub use digest::{Digest, DigestError};
 pub use embedded::{TOOLBOX, sqlite_module};

@@ -13,7 +13,7 @@ use crate::import::MODULE;
 /// How a module is run, by its exports; an HTTP handler takes precedence over a reactor, and that over a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Flavor {
-    /// A component that exports `wasi:http/incoming-handler@0.2`.
+    /// A component that exports `wasi:http/incoming-handler@0.2`, or the HTTP handler of Spin 1.
     HttpP2,
     /// A component that exports `wasi:http/handler@0.3`.
     HttpP3,

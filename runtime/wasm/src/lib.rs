@@ -11,6 +11,7 @@ pub mod runtime;
 
 mod account;
 mod application;
+mod candidates;
 mod command;
 mod command_line;
 mod container;

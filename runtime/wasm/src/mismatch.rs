@@ -2,7 +2,7 @@
 //!
 //! A missing import is defined as a function that traps, because SDKs import many interfaces that a program never calls.
 
-use sampan_images::{TRIGGERS, foreign_handler_cure as cure};
+use sampan_images::{SPIN_V1_INTERFACE, TRIGGERS, foreign_handler_cure as cure};
 use wasmtime::component::types::{ComponentFunc, ComponentItem};
 use wasmtime::component::{Component, Linker, LinkerInstance, ResourceType};
 use wasmtime::{Engine, ExternType, Module};
@@ -178,7 +178,7 @@ fn not_provided(name: &str) -> String {
 fn linked_name(import: &str) -> String {
     let Some((interface, version)) = import.split_once('@') else { return import.to_owned() };
     let package = interface.strip_prefix("wasi:").and_then(|rest| rest.split('/').next());
-    let series = version.rsplit_once('.').filter(|_| !version.contains('-')).map(|(series, _)| series);
+    let series = version.rsplit_once('.').filter(|_| is_final(version)).map(|(series, _)| series);
     match series.filter(|_| package.is_some_and(|package| VERSIONED.contains(&package))) {
         Some("0.2") => format!("{interface}@{P2_VERSION}"),
         Some("0.3") => format!("{interface}@{P3_VERSION}"),
@@ -186,9 +186,15 @@ fn linked_name(import: &str) -> String {
     }
 }
 
+/// Whether a version is no pre-release. A release candidate that was renamed has its name as build metadata.
+fn is_final(version: &str) -> bool {
+    version.split('+').next().is_some_and(|version| !version.contains('-'))
+}
+
 fn is_served(export: &str) -> bool {
-    let is_final = |series: &&str| export.strip_prefix(*series).is_some_and(|patch| !patch.contains('-'));
-    SERVED.iter().any(is_final) || export.split('@').next().is_some_and(|name| TRIGGERS.contains(&name))
+    SERVED.iter().any(|series| export.strip_prefix(*series).is_some_and(is_final))
+        || export == SPIN_V1_INTERFACE
+        || export.split('@').next().is_some_and(|name| TRIGGERS.contains(&name))
 }
 
 fn listed(names: &[String]) -> String {
@@ -207,6 +213,7 @@ mod tests {
     fn final_versions_of_wasi_share_the_hosts_definitions_and_release_candidates_do_not() {
         assert_eq!(linked_name("wasi:io/poll@0.2.0"), format!("wasi:io/poll@{P2_VERSION}"));
         assert_eq!(linked_name("wasi:http/types@0.3.2"), format!("wasi:http/types@{P3_VERSION}"));
+        assert_eq!(linked_name("wasi:cli/exit@0.3.0+rc-2026-03-15"), format!("wasi:cli/exit@{P3_VERSION}"));
         for own in
             ["wasi:io/poll@0.2.0-rc-2023-11-10", "wasi:config/store@0.2.0-rc.1", "wasi:nn/graph@0.2.0", "log"]
         {
@@ -215,10 +222,11 @@ mod tests {
     }
 
     #[test]
-    fn a_release_candidate_of_a_handler_is_not_served() {
+    fn a_release_candidate_of_a_handler_is_served_only_if_it_was_renamed() {
         assert!(
             is_served("wasi:http/incoming-handler@0.2.6") && is_served("wasmcloud:messaging/handler@0.2.0")
         );
-        assert!(!is_served("wasi:http/handler@0.3.0-rc-2026-03-15"));
+        assert!(is_served("wasi:http/handler@0.3.0+rc-2026-03-15"));
+        assert!(!is_served("wasi:http/handler@0.3.0-rc-2026-01-06"));
     }
 }

@@ -13,9 +13,10 @@ use crate::artifact::{Artifact, ArtifactKind};
 use crate::engine::{EngineClass, Engines};
 use crate::fs::wasi as files;
 use crate::guest::{CoreGuest, Guest};
+use crate::handler::SpinV1Pre;
 use crate::host::{self, Imports};
 use crate::mismatch::InterfaceMismatch;
-use crate::net;
+use crate::{candidates, net};
 use sampan_images::{Flavor, ImageConfig};
 
 /// A linked command.
@@ -28,12 +29,20 @@ pub(crate) enum CommandPre {
     P3(wasmtime_wasi::p3::bindings::CommandPre<Guest>),
 }
 
+/// A linked HTTP handler.
+pub(crate) enum HandlerPre {
+    /// One of `wasi:http`.
+    Wasi(ProxyPre<Guest>),
+    /// One of Spin 1.
+    SpinV1(SpinV1Pre),
+}
+
 /// How a program is run.
 pub(crate) enum RunMode {
     /// Once, as a task.
     Command(CommandPre),
     /// With instances that serve requests.
-    Handler(ProxyPre<Guest>),
+    Handler(HandlerPre),
     /// Only by triggers; see [`Program::pre`].
     Reactor,
 }
@@ -73,6 +82,11 @@ impl Program {
             RunMode::Command(pre) if self.config.application.is_none() => Some(pre),
             _ => None,
         }
+    }
+
+    /// Whether it is an HTTP handler of WASI 0.3.
+    pub(crate) fn is_p3_handler(&self) -> bool {
+        matches!(self.run, RunMode::Handler(HandlerPre::Wasi(ProxyPre::P3(_))))
     }
 
     /// Whether its container accepts HTTP requests.
@@ -182,6 +196,7 @@ fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Re
                 None => component_linker(component.engine())?,
             };
             let imports = host::define(&mut linker, component)?;
+            candidates::define(&mut linker, component)?;
             let mismatch = InterfaceMismatch::of_component(&mut linker, component)?;
             let pre = linker.instantiate_pre(component)?;
             (entry_point(artifact.flavor, pre.clone())?, imports, Some(pre), mismatch)
@@ -193,10 +208,14 @@ fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Re
 fn entry_point(flavor: Flavor, pre: component::InstancePre<Guest>) -> wasmtime::Result<RunMode> {
     Ok(match flavor {
         Flavor::HttpP2 => {
-            RunMode::Handler(ProxyPre::P2(wasmtime_wasi_http::p2::bindings::ProxyPre::new(pre)?))
+            RunMode::Handler(match wasmtime_wasi_http::p2::bindings::ProxyPre::new(pre.clone()) {
+                Ok(proxy) => HandlerPre::Wasi(ProxyPre::P2(proxy)),
+                Err(error) => HandlerPre::SpinV1(SpinV1Pre::new(&pre).ok_or(error)?),
+            })
         }
         Flavor::HttpP3 => {
-            RunMode::Handler(ProxyPre::P3(wasmtime_wasi_http::p3::bindings::ServicePre::new(pre)?))
+            let service = wasmtime_wasi_http::p3::bindings::ServicePre::new(pre)?;
+            RunMode::Handler(HandlerPre::Wasi(ProxyPre::P3(service)))
         }
         Flavor::CommandP3 => {
             RunMode::Command(CommandPre::P3(wasmtime_wasi::p3::bindings::CommandPre::new(pre)?))

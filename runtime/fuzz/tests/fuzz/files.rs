@@ -181,6 +181,7 @@ fn archives_and_layers_of_images() {
 fn modules_and_encodings_of_text() {
     let seeds = [MODULE, b"\xff\xfea\0=\xd8\0\xde", b"\xef\xbb\xbfa"];
     Target::new("module", Format::Binary, &seeds).run(|input| {
+        sampan_images::rename_candidates(&mut input.to_vec());
         let _ = (sampan_images::is_synchronous(input), sampan_images::allows_reuse(input));
         sampan_images::detect(input).is_ok() | sampan_util::text::decode(input).is_ok()
     });

@@ -1,5 +1,5 @@
 //! Reads one module of an image. A core module that carries its component type, as wit-bindgen's output for
-//! `wasm32-wasip1` does, is made a component here.
+//! `wasm32-wasip1` does, is made a component here, and so is an HTTP handler of Spin 1.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -14,7 +14,7 @@ use wasmparser::{Parser, Payload};
 use wit_component::ComponentEncoder;
 
 use super::super::error::ImportError;
-use super::{Blob, ImportedComponent, limits};
+use super::{Blob, ImportedComponent, limits, spin_v1};
 use crate::{DebugInfo, Digest, Flavor, ImageConfig, Stripped, Unrunnable, allows_reuse, detect, memory};
 
 /// The prefix of the custom sections in which a core module describes its imports and exports as a component.
@@ -78,13 +78,19 @@ fn runnable(bytes: &[u8], budget: &Budget) -> Result<(Flavor, Option<Vec<u8>>), 
     drop(lease);
     let is_valid =
         matches!(as_it_is, Ok(_) | Err(Unrunnable::NoStart { .. } | Unrunnable::ForeignHandler { .. }));
-    if !is_valid || !needs_component(bytes) {
+    let (is_typed, is_spin_v1) = (is_valid && needs_component(bytes), is_valid && spin_v1::is_handler(bytes));
+    if !is_typed && !is_spin_v1 {
         return Ok((as_it_is?, None));
     }
-    // The encoder copies the module twice, and validates it and the adapter.
-    let _lease = memory::lease(budget, 3 * bytes.len() as u64 + validation + (1 << 20))
+    // The encoder copies the module twice, and validates it and the adapter. Adding a type takes another copy.
+    let copies = 3 + u64::from(!is_typed);
+    let _lease = memory::lease(budget, copies * bytes.len() as u64 + validation + (1 << 20))
         .map_err(ImportError::memory("making a component of the module"))?;
-    let made = componentize(bytes).and_then(|component| Ok((detect(&component)?, Some(component))));
+    let detected = |component: Vec<u8>| Ok((detect(&component)?, Some(component)));
+    if !is_typed {
+        return detected(componentize(&spin_v1::with_type(bytes)?)?);
+    }
+    let made = componentize(bytes).and_then(detected);
     // A module with `_start` runs as a command, and the node reports what it lacks.
     made.or_else(|cause| as_it_is.map(|flavor| (flavor, None)).map_err(|_| cause))
 }
@@ -194,6 +200,27 @@ mod tests {
         ] {
             assert_eq!(outcome(&module), Ok((Flavor::CoreP1, false)));
         }
+    }
+
+    #[test]
+    fn a_handler_of_spin_1_becomes_a_component_whatever_it_imports_and_although_it_has_start() {
+        let handler = |imports: &str| {
+            let text = format!(
+                r#"(module {imports} {START} (memory (export "memory") 1)
+                (func (export "canonical_abi_realloc") (param i32 i32 i32 i32) (result i32) unreachable)
+                (func (export "handle-http-request") (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)
+                    unreachable))"#
+            );
+            outcome(&wat::parse_str(text).unwrap())
+        };
+        let config = r#"(import "spin-config" "get-config" (func (param i32 i32 i32)))"#;
+        let others = r#"(import "key-value" "list" (func (param i64 f32) (result i32)))
+            (import "key-value" "close" (func (param i32)))"#;
+        for imports in ["", config, others] {
+            assert_eq!(handler(imports), Ok((Flavor::HttpP2, true)), "{imports}");
+        }
+        let error = handler(r#"(import "env" "snake_case" (func))"#).unwrap_err();
+        assert!(error.contains("its imports (env) are not those of Spin 1"), "{error}");
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod oci;
 mod saved;
 mod source;
 mod spin;
+mod spin_v1;
 mod tree;
 mod zstd_frames;
 

@@ -4,6 +4,7 @@ mod allowed_hosts;
 mod calls;
 pub(crate) mod cgi;
 mod grants;
+mod pattern;
 mod routes;
 
 use std::io;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 pub(crate) use self::calls::{Depth, Destination, destination, is_internal_host};
 pub(crate) use self::grants::{Grants, NotGranted};
+pub(crate) use self::pattern::PatternError;
 pub(crate) use self::routes::{RouteMatch, Routes};
 use crate::host::{self, sqlite};
 use crate::instantiator::Instantiator;

@@ -1,12 +1,11 @@
-//! Spin's routes. Pure.
-//!
-//! A pattern has literal segments, named ones (`:id`), and at its end perhaps a wildcard (`...`). Of the patterns that
-//! match, the most specific wins, compared segment by segment; of equal ones, the last.
+//! Spin's routes: which one a path takes, and what its component is told about that. Pure.
 
 use std::net::SocketAddr;
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
+
+use super::pattern::{Captures, Pattern, PatternError};
 
 /// The prefix of the headers with the values of named segments.
 const NAMED_PREFIX: &str = "spin-path-match-";
@@ -14,18 +13,16 @@ const NAMED_PREFIX: &str = "spin-path-match-";
 /// A table of routes.
 pub(crate) struct Routes<T> {
     base: String,
-    routes: Vec<(Pattern, T)>,
+    /// In the order in which they are tried.
+    routes: Vec<Route<T>>,
 }
 
-struct Pattern {
+struct Route<T> {
+    pattern: Pattern,
+    /// The pattern with the application's base, and as it was written.
+    based: String,
     raw: String,
-    segments: Vec<Segment>,
-}
-
-enum Segment {
-    Literal(String),
-    Named(String),
-    Wildcard,
+    target: T,
 }
 
 /// How a request's path has matched.
@@ -39,75 +36,42 @@ pub(crate) struct RouteMatch {
     named: Vec<(String, String)>,
 }
 
-fn segments(path: &str) -> impl Iterator<Item = &str> {
-    path.split('/').filter(|segment| !segment.is_empty())
-}
-
 impl<T> Routes<T> {
     /// An empty table whose patterns all begin with `base`.
     pub(crate) fn new(base: &str) -> Self {
         Self { base: base.trim_end_matches('/').to_owned(), routes: Vec::new() }
     }
 
-    /// Adds a route.
-    pub(crate) fn insert(&mut self, pattern: &str, target: T) {
-        let parsed = segments(&self.base).chain(segments(pattern)).map(|segment| match segment {
-            "..." | "*" => Segment::Wildcard,
-            _ => segment
-                .strip_prefix(':')
-                .map_or_else(|| Segment::Literal(segment.into()), |name| Segment::Named(name.into())),
-        });
-        self.routes.push((Pattern { raw: pattern.to_owned(), segments: parsed.collect() }, target));
+    /// Adds a route. As in Spin, it replaces one that is written the same, and comes after others of equal precedence.
+    ///
+    /// # Errors
+    /// When the pattern is invalid.
+    pub(crate) fn insert(&mut self, raw: &str, target: T) -> Result<(), PatternError> {
+        if let Some(same) = self.routes.iter_mut().find(|route| route.raw == raw) {
+            same.target = target;
+            return Ok(());
+        }
+        let absolute = format!("/{}", raw.strip_prefix('/').unwrap_or(raw));
+        let based = format!("{}{}", self.base, absolute.strip_suffix('/').unwrap_or(&absolute));
+        let pattern = Pattern::parse(&based)?;
+        let position = self.routes.iter().position(|route| pattern.precedes(&route.pattern));
+        let route = Route { pattern, based, raw: raw.to_owned(), target };
+        self.routes.insert(position.unwrap_or(self.routes.len()), route);
+        Ok(())
     }
 
     /// The route of a path.
     pub(crate) fn find(&self, path: &str) -> Option<(&T, RouteMatch)> {
-        let matching = self.routes.iter().filter(|(pattern, _)| pattern.matches(path));
-        let (pattern, target) = matching.max_by(|(one, _), (other, _)| one.ranks().cmp(other.ranks()))?;
-        let (mut parts, mut named, mut rest) = (segments(path), Vec::new(), String::new());
-        for segment in &pattern.segments {
-            match segment {
-                Segment::Literal(_) => drop(parts.next()),
-                Segment::Named(name) => {
-                    named.extend(parts.next().map(|value| (name.clone(), value.to_owned())))
-                }
-                Segment::Wildcard => {
-                    rest = parts
-                        .by_ref()
-                        .flat_map(|part| ["/", part])
-                        .chain(path.ends_with('/').then_some("/"))
-                        .collect();
-                }
-            }
-        }
-        let own = pattern.raw.trim_matches('/');
-        let based = if own.is_empty() { self.base.clone() } else { format!("{}/{own}", self.base) };
-        Some((target, RouteMatch { based, raw: pattern.raw.clone(), rest, named }))
-    }
-}
-
-impl Pattern {
-    fn matches(&self, path: &str) -> bool {
-        let mut parts = segments(path);
-        for segment in &self.segments {
-            match (segment, parts.next()) {
-                (Segment::Wildcard, _) => return true,
-                (Segment::Named(_), Some(_)) => {}
-                (Segment::Literal(literal), Some(part)) if literal == part => {}
-                _ => return false,
-            }
-        }
-        parts.next().is_none()
-    }
-
-    /// How specific each segment is. The pattern's end is more specific than a wildcard that matches nothing.
-    fn ranks(&self) -> impl Iterator<Item = u8> {
-        let ranks = self.segments.iter().map(|segment| match segment {
-            Segment::Wildcard => 0,
-            Segment::Named(_) => 1,
-            Segment::Literal(_) => 2,
-        });
-        ranks.chain([3])
+        let (route, Captures { named, wildcard }) =
+            self.routes.iter().find_map(|route| Some((route, route.pattern.captures(path)?)))?;
+        let end = if path.ends_with('/') { "/" } else { "" };
+        let rest = match wildcard {
+            None => String::new(),
+            Some("") => end.to_owned(),
+            Some(rest) => format!("/{rest}{end}"),
+        };
+        let named = named.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Some((&route.target, RouteMatch { based: route.based.clone(), raw: route.raw.clone(), rest, named }))
     }
 }
 
@@ -177,14 +141,22 @@ mod tests {
 
     fn table(base: &str, patterns: &[&'static str]) -> Routes<&'static str> {
         let mut routes = Routes::new(base);
-        patterns.iter().for_each(|pattern| routes.insert(pattern, *pattern));
+        patterns.iter().for_each(|pattern| routes.insert(pattern, *pattern).unwrap());
         routes
     }
 
     #[test]
     fn the_most_specific_route_wins_in_any_order() {
-        let mut patterns =
-            ["/...", "/users", "/users/...", "/users/:id", "/users/me", "/users/:id/files/...", "/"];
+        let mut patterns = [
+            "/...",
+            "/users",
+            "/users/...",
+            "/users/:id",
+            "/users/me",
+            "/users/:id/files/...",
+            "/",
+            "/users/:id.json",
+        ];
         for _ in 0..2 {
             let routes = table("", &patterns);
             for (path, pattern, rest) in [
@@ -196,6 +168,8 @@ mod tests {
                 ("/users/me", "/users/me", ""),
                 ("/users/7", "/users/:id", ""),
                 ("/users/7/other", "/users/...", "/7/other"),
+                ("/users/7/files//a//", "/users/:id/files/...", "//a/"),
+                ("/users/7.json", "/users/:id.json", ""),
                 ("/users/7/files", "/users/:id/files/...", ""),
                 ("/users/7/files/", "/users/:id/files/...", "/"),
                 ("/users/7/files/a/b", "/users/:id/files/...", "/a/b"),
@@ -205,6 +179,15 @@ mod tests {
             }
             patterns.reverse();
         }
+    }
+
+    #[test]
+    fn of_equal_routes_the_first_wins_unless_they_are_written_the_same() {
+        let mut routes = Routes::new("");
+        for (target, pattern) in ["/:a", "/:b", "/x/", "/x", "/y", "/y"].into_iter().enumerate() {
+            routes.insert(pattern, target).unwrap();
+        }
+        assert_eq!(["/z", "/x", "/y"].map(|path| *routes.find(path).unwrap().0), [0, 2, 5]);
     }
 
     #[test]

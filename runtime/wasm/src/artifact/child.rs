@@ -108,7 +108,7 @@ fn run(arguments: &[OsString]) -> Result<(), ChildError> {
         std::env::var(TARGET_VARIABLE).ok().map(|text| serde_json::from_str::<Target>(&text)).transpose();
     let target = target.map_err(ChildError::InvalidTarget)?;
     apply_limits(memory).map_err(failed("setting the compiler's resource limits"))?;
-    let (module, found) = read_module(mode, memory).map_err(failed("reading the module"))?;
+    let (mut module, found) = read_module(mode, memory).map_err(failed("reading the module"))?;
     // A different digest also shows that the node stopped before it had sent the whole module.
     if found != digest {
         return Err(ChildError::DigestMismatch(digest));
@@ -126,7 +126,7 @@ fn run(arguments: &[OsString]) -> Result<(), ChildError> {
         footprint::page_to_file(directory).map_err(failed("creating the compiler's page file"))?;
     }
     progress::start_counting(&module);
-    let code = compile(&module, mode.tier(), target.as_ref()).map_err(ChildError::Refused)?;
+    let code = compile(&mut module, mode.tier(), target.as_ref()).map_err(ChildError::Refused)?;
     std::fs::write(Path::new(output), code).map_err(failed("writing the compiled code"))
 }
 
@@ -168,8 +168,9 @@ fn apply_limits(memory: u64) -> io::Result<()> {
 ///
 /// # Errors
 /// When the module or the target is invalid.
-pub(super) fn compile(module: &[u8], tier: Tier, target: Option<&Target>) -> wasmtime::Result<Vec<u8>> {
+pub(super) fn compile(module: &mut [u8], tier: Tier, target: Option<&Target>) -> wasmtime::Result<Vec<u8>> {
     let class = super::engine_class(module);
+    sampan_images::rename_candidates(module);
     let config = target.map_or_else(|| Ok(tier.config(class)), |target| target.config(class))?;
     let engine = Engine::new(&config)?;
     if wasmparser::Parser::is_component(module) {

@@ -152,11 +152,11 @@ async fn in_process(
     output: PathBuf,
 ) -> Result<(), ArtifactError> {
     let work = move || {
-        let module = module.read().map_err(ModuleError::read)?;
+        let mut module = module.read().map_err(ModuleError::read)?;
         if Digest::of(&module) != digest {
             return Err(ModuleError::DigestMismatch(digest).into());
         }
-        let code = child::compile(&module, tier, target.as_ref())
+        let code = child::compile(&mut module, tier, target.as_ref())
             .map_err(|error| ArtifactError::Refused(format!("{error:#}")))?;
         std::fs::write(&output, code).map_err(ArtifactError::cache("writing compiled code"))
     };

@@ -1,6 +1,7 @@
 //! Why the HTTP server of a container cannot be set up.
 
 use super::settings::{REUSE_ANNOTATION, TIMEOUT_ANNOTATION};
+use crate::application::PatternError;
 use crate::mismatch::ForeignHandler;
 
 /// An annotation is invalid, or a route names a component that cannot serve it.
@@ -16,6 +17,8 @@ pub(crate) enum HandlerError {
     NoComponent,
     #[error("a static response has an invalid status or header")]
     InvalidStaticResponse,
+    #[error("invalid route {pattern:?}")]
+    InvalidRoute { pattern: String, source: PatternError },
     #[error("a route names an unknown component")]
     UnknownComponent,
     #[error("the component {component:?} {handler}")]

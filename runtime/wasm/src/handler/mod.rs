@@ -6,7 +6,8 @@
 //! - [`direct`] takes requests from this process without a connection;
 //! - [`router`] passes a request to a component: to its [`pool`] of instances, or to a command run by [`wagi`];
 //! - [`wait_queue`] holds the requests for which no instance fits, and [`exchange`] notices that a client has left;
-//! - [`serial`] runs guests without asynchronous functions;
+//! - [`serial`] runs guests without asynchronous functions, also those of [`spin_v1`];
+//! - [`bodies`] reads the requests of those guests and of commands, which need a whole body at once;
 //! - for the others, [`queue`] passes requests to idle instances, starts new ones up to a limit, and queues
 //!   all other requests;
 //! - [`worker`] is one instance: it serves requests until it has been idle for
@@ -14,6 +15,7 @@
 
 mod addresses;
 mod admit;
+mod bodies;
 mod direct;
 mod error;
 mod exchange;
@@ -24,6 +26,7 @@ mod serial;
 mod serve;
 mod settings;
 mod socket;
+mod spin_v1;
 mod wagi;
 mod wait_queue;
 mod worker;
@@ -40,6 +43,7 @@ pub(crate) use self::error::HandlerError;
 pub(crate) use self::router::{Callee, Router};
 pub(crate) use self::serve::listen;
 pub use self::settings::HandlerSettings;
+pub(crate) use self::spin_v1::SpinV1Pre;
 pub(crate) use self::wait_queue::WaitQueue;
 use crate::container::Container;
 use crate::instantiator::Instantiator;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response};
+use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -13,8 +14,10 @@ use wasmtime::{PoolConcurrencyLimitError, Store};
 use wasmtime_wasi_http::WasiBody;
 use wasmtime_wasi_http::handler::{ExpirationError, Proxy, ProxyPre};
 
+use super::bodies::{self, BodyBudget};
 use super::exchange::{Client, Exchange};
 use super::queue::{self, Queue};
+use super::spin_v1::SpinV1;
 use super::{HandlerSettings, serial, worker};
 use crate::account::{InstanceAccount, OutOfMemory, Overloaded};
 use crate::container::Container;
@@ -22,7 +25,7 @@ use crate::cpu::CpuMetered;
 use crate::guest::Guest;
 use crate::instantiator::Instantiator;
 use crate::launch::Launch;
-use crate::program::{Program, RunMode};
+use crate::program::{HandlerPre, Program, RunMode};
 
 pub(super) type Reply = oneshot::Sender<wasmtime::Result<Response<WasiBody>>>;
 
@@ -35,6 +38,12 @@ pub(super) struct Job {
     /// Whether this is a probe of the kubelet. A probe says nothing about future requests, so no instance
     /// is kept warm after it: otherwise every probed container would always have one.
     pub is_probe: bool,
+}
+
+/// The export of an instance that takes requests.
+pub(super) enum Entry {
+    Wasi(Proxy),
+    SpinV1(SpinV1),
 }
 
 /// Why the guest did not answer a request.
@@ -55,6 +64,8 @@ pub(super) struct Pool {
     pub settings: HandlerSettings,
     pub queue: Mutex<Queue>,
     pub serial: serial::Instances,
+    /// Shared by the container's pools.
+    pub bodies: Arc<BodyBudget>,
     next_worker: AtomicU64,
     /// Cancelled when all instances are dropped at once.
     pub gone: CancellationToken,
@@ -65,6 +76,7 @@ impl Pool {
     pub(super) fn new(
         component: Arc<Instantiator>,
         settings: HandlerSettings,
+        bodies: Arc<BodyBudget>,
         gone: CancellationToken,
     ) -> Self {
         Self {
@@ -74,6 +86,7 @@ impl Pool {
             next_worker: AtomicU64::new(0),
             component,
             settings,
+            bodies,
             gone,
         }
     }
@@ -86,8 +99,19 @@ impl Pool {
         self: &Arc<Self>,
         request: Request<WasiBody>,
     ) -> Result<Response<WasiBody>, Failure> {
-        let (reply, mut answer) = oneshot::channel();
         let deadline = Instant::now() + self.settings.request_timeout;
+        let (request, _room) = match self.component.program.run {
+            RunMode::Handler(HandlerPre::SpinV1(_)) => {
+                let (head, body) = request.into_parts();
+                let read = Box::pin(self.bodies.read(body, bodies::limit(&self.container)));
+                let read = tokio::time::timeout_at(deadline, read).await.map_err(|_| self.busy())?;
+                let Some((body, room)) = read else { return Ok(bodies::too_large()) };
+                let body = Full::new(body).map_err(wasmtime_wasi_http::Error::from).boxed_unsync();
+                (Request::from_parts(head, body), Some(room))
+            }
+            _ => (request, None),
+        };
+        let (reply, mut answer) = oneshot::channel();
         let (client, is_head) =
             (Client::new(self.container.requests.begin()), request.method() == Method::HEAD);
         let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
@@ -164,15 +188,18 @@ impl Pool {
         program: &'a Program,
         launch: &'a Arc<Launch>,
         account: InstanceAccount,
-    ) -> BoxFuture<'a, wasmtime::Result<(Store<Guest>, Proxy)>> {
+    ) -> BoxFuture<'a, wasmtime::Result<(Store<Guest>, Entry)>> {
         Box::pin(async move {
             let (RunMode::Handler(pre), Some(linked)) = (&program.run, &program.pre) else {
                 return Err(wasmtime::Error::msg("the image is not an HTTP handler"));
             };
             let mut store = self.component.start(launch, account).await?.into_store(linked.engine())?;
-            let proxy = pre.instantiate_async(&mut store).await?;
+            let entry = match pre {
+                HandlerPre::Wasi(pre) => Entry::Wasi(pre.instantiate_async(&mut store).await?),
+                HandlerPre::SpinV1(pre) => Entry::SpinV1(pre.instantiate(&mut store).await?),
+            };
             store.data_mut().account.started();
-            Ok((store, proxy))
+            Ok((store, entry))
         })
     }
 
@@ -206,5 +233,9 @@ pub(super) fn is_overload(error: &wasmtime::Error) -> bool {
 
 /// Whether a program's instances run without workers; see [`serial`].
 pub(super) fn is_serial(program: &Program) -> bool {
-    matches!(&program.run, RunMode::Handler(ProxyPre::P2(pre)) if !pre.engine().get_concurrency_support())
+    match &program.run {
+        RunMode::Handler(HandlerPre::Wasi(ProxyPre::P2(pre))) => !pre.engine().get_concurrency_support(),
+        RunMode::Handler(HandlerPre::SpinV1(_)) => true,
+        _ => false,
+    }
 }

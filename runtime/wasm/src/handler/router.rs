@@ -12,10 +12,10 @@ use http_body_util::{BodyExt as _, Full};
 use sampan_images::application::{Application, RouteTarget};
 use tokio_util::sync::CancellationToken;
 use wasmtime_wasi_http::WasiBody;
-use wasmtime_wasi_http::handler::ProxyPre;
 
+use super::bodies::BodyBudget;
 use super::pool::{Failure, Pool};
-use super::wagi::{BodyBudget, Wagi};
+use super::wagi::Wagi;
 use super::{HandlerError, HandlerSettings, WaitQueue};
 use crate::account::Shortage;
 use crate::application::{RouteMatch, Routes, is_internal_host};
@@ -84,8 +84,10 @@ impl Router {
         settings: &HandlerSettings,
         gone: &CancellationToken,
     ) -> Result<Self, HandlerError> {
+        let bodies = Arc::new(BodyBudget::new());
         let pools = components.iter().map(|component| {
-            Ok(Arc::new(Pool::new(component.clone(), settings.of_component(component)?, gone.clone())))
+            let settings = settings.of_component(component)?;
+            Ok(Arc::new(Pool::new(component.clone(), settings, bodies.clone(), gone.clone())))
         });
         let pools: Vec<_> = pools.collect::<Result<_, HandlerError>>()?;
         let first = pools.first().ok_or(HandlerError::NoComponent)?;
@@ -148,12 +150,13 @@ impl ApplicationRouter {
         timeout: Duration,
     ) -> Result<Self, HandlerError> {
         let (mut routes, mut components) = (Routes::new(&application.base), Vec::new());
-        let bodies = Arc::new(BodyBudget::new());
         for route in &application.routes {
-            let (id, target) = Target::new(&route.target, application, pools, &bodies)?;
+            let (id, target) = Target::new(&route.target, application, pools)?;
             components.extend(id.map(|id| (id.clone(), target.clone())));
             if let Some(pattern) = &route.pattern {
-                routes.insert(pattern, target);
+                routes
+                    .insert(pattern, target)
+                    .map_err(|source| HandlerError::InvalidRoute { pattern: pattern.clone(), source })?;
             }
         }
         let permissions = pools.iter().filter_map(|pool| pool.component.program.config.permissions.as_ref());
@@ -222,7 +225,6 @@ impl Target {
         target: &RouteTarget,
         application: &'a Application,
         pools: &[Arc<Pool>],
-        bodies: &Arc<BodyBudget>,
     ) -> Result<(Option<&'a String>, Self), HandlerError> {
         let (index, argv) = match target {
             RouteTarget::Handler { component } => (*component, None),
@@ -242,7 +244,7 @@ impl Target {
         match (&program.run, argv, program.mismatch.foreign_handler()) {
             (RunMode::Handler(_), None, _) => Ok((Some(id), Self::Handler(pool.clone()))),
             (RunMode::Command(_), Some(argv), _) => {
-                let wagi = Wagi::new(pool.clone(), argv.clone(), bodies.clone());
+                let wagi = Wagi::new(pool.clone(), argv.clone());
                 Ok((Some(id), Self::Wagi(Arc::new(wagi))))
             }
             (_, None, Some(handler)) => Err(HandlerError::ForeignHandler { component: id.clone(), handler }),
@@ -275,9 +277,7 @@ impl Target {
 
 /// Calls a handler. WASI 0.3 needs the authority in the request's URI.
 async fn call(pool: &Arc<Pool>, mut request: Request<WasiBody>) -> Response<WasiBody> {
-    if matches!(pool.component.program.run, RunMode::Handler(ProxyPre::P3(_)))
-        && request.uri().authority().is_none()
-    {
+    if pool.component.program.is_p3_handler() && request.uri().authority().is_none() {
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
         uri.scheme = Some(http::uri::Scheme::HTTP);
         uri.authority = request.headers().get(HOST).and_then(|host| host.to_str().ok()?.parse().ok());

@@ -15,7 +15,7 @@ use wasmtime_wasi_http::handler::{ExpirationError, Proxy};
 use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
 
-use super::pool::{Failure, Job, Pool, Reply};
+use super::pool::{Entry, Failure, Job, Pool, Reply};
 use crate::account::{self, InstanceAccount};
 use crate::application::Depth;
 use crate::cpu::CpuMetered;
@@ -40,7 +40,7 @@ struct Idle {
 
 struct Instance {
     store: Store<Guest>,
-    proxy: Proxy,
+    entry: Entry,
     served: usize,
     /// `None` until it has served a request that is no probe, and after it has failed to respond.
     expires: Option<Instant>,
@@ -73,19 +73,25 @@ impl Instances {
 impl Instance {
     /// Calls the guest. After an error, the instance must be dropped.
     async fn handle(&mut self, request: Request<WasiBody>, reply: &SharedReply) -> wasmtime::Result<()> {
-        let Proxy::P2(proxy) = &self.proxy else {
-            return Err(format_err!("the handler is not for WASI 0.2"));
-        };
         self.store.data_mut().outgoing.depth =
             request.extensions().get::<Depth>().copied().unwrap_or_default();
-        let (mut http, guests) = (self.store.data_mut().http(), reply.clone());
-        let request = http.new_incoming_request(Scheme::Http, request)?;
-        let out = http.new_response_outparam_from_callback(move |response| {
+        let guests = reply.clone();
+        let respond = move |response| {
             if let Some(reply) = guests.lock().take() {
-                drop(reply.send(response.map_err(Into::into)));
+                drop(reply.send(response));
             }
-        })?;
-        proxy.wasi_http_incoming_handler().call_handle(&mut self.store, request, out).await?;
+        };
+        match &self.entry {
+            Entry::Wasi(Proxy::P2(proxy)) => {
+                let mut http = self.store.data_mut().http();
+                let request = http.new_incoming_request(Scheme::Http, request)?;
+                let out =
+                    http.new_response_outparam_from_callback(move |set| respond(set.map_err(Into::into)))?;
+                proxy.wasi_http_incoming_handler().call_handle(&mut self.store, request, out).await?;
+            }
+            Entry::SpinV1(handler) => respond(Ok(handler.call(&mut self.store, request).boxed().await?)),
+            Entry::Wasi(Proxy::P3(_)) => return Err(format_err!("the handler is not for WASI 0.2")),
+        }
         self.served += 1;
         if let Some(reply) = reply.lock().take() {
             self.expires = None;
@@ -178,9 +184,9 @@ impl Pool {
         match self.component.wait_queue.until(&self.container.account, attempt).await {
             Checkout::Idle(instance) => Ok(instance),
             Checkout::New(account) => {
-                let (store, proxy) =
+                let (store, entry) =
                     self.instantiate(self.component.program.fastest(), &launch, account).await?;
-                Ok(Instance { store, proxy, served: 0, expires: None })
+                Ok(Instance { store, entry, served: 0, expires: None })
             }
         }
     }

@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use wasmtime_wasi_http::handler::ProxyPre;
-
 use super::HandlerError;
 use crate::container::Container;
 use crate::instantiator::Instantiator;
-use crate::program::RunMode;
 
 /// The annotation with a container's own request timeout.
 pub(super) const TIMEOUT_ANNOTATION: &str = "sampan.dev/request-timeout";
@@ -72,7 +69,7 @@ impl HandlerSettings {
     pub(crate) fn of_component(&self, component: &Instantiator) -> Result<Self, HandlerError> {
         let program = &component.program;
         let is_reused = match component.container.config.annotations.get(REUSE_ANNOTATION) {
-            None => program.config.allows_reuse || matches!(program.run, RunMode::Handler(ProxyPre::P3(_))),
+            None => program.config.allows_reuse || program.is_p3_handler(),
             Some(text) => text.parse().map_err(|_| HandlerError::InvalidReuse(text.clone()))?,
         };
         Ok(Self { max_reuse: if is_reused { self.max_reuse } else { 1 }, ..self.clone() })

@@ -15,7 +15,7 @@ use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::handler::{ExpirationError, Prepared, Proxy};
 
 use super::exchange::Exchange;
-use super::pool::{Job, Pool, is_serial};
+use super::pool::{Entry, Job, Pool, is_serial};
 use super::queue::Assignment;
 use crate::account::{Idle, InstanceAccount};
 use crate::guest::Guest;
@@ -111,7 +111,10 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
     };
     let Some((account, first)) = wait_for_room(&pool, &launch, first).await else { return };
     let (mut store, proxy) = match pool.instantiate(program, &launch, account).await {
-        Ok(instance) => instance,
+        Ok((store, Entry::Wasi(proxy))) => (store, proxy),
+        Ok(_) => {
+            return pool.failed(&wasmtime::format_err!("the handler is not for WASI"), [&first.exchange]);
+        }
         Err(error) => return pool.failed(&error, [&first.exchange]),
     };
     let watch = WorkerStatus { outstanding: Mutex::default(), overlap: AtomicBool::new(true) };

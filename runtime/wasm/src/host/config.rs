@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use sampan_images::{SPIN_TEMPLATE, SPIN_VARIABLE};
-use wasmtime::Result;
-use wasmtime::component::{Accessor, HasSelf};
+use wasmtime::component::{Accessor, ComponentType, HasSelf, Lower};
+use wasmtime::{Result, StoreContextMut};
 
 use super::bindings::compat::fermyon::spin::variables::{self as spin_v2, Error as SpinError};
 use super::bindings::compat::spin::variables::variables as spin_v3;
@@ -154,6 +154,33 @@ impl spin_v2::Host for Guest {
     async fn get(&mut self, name: String) -> Result<Result<String, SpinError>> {
         Ok(variable(&self.launch, name).await)
     }
+}
+
+/// The error of Spin 1's `config`.
+#[derive(ComponentType, Lower)]
+#[component(variant)]
+#[expect(dead_code, reason = "the guest's type has these cases")]
+enum SpinV1Error {
+    #[component(name = "provider")]
+    Provider(String),
+    #[component(name = "invalid-key")]
+    InvalidKey(String),
+    #[component(name = "invalid-schema")]
+    InvalidSchema(String),
+    #[component(name = "other")]
+    Other(String),
+}
+
+/// Defines Spin 1's name for its variables.
+pub(super) fn define_spin_v1(instance: &mut super::Instance<'_>) -> Result<()> {
+    instance.func_wrap_async("get-config", |store: StoreContextMut<'_, Guest>, (name,): (String,)| {
+        let launch = store.data().launch.clone();
+        Box::new(async move {
+            let value = get(&launch, name.clone()).await.map_err(|error| error.to_string());
+            let value = value.and_then(|value| value.ok_or_else(|| format!("no variable for {name:?}")));
+            Ok((value.map_err(SpinV1Error::Provider),))
+        })
+    })
 }
 
 impl spin_v3::Host for Guest {}

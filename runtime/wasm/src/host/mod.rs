@@ -43,6 +43,7 @@ macro_rules! define {
 
 /// The interfaces by their import names. Versions of drafts match only exactly.
 const INTERFACES: &[(&str, Define)] = &[
+    ("fermyon:spin/config", config::define_spin_v1),
     ("fermyon:spin/key-value@2.0.0", define!(fermyon::spin::key_value)),
     ("fermyon:spin/sqlite@2.0.0", define!(data::fermyon::spin::sqlite)),
     ("fermyon:spin/mqtt@2.0.0", define!(messaging::bindings::fermyon::spin::mqtt)),
@@ -63,6 +64,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:lifecycle/updates@0.1.0", define!(sampan::lifecycle::updates)),
     ("sampan:tls/client@0.1.0", define!(sampan::tls::client)),
     ("sampan:toolbox/container", define!(bindings::toolbox::sampan::toolbox::container)),
+    ("spin-config", config::define_spin_v1),
     ("spin:key-value/key-value@3.0.0", define!(spin::key_value::key_value)),
     ("spin:sqlite/sqlite@3.0.0", SQLITE),
     ("spin:sqlite/sqlite@3.1.0", SQLITE),

@@ -35,6 +35,7 @@ mod registries;
 mod services;
 mod sockets;
 mod spin;
+mod spin_adapters;
 mod stop;
 mod storage;
 mod text;

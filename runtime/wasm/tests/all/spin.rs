@@ -17,8 +17,8 @@ use super::node::{Node, container, modules};
 const DENIED: u16 = 415;
 
 /// An application's directory, and a node for it.
-struct Application {
-    node: Node,
+pub(super) struct Application {
+    pub node: Node,
     store: ImageStore,
     directory: tempfile::TempDir,
     address: &'static str,
@@ -26,7 +26,7 @@ struct Application {
 
 impl Application {
     /// Its pod gets this address.
-    fn new(address: &'static str) -> Self {
+    pub(super) fn new(address: &'static str) -> Self {
         let (directory, engines) = (tempfile::tempdir().unwrap(), Engines::new().unwrap());
         let store =
             ImageStore::open(&directory.path().join("images"), engines.clone(), Compiler::InProcess).unwrap();
@@ -36,7 +36,7 @@ impl Application {
         Self { node, store, directory, address }
     }
 
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         let path = self.directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
@@ -57,17 +57,17 @@ impl Application {
     }
 
     /// Imports a manifest with these triggers and components.
-    fn import(&self, text: &str) -> ContainerConfig {
+    pub(super) fn import(&self, text: &str) -> ContainerConfig {
         self.write("spin.toml", format!("spin_manifest_version = 2\n[application]\nname = 'app'\n{text}"));
         container(&self.store.library().import("app", self.directory.path()).unwrap().info.id)
     }
 
-    async fn start(&self, config: ContainerConfig) -> ContainerId {
+    pub(super) async fn start(&self, config: ContainerConfig) -> ContainerId {
         self.node.pod(self.address).await.start(config).await
     }
 
     /// Requests each path, and checks the status and a part of the response.
-    async fn check(&self, table: &[(&str, u16, &str)]) {
+    pub(super) async fn check(&self, table: &[(&str, u16, &str)]) {
         for (path, status, part) in table {
             let response = get(&format!("{}:8080", self.address), &request(path)).await;
             assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {response}");
@@ -77,7 +77,7 @@ impl Application {
 }
 
 /// The component `id` with the module `id.wasm`, and its route.
-fn routed(id: &str, route: &str, hosts: &[&str]) -> String {
+pub(super) fn routed(id: &str, route: &str, hosts: &[&str]) -> String {
     format!(
         "[[trigger.http]]\nroute = {route}\ncomponent = '{id}'\n\
          [component.{id}]\nsource = '{id}.wasm'\nallowed_outbound_hosts = {hosts:?}\n"
@@ -85,7 +85,7 @@ fn routed(id: &str, route: &str, hosts: &[&str]) -> String {
 }
 
 /// A server at an address of the pods' range that responds to everything with the status 202.
-async fn server(address: &str) -> String {
+pub(super) async fn server(address: &str) -> String {
     let listener = TcpListener::bind((address, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -237,6 +237,16 @@ async fn a_wagi_command_gets_the_request_and_writes_the_response() {
         ("/cgi?REQUEST_METHOD", 201, "\r\n\r\nGET\n"),
     ])
     .await;
+}
+
+#[tokio::test]
+async fn an_invalid_route_is_named_at_the_start() {
+    let app = Application::new("127.42.83.8");
+    let config = app.import("[[trigger.http]]\nroute = '/*/old'\nstatic_response = { status_code = 410 }");
+    let (pod, runtime) = (app.node.pod(app.address).await, &app.node.runtime);
+    let id = runtime.create_container(&pod.sandbox, config).await.unwrap();
+    let error = runtime.start_container(&id).await.unwrap_err().to_string();
+    assert!(error.contains(r#"invalid route "/*/old": a wildcard must be at the end"#), "{error}");
 }
 
 #[tokio::test]

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
-use wasmtime_wasi::filesystem::{Descriptor, Dir, File, WasiFilesystemView as _};
-use wasmtime_wasi::p2::bindings::filesystem::preopens;
+use wasmtime_wasi::filesystem::{Descriptor, Dir, File, WasiFilesystem, WasiFilesystemView as _};
+use wasmtime_wasi::p2::bindings::filesystem::{preopens, types};
 use wasmtime_wasi::{FsPerms, OpenMode};
 
 pub(crate) use self::p1::{CoreFiles, add_to_core_linker};
@@ -42,6 +42,17 @@ pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     Ok(())
 }
 
+/// Defines `wasi:filesystem/types` of the release candidate of 2023-10-18.
+///
+/// # Errors
+/// As above.
+pub(crate) fn define_2023_10_18(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    types::add_to_linker_instance::<_, WasiFilesystem>(instance, Guest::filesystem)?;
+    define_descriptor(instance)?;
+    p2::define(instance)?;
+    p2::define_open_with_modes(instance)
+}
+
 /// Defines what both versions have in common; returns the interface `types`.
 fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<LinkerInstance<'a, Guest>> {
     linker.instance(&format!("wasi:filesystem/preopens@{version}"))?.func_wrap(
@@ -58,13 +69,17 @@ fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<
         },
     )?;
     let mut types = linker.instance(&format!("wasi:filesystem/types@{version}"))?;
+    define_descriptor(&mut types)?;
+    Ok(types)
+}
+
+fn define_descriptor(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     types.resource("descriptor", ResourceType::host::<Descriptor>(), |mut store, rep| {
         // The handle is dropped last, since it decides where the file is closed.
         store.data_mut().table().delete(Resource::<Descriptor>::new_own(rep))?;
         store.data_mut().files.0.remove(&rep);
         Ok(())
-    })?;
-    Ok(types)
+    })
 }
 
 impl Guest {

@@ -53,23 +53,44 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
             })
         },
     )?;
-    type Open = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags);
+    instance.func_wrap_async(&method("open-at"), |store: Store<'_>, arguments: Open| {
+        Box::new(open_at(store, arguments))
+    })
+}
+
+type Open = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags);
+
+async fn open_at(mut store: Store<'_>, (this, lookup, path, open, access): Open) -> Lowered<Receiver> {
+    let flags = match open_flags(lookup, open, access) {
+        Ok(flags) if reserve_descriptor(&mut store) => flags,
+        // There is no error code for too many open files.
+        Ok(_) => return Ok((Err(ErrorCode::InsufficientMemory),)),
+        Err(code) => return Ok((Err(code),)),
+    };
+    let directory = store.data().handle(&this)?;
+    match directory.open_when_ready(path, flags).await {
+        Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened, flags)?),)),
+        Err(error) => Ok((Err(code(error)),)),
+    }
+}
+
+/// Defines `open-at` of the release candidate of 2023-10-18, whose last argument Spin ignores too.
+pub(super) fn define_open_with_modes(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    wasmtime::component::flags! {
+        Modes {
+            #[component(name = "readable")]
+            const READABLE;
+            #[component(name = "writable")]
+            const WRITABLE;
+            #[component(name = "executable")]
+            const EXECUTABLE;
+        }
+    }
+    type WithModes = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags, Modes);
     instance.func_wrap_async(
         &method("open-at"),
-        |mut store: Store<'_>, (this, lookup, path, open, access): Open| {
-            Box::new(async move {
-                let flags = match open_flags(lookup, open, access) {
-                    Ok(flags) if reserve_descriptor(&mut store) => flags,
-                    // There is no error code for too many open files.
-                    Ok(_) => return Ok((Err(ErrorCode::InsufficientMemory),)),
-                    Err(code) => return Ok((Err(code),)),
-                };
-                let directory = store.data().handle(&this)?;
-                match directory.open_when_ready(path, flags).await {
-                    Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened, flags)?),)),
-                    Err(error) => Ok((Err(code(error)),)),
-                }
-            })
+        |store: Store<'_>, (this, lookup, path, open, access, _): WithModes| {
+            Box::new(open_at(store, (this, lookup, path, open, access)))
         },
     )
 }

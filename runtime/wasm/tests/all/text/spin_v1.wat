@@ -1,0 +1,27 @@
+;; A handler of Spin 1, with `_start` as TinyGo builds it. It redirects to the variable `destination`, or responds with
+;; 404 if there is none; both with the request's body. For DELETE it calls an import that the node lacks.
+(module
+  (import "spin-config" "get-config" (func $config (param i32 i32 i32)))
+  (import "outbound-redis" "close" (func $missing (param i32)))
+  (memory (export "memory") 1)
+  (data (i32.const 100) "destination")
+  (data (i32.const 120) "location")
+  (func (export "_start") unreachable)
+  (func (export "canonical_abi_realloc") (param i32 i32 i32) (param $size i32) (result i32)
+    (i32.shl (memory.grow (i32.add (i32.shr_u (local.get $size) (i32.const 16)) (i32.const 1))) (i32.const 16)))
+  (func (export "handle-http-request") (param $method i32) (param i32 i32 i32 i32 i32 i32 i32)
+    (param $body i32) (param $length i32) (result i32)
+    (if (i32.eq (local.get $method) (i32.const 3)) (then (call $missing (i32.const 0))))
+    (call $config (i32.const 100) (i32.const 11) (i32.const 0))
+    ;; The header is at 16, and the response at 32.
+    (i32.store (i32.const 16) (i32.const 120))
+    (i32.store (i32.const 20) (i32.const 8))
+    (i64.store (i32.const 24) (i64.load (i32.const 4)))
+    (i32.store (i32.const 32) (select (i32.const 404) (i32.const 302) (i32.load8_u (i32.const 0))))
+    (i32.store (i32.const 36) (i32.eqz (i32.load8_u (i32.const 0))))
+    (i32.store (i32.const 40) (i32.const 16))
+    (i32.store (i32.const 44) (i32.const 1))
+    (i32.store (i32.const 48) (i32.const 1))
+    (i32.store (i32.const 52) (local.get $body))
+    (i32.store (i32.const 56) (local.get $length))
+    (i32.const 32)))
