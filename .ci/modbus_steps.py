@@ -279,9 +279,10 @@ def main(sampan: str, kubectl: str, part: str = "") -> int:
         lab, passed = Lab(sampan, kubectl, Path(work)), 0
         try:
             for step in STEPS + {"": [], "faults": FAULTS}[part]:
+                started = time.monotonic()
                 step(lab)
                 passed += 1
-                print(f"ok      {step.__name__.replace('_', ' ')}", flush=True)
+                print(f"ok      {step.__name__.replace('_', ' ')} ({time.monotonic() - started:.0f} s)", flush=True)
         except (AssertionError, TimeoutError):
             traceback.print_exc()
             print("--- the poller's log:\n" + lab.attempt(kubectl, "logs", "poller", "--tail=60").stdout)

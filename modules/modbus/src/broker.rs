@@ -28,6 +28,8 @@ pub struct Broker {
     status_topic: String,
     /// The retained messages that are not in the outbox yet, by topic.
     statuses: BTreeMap<String, String>,
+    /// Those that were stored.
+    stored_statuses: BTreeMap<String, String>,
     map_error: Option<String>,
     lost: u64,
     /// Whether the outbox has refused the last messages.
@@ -99,6 +101,7 @@ impl Broker {
             filters: BTreeSet::new(),
             status_topic,
             statuses: BTreeMap::new(),
+            stored_statuses: BTreeMap::new(),
             map_error: None,
             lost: 0,
             is_full: false,
@@ -181,7 +184,8 @@ impl Broker {
             _ => {}
         }
         if result.is_ok() {
-            self.statuses.clear();
+            self.stored_statuses.append(&mut self.statuses);
+            self.stored_statuses.retain(|_, payload| !payload.is_empty());
         } else {
             self.lost += count;
             self.set_own_status("online");
@@ -197,9 +201,12 @@ impl Broker {
             Some(_) if self.publisher.is_connected => (Duration::ZERO, time),
             Some(_) => (Duration::ZERO, time.min(CONNECTING_WAIT)),
         };
-        // The broker may have published the will.
         let is_new = self.publisher.poll(for_publisher, others, &mut Vec::new());
         if is_new {
+            // The broker may have published the will, or lost its retained messages.
+            for (topic, payload) in std::mem::take(&mut self.stored_statuses) {
+                self.statuses.entry(topic).or_insert(payload);
+            }
             self.set_own_status("online");
         }
         if let Some(commands) = &mut self.commands {

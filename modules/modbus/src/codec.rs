@@ -130,6 +130,9 @@ impl Codec {
             Output::Float => return finite(scaled),
             Output::Bool => Ok((raw != 0).into()),
             Output::Native => signed.or(unsigned),
+            // Without a scale, Telegraf keeps the bits of a value whose sign does not fit.
+            Output::Signed if self.scale == 1.0 => Ok((raw as i64).into()),
+            Output::Unsigned if self.scale == 1.0 => Ok((raw as u64).into()),
             Output::Signed => signed,
             Output::Unsigned => unsigned,
         };
@@ -262,7 +265,8 @@ mod tests {
         let byte = Kind::Byte { shift: 8, signed: true };
         for (codec, words, expected) in [
             (codec(UINT64, 1.0, Output::Native), &[0xffff; 4][..], Some("18446744073709551615")),
-            (codec(UINT64, 1.0, Output::Signed), &[0xffff; 4], None),
+            (codec(UINT64, 1.0, Output::Signed), &[0xffff; 4], Some("-1")),
+            (codec(UINT64, 2.0, Output::Unsigned), &[0xffff; 4], None),
             (codec(INT16, 0.1, Output::Native), &[0xffe7], Some("-2")),
             (codec(INT16, 0.5, Output::Float), &[0xffe7], Some("-12.5")),
             (codec(byte, 1.0, Output::Signed), &[0xfe01], Some("-2")),

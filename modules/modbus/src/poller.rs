@@ -77,8 +77,7 @@ pub fn run() -> Result<(), String> {
         }
         poller.replace_map();
         poller.turn(poller.next_map.as_ref().map(|_| RELOADING));
-        let is_ready =
-            poller.broker.is_ready() && poller.health.values().any(|health| health.state <= State::Partial);
+        let is_ready = poller.is_ready();
         if std::mem::replace(&mut was_ready, is_ready) != is_ready {
             readiness::set(is_ready);
         }
@@ -136,6 +135,11 @@ impl Poller {
 
     fn buses(&mut self) -> impl Iterator<Item = &mut Bus> {
         self.controllers.values_mut().map(|controller| &mut controller.bus)
+    }
+
+    fn is_ready(&self) -> bool {
+        let mut health = self.jobs().filter_map(|job| job.health.as_ref());
+        self.broker.is_ready() && health.any(|health| health.state <= State::Partial)
     }
 
     fn topic(&self, device: &str, kind: &str) -> String {
