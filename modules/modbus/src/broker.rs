@@ -51,6 +51,8 @@ impl Connection {
     fn open(options: Options, purpose: &'static str) -> io::Result<Self> {
         let mut client = Client::open(options)?;
         client.use_clean_sessions();
+        // Only a broker of MQTT 5 says that its access rules forbid a message.
+        client.negotiate_version();
         Ok(Self { client, purpose, is_connected: false, subscribed: 0, error: None })
     }
 

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sampan_guest::mqtt::Options;
-use sampan_guest::net::Tls;
 
 use crate::source::replace;
 
@@ -42,9 +41,6 @@ pub fn map_path() -> PathBuf {
 
 impl Settings {
     pub fn from_environment() -> Result<Self, String> {
-        let (address, is_tls) =
-            parsed("SAMPAN_MQTT_BROKER", "mqtt://HOST:PORT or mqtts://HOST:PORT", broker)?
-                .ok_or("SAMPAN_MQTT_BROKER is not set")?;
         let prefix = parsed("SAMPAN_MODBUS_TOPIC", "a topic without wildcards", |topic| {
             let is_invalid = |character: char| "+#".contains(character) || character.is_control();
             Some(topic.trim_end_matches('/').to_owned())
@@ -55,25 +51,10 @@ impl Settings {
         })?;
         let data = data_directory()?;
         let id = variable("SAMPAN_MQTT_CLIENT_ID").unwrap_or_else(|| stored_id(&data));
-        let mut mqtt = Options::new(address, id, data.join("outbox"));
+        let mqtt = Options::from_env(&id, data.join("outbox")).map_err(|error| error.to_string())?;
+        let mut mqtt = mqtt.ok_or("SAMPAN_MQTT_BROKER is not set")?;
         mqtt.outbox_bytes =
             parsed("SAMPAN_MODBUS_OUTBOX_BYTES", "at least 64Ki", bytes)?.unwrap_or(mqtt.outbox_bytes);
-        mqtt.keep_alive =
-            parsed("SAMPAN_MQTT_KEEP_ALIVE", "seconds", |text| text.parse().ok())?.unwrap_or(mqtt.keep_alive);
-        mqtt.login = match (variable("SAMPAN_MQTT_USERNAME"), std::env::var("SAMPAN_MQTT_PASSWORD").ok()) {
-            (None, Some(password)) if !password.is_empty() => {
-                return Err("SAMPAN_MQTT_PASSWORD needs SAMPAN_MQTT_USERNAME".into());
-            }
-            (user, password) => user.map(|user| (user, password.unwrap_or_default())),
-        };
-        mqtt.tls = match (variable("SAMPAN_MQTT_TLS_DIR"), is_tls) {
-            (Some(_), false) => return Err("SAMPAN_MQTT_TLS_DIR needs a broker with mqtts://".into()),
-            (Some(secret), true) => Some(
-                Tls::from_secret(secret.as_ref())
-                    .map_err(|error| format!("invalid SAMPAN_MQTT_TLS_DIR: {error}"))?,
-            ),
-            (None, _) => is_tls.then(Tls::default),
-        };
         for name in
             IGNORED.map(|name| format!("SAMPAN_MQTT_{name}")).iter().filter(|name| variable(name).is_some())
         {
@@ -82,21 +63,6 @@ impl Settings {
         let (prefix, timestamp_unit) =
             (prefix.unwrap_or_else(|| "modbus".into()), timestamp_unit.unwrap_or(Duration::from_secs(1)));
         Ok(Self { mqtt, prefix, data, timestamp_unit })
-    }
-}
-
-/// The address in a broker's URL, and whether it uses TLS.
-fn broker(url: &str) -> Option<(String, bool)> {
-    let (is_tls, port, rest) = match url.split_once("://").unwrap_or(("mqtt", url)) {
-        ("mqtt" | "tcp", rest) => (false, 1883, rest),
-        ("mqtts" | "ssl" | "tls", rest) => (true, 8883, rest),
-        _ => return None,
-    };
-    let rest = Some(rest.trim_end_matches('/'))
-        .filter(|rest| !rest.is_empty() && !rest.contains(['/', '@', '?']))?;
-    match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {
-        Some((_, port)) => port.parse::<u16>().ok().map(|_| (rest.to_owned(), is_tls)),
-        None => Some((format!("{rest}:{port}"), is_tls)),
     }
 }
 
@@ -145,11 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_and_sizes_are_parsed_or_refused() {
-        assert_eq!(broker("mqtt://b"), Some(("b:1883".into(), false)));
-        assert_eq!(broker("mqtts://[::1]/"), Some(("[::1]:8883".into(), true)));
-        assert_eq!(broker("b:1"), Some(("b:1".into(), false)));
-        assert_eq!(["ws://b", "mqtt://u:p@b", "mqtt://b:x", "mqtt://"].map(broker), [None, None, None, None]);
+    fn sizes_are_parsed_or_refused() {
         assert_eq!(["500Mi", "100000", "1", "1MB"].map(bytes), [Some(500 << 20), Some(100_000), None, None]);
     }
 }
