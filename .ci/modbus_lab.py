@@ -77,15 +77,20 @@ class Meter:
 
 class Lab:
     def __init__(self, sampan: str, kubectl: str, work: Path) -> None:
-        self.sampan, self.kubectl, self.work = sampan, kubectl, work
+        self.sampan, self.work = sampan, work
+        # With this flag, kubectl fails while the file is missing, instead of trying localhost:8080.
+        self.kubectl = [kubectl, "--kubeconfig", str(work / "data/kubeconfig.yaml")]
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.ports = {name: free_port() for name in ("broker", "tcp", "faulty", "rtu", "closed", "api")}
+        self.ports = {name: free_port() for name in ("broker", "tcp", "faulty", "rtu", "api")}
+        # It refuses connections, and no other program can take its port.
+        self.closed = socket.socket()
+        self.closed.bind(("127.0.0.1", 0))
+        self.ports["closed"] = self.closed.getsockname()[1]
         self.meters = {name: Meter() for name in ("tcp", "faulty", "rtu", "serial")}
         self.messages: list[tuple[str, Any]] = []
         self.subnet = random.randrange(20, 220)
         self.environment = os.environ | {
             "HOME": str(work),
-            "KUBECONFIG": str(work / "data/kubeconfig.yaml"),
             "SAMPAN_DATA_DIR": str(work / "data"),
             "SAMPAN_CONTAINER_RUNTIME_ENDPOINT": "none",
         }
@@ -146,7 +151,9 @@ class Lab:
         network = ["--cluster-cidr", f"10.{self.subnet}.0.0/16", "--service-cidr", f"100.{64 + self.subnet % 64}.0.0/16"]
         device = ["--device", f"sampan.dev/serial={self.work}/poller.tty"]
         self.start("sampan", self.sampan, "dev", "--https-listen-port", str(self.ports["api"]), *network, *device)
-        until("the API", lambda: self.attempt(self.kubectl, "get", "serviceaccount", "default").returncode == 0)
+        kubeconfig = Path(self.kubectl[-1])
+        until("the kubeconfig", lambda: kubeconfig.exists() and kubeconfig.stat().st_size)
+        until("the API", lambda: self.attempt(*self.kubectl, "get", "serviceaccount", "default").returncode == 0)
 
     def attempt(self, *command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
@@ -159,7 +166,7 @@ class Lab:
         return result.stdout
 
     def k(self, *arguments: str, stdin: str = "") -> str:
-        return self.run(self.kubectl, *arguments, stdin=stdin)
+        return self.run(*self.kubectl, *arguments, stdin=stdin)
 
     def received(self, topic: str, since: int = 0) -> list[Any]:
         return [payload for name, payload in self.messages[since:] if name == f"modbus/{topic}"]

@@ -285,7 +285,7 @@ def main(sampan: str, kubectl: str, part: str = "") -> int:
                 print(f"ok      {step.__name__.replace('_', ' ')} ({time.monotonic() - started:.0f} s)", flush=True)
         except (AssertionError, TimeoutError):
             traceback.print_exc()
-            print("--- the poller's log:\n" + lab.attempt(kubectl, "logs", "poller", "--tail=60").stdout)
+            print("--- the poller's log:\n" + lab.attempt(*lab.kubectl, "logs", "poller", "--tail=60").stdout)
             print("--- the node's log:\n" + (lab.work / "sampan.log").read_text()[-4000:])
             print(f"modbus: {passed} passed, 1 failed")
             return 1
