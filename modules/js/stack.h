@@ -9,3 +9,8 @@ struct JSRuntime;
 static inline __attribute__((always_inline)) uintptr_t js_get_stack_pointer(void);
 static inline __attribute__((always_inline)) bool js_check_stack_overflow(struct JSRuntime *, size_t);
 #define __builtin_frame_address(level) __builtin_alloca(64)
+
+/* The parser checks outside of its recursion. Without optimisation, these keep their variables in linear memory. */
+struct JSParseState;
+static __attribute__((optnone, noinline, unused)) int js_parse_expr_binary(struct JSParseState *, int, int);
+static __attribute__((optnone, noinline, unused)) int js_parse_unary(struct JSParseState *, int);
