@@ -50,6 +50,7 @@ class Peer:
         self.client.on_subscribe = lambda _client, _data, _number, reasons, _properties: self.granted.extend(reasons)
         self.client.on_disconnect = lambda _client, _data, _flags, reason, _properties: self.disconnections.append(reason)
         self.client.reconnect_delay_set(1, 1)
+        keep_releases(self.client)
         if user:
             self.client.username_pw_set(user, password)
         options = {"clean_start": False, "properties": properties("CONNECT", SessionExpiryInterval=3600)} if version == 5 else {}
@@ -70,6 +71,20 @@ class Peer:
     def close(self) -> None:
         self.client.disconnect()
         self.client.loop_stop()
+
+
+def keep_releases(client: Any) -> None:
+    """Mends Paho 2.1, which after a failed attempt to connect publishes a message of QoS 2 again that it has released."""
+    reset = client._messages_reconnect_reset_out
+
+    def mended() -> None:
+        with client._out_message_mutex:
+            for message in client._out_messages.values():
+                if message.state == paho.mqtt_ms_resend_pubrel:
+                    message.state = paho.mqtt_ms_wait_for_pubcomp
+            reset()
+
+    client._messages_reconnect_reset_out = mended
 
 
 def properties(packet: str, **values: object) -> Any:
@@ -373,14 +388,14 @@ def interop(lab: Lab, checkout: str) -> None:
         lab.deploy(name, files | {"mosquitto.conf": text}, claim="64Mi")
         # The suites pass their own option for the host on to unittest, which takes it for --help.
         source = Path(checkout, "interoperability", f"{suite}.py").read_text().replace('"localhost"', f'"{lab.address(name)}"')
-        command = [sys.executable, "-B", "-c", source, "-v"] if suite == "client_test5" else [sys.executable, "-B", "-c", source]
+        command = [sys.executable, "-B", "-W", "ignore", "-c", source]
         done = subprocess.run(
             command, cwd=Path(checkout, "interoperability"), capture_output=True, text=True, timeout=900, check=False
         )
-        print(suite, done.stderr[-6000:], flush=True)
+        print(suite, done.stderr[-3000:], flush=True)
         check(f"{suite} ran its tests", bool(re.search(r"^Ran \d\d+ tests", done.stderr, re.MULTILINE)))
         failures += [f"{suite}.{test}" for test in re.findall(r"^(?:FAIL|ERROR): (\w+)", done.stderr, re.MULTILINE)]
-    # That test wants "unspecified error" for a subscription that is not authorized.
+    # That test's client cannot decode "not authorized" in SUBACK.
     check("the failures are the known one", failures, ["client_test5.test_subscribe_failure"])
 
 

@@ -152,6 +152,8 @@ def metrics(host: str) -> dict[str, int]:
 @contextlib.contextmanager
 def laboratory(sampan: str) -> Iterator[Lab]:
     """Runs a cluster, and prints the logs if the caller fails."""
+    # Debian has Mosquitto there.
+    os.environ["PATH"] += ":/usr/sbin"
     with tempfile.TemporaryDirectory(prefix="sampan-broker-") as work:
         lab = Lab(sampan, Path(work))
         try:

@@ -297,8 +297,8 @@ impl Broker {
             return Err(Violation(code::PROTOCOL_ERROR).into());
         }
         session.will.take_if(|_| reason == code::SUCCESS);
-        if let Some(expiry) = expiry {
-            let (name, user, port) = (session.name.clone(), session.user.clone(), session.port);
+        let (name, user, port) = (session.name.clone(), session.user.clone(), session.port);
+        if let Some(expiry) = expiry.filter(|_| self.accepts_changes()) {
             if self.update_session(&SessionRecord {
                 name: &name,
                 user: user.as_deref(),
@@ -394,12 +394,15 @@ impl Broker {
         self.blocked.remove(&id);
     }
 
-    /// Whether the ACL lets a session read or write a topic. Bridges are not restricted.
+    /// Whether the ACL lets a session, or any member of a group, read or write a topic. Bridges are not restricted.
     pub(super) fn allows(&self, id: QueueId, action: Action, topic: &str) -> bool {
-        let Some(session) = self.state.sessions.get(&id).filter(|session| session.bridge_name().is_none())
-        else {
-            return true;
+        let Some(session) = self.state.sessions.get(&id) else {
+            let mut members = self.state.queues.get(&id).into_iter().flat_map(|group| &group.members);
+            return members.any(|member| self.allows(*member, action, topic));
         };
+        if session.bridge_name().is_some() {
+            return true;
+        }
         if action == Action::Write && is_reserved(topic) {
             return false;
         }

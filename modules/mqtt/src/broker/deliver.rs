@@ -70,9 +70,11 @@ impl Broker {
     }
 
     fn has_output_room(&self, connection: &Connection, bytes: usize) -> bool {
-        let is_small = connection.output.is_empty() && bytes <= SMALL_BYTES;
-        connection.output.len() < OUTPUT_BYTES
-            && (is_small || self.output_bytes < self.state.memory.buffer_bytes / 4)
+        let (own, all, limit) = (connection.output.len(), self.output_bytes, self.state.memory.buffer_bytes);
+        // Slow clients can use up the common part, but not the others' shares, or the room for their first message.
+        let is_within_share = own + bytes <= limit / 6 / self.connections.len().max(1);
+        let is_first = own == 0 && (bytes <= SMALL_BYTES || all < limit / 4);
+        own < OUTPUT_BYTES && (all < limit / 8 || is_within_share || is_first)
     }
 
     /// Sends again what was in flight on a connection that has ended.

@@ -219,7 +219,10 @@ impl Broker {
                 }
                 (_, _, Version::V5) => return Ok(Verdict::Done(code::QUOTA_EXCEEDED)),
                 _ => {
-                    return Err(Ending::new(code::QUOTA_EXCEEDED, "the memory for retained messages is full"));
+                    return Err(Ending::new(
+                        code::QUOTA_EXCEEDED,
+                        "the memory for retained messages is full",
+                    ));
                 }
             }
         }

@@ -15,6 +15,9 @@ use crate::memory::Memory;
 use crate::message::QueueId;
 use crate::store::{Disk, Lifetime, Log, Record, SessionRecord, Stage};
 
+/// A displaced broker may still write messages, whose sequences must stay below this one's.
+const SEQUENCE_GAP: u64 = 1 << 36;
+
 /// What the broker gets from its container.
 pub struct Resources {
     pub disk: Box<dyn Disk>,
@@ -76,7 +79,7 @@ impl Broker {
         let last = self
             .log
             .index(state, &mut |queue, sequence, location| found.push((queue, sequence, location)))?;
-        state.sequence = state.sequence.max(last) + 1;
+        state.sequence = state.sequence.max(last) + SEQUENCE_GAP;
         for (queue, sequence, location) in found {
             let taken = state.queues.get_mut(&queue).into_iter().flat_map(|queue| &mut queue.taken);
             taken

@@ -86,7 +86,9 @@ fn resources(config: &Config) -> Result<Resources, String> {
     let disk =
         Directory::open(path).map_err(|error| format!("failed to open {}: {error}", path.display()))?;
     let memory_bytes = container::describe().memory_limit.min(config.memory_limit.unwrap_or(u64::MAX));
-    let log_bytes = wanted.min(possible);
+    // Files in memory count against the pod's limit.
+    let in_memory = mount_of(path).filter(|mount| mount.in_memory).map_or(u64::MAX, |_| memory_bytes / 4);
+    let log_bytes = wanted.min(possible).min(in_memory);
     log::info!(
         "the log in {} may have {} KiB; the memory limit is {} MiB",
         path.display(),

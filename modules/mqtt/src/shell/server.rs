@@ -20,6 +20,9 @@ const FILE_CHECK: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const ACCEPTS_PER_ROUND: usize = 32;
 const MAX_SCRAPES: usize = 4;
+/// A closed connection is read for a while. Otherwise the peer's next bytes would reset it, and might cost it the reason.
+const LINGER: Duration = Duration::from_secs(2);
+const MAX_LINGERING: usize = 4;
 /// The node keeps what the kernel does not take of a write, so writes become small once some sockets are stalled.
 const WRITE_BYTES: (usize, usize) = (64 << 10, 4 << 10);
 const FEW_STALLED: usize = 2;
@@ -40,6 +43,7 @@ pub struct Server<'a> {
     sockets: BTreeMap<ConnectionId, Socket>,
     connecting: BTreeMap<ConnectionId, (Connecting, Option<TlsSession>)>,
     scrapes: VecDeque<Scrape>,
+    lingering: VecDeque<(Socket, Duration)>,
     shutdown: Option<Pollable>,
     /// It is kept while no earlier one is needed.
     timer: Option<(Duration, Pollable)>,
@@ -59,6 +63,7 @@ enum Event {
     Readable(ConnectionId),
     Writable(ConnectionId),
     Scrape,
+    Lingering,
 }
 
 /// Listens on the addresses, or on all. One of several may be of a family that the pod lacks.
@@ -106,6 +111,7 @@ impl<'a> Server<'a> {
             sockets: BTreeMap::new(),
             connecting: BTreeMap::new(),
             scrapes: VecDeque::new(),
+            lingering: VecDeque::new(),
             shutdown: shutdown::subscribe(),
             timer: None,
             started: monotonic_clock::now(),
@@ -128,7 +134,11 @@ impl<'a> Server<'a> {
             for event in events {
                 match event {
                     Event::Shutdown => return Stop::Requested,
-                    Event::Timer => self.timer = None,
+                    Event::Timer => {
+                        self.timer = None;
+                        self.lingering.retain(|(_, until)| self.now < *until);
+                    }
+                    Event::Lingering => self.lingering.retain(|(socket, _)| socket.discard()),
                     Event::Listener(index) => self.accept(index),
                     Event::Readable(id) => self.read(id),
                     Event::Writable(id) => {
@@ -217,7 +227,7 @@ impl<'a> Server<'a> {
                 .transpose()
             {
                 Ok(tls) => {
-                    socket.tls = tls;
+                    (socket.tls, socket.read_at) = (tls, self.now);
                     self.sockets.insert(id, socket);
                 }
                 Err(error) => self.remove(id, Some(error)),
@@ -227,6 +237,7 @@ impl<'a> Server<'a> {
 
     fn read(&mut self, id: ConnectionId) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
+        socket.read_at = self.now;
         let is_handshake = socket.tls.as_ref().is_some_and(|tls| !tls.is_established());
         match socket.read() {
             Ok(bytes) => {
@@ -246,9 +257,14 @@ impl<'a> Server<'a> {
 
     fn remove(&mut self, id: ConnectionId, failure: Option<io::Error>) {
         self.connecting.remove(&id);
-        if let Some(socket) = self.sockets.remove(&id) {
+        if let Some(mut socket) = self.sockets.remove(&id) {
             // A failed handshake has an alert to send.
-            socket.close(&[]);
+            let (bytes, is_last) = self.broker.output(id);
+            socket.close(if is_last { bytes } else { &[] });
+            if is_last || failure.is_some() {
+                self.lingering.drain(..usize::from(self.lingering.len() >= MAX_LINGERING));
+                self.lingering.push_back((socket, self.now + LINGER));
+            }
         }
         self.broker.remove(id, failure.map(|error| error.to_string()));
     }
@@ -303,9 +319,6 @@ impl<'a> Server<'a> {
             stalled += usize::from(socket.is_stalled && !was_stalled);
         }
         for (id, failure) in ended {
-            if let Some(socket) = self.sockets.remove(&id) {
-                socket.close(self.broker.output(id).0);
-            }
             self.remove(id, failure);
         }
         has_output
@@ -319,7 +332,12 @@ impl<'a> Server<'a> {
             self.broker.deadline(),
         ];
         let dials = self.connecting.values().map(|(connecting, _)| connecting.deadline);
-        if let Some(deadline) = own.into_iter().chain(dials).flatten().min()
+        if let Some(deadline) = own
+            .into_iter()
+            .chain(dials)
+            .flatten()
+            .chain(self.lingering.front().map(|(_, until)| *until))
+            .min()
             && self.timer.as_ref().is_none_or(|(time, _)| deadline < *time)
         {
             let nanoseconds = deadline.saturating_sub(self.now).as_nanos().try_into().unwrap_or(u64::MAX);
@@ -343,10 +361,15 @@ impl<'a> Server<'a> {
         all.extend(scrapes.map(|socket| {
             (if socket.is_stalled { &socket.writable } else { &socket.readable }, Event::Scrape)
         }));
+        all.extend(self.lingering.iter().map(|(socket, _)| (&socket.readable, Event::Lingering)));
         let (pollables, events): (Vec<_>, Vec<_>) = all.into_iter().unzip();
-        let mut ready = wasip2::io::poll::poll(&pollables);
-        // A client's last bytes are read before its next connection is accepted.
-        ready.sort_unstable();
-        ready.into_iter().filter_map(|index| events.get(index as usize).copied()).collect()
+        let ready = wasip2::io::poll::poll(&pollables).into_iter();
+        let mut events: Vec<_> = ready.filter_map(|index| events.get(index as usize).copied()).collect();
+        // The socket that has waited longest is read first. So a client's last bytes also come before its next connection's.
+        events.sort_unstable_by_key(|event| match event {
+            Event::Readable(id) => self.sockets.get(id).map(|socket| socket.read_at),
+            _ => None,
+        });
+        events
     }
 }

@@ -14,7 +14,7 @@ use wasip2::sockets::ip_name_lookup::{ResolveAddressStream, resolve_addresses};
 use wasip2::sockets::network::{
     ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress, Ipv6SocketAddress,
 };
-use wasip2::sockets::tcp::TcpSocket;
+use wasip2::sockets::tcp::{ShutdownType, TcpSocket};
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
 const READ_BYTES: u64 = 16 << 10;
@@ -32,11 +32,13 @@ pub struct Socket {
     pub writable: Pollable,
     input: InputStream,
     output: OutputStream,
-    _socket: TcpSocket,
+    socket: TcpSocket,
     pub tls: Option<TlsSession>,
     encrypted: Vec<u8>,
     /// Whether the kernel has not taken all that was written.
     pub is_stalled: bool,
+    /// When it was opened or last read.
+    pub read_at: Duration,
 }
 
 /// A connection that is being opened.
@@ -129,10 +131,11 @@ impl Socket {
             writable,
             input,
             output,
-            _socket: socket,
+            socket,
             tls: None,
             encrypted: Vec::new(),
             is_stalled: false,
+            read_at: Duration::ZERO,
         }
     }
 
@@ -177,14 +180,19 @@ impl Socket {
     }
 
     /// Sends the last bytes if the socket takes them at once.
-    pub fn close(mut self, bytes: &[u8]) {
+    pub fn close(&mut self, bytes: &[u8]) {
         _ = self.write(bytes, usize::MAX / 4);
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.is_established()) {
             tls.close();
             _ = self.write(&[], 0);
         }
-        // With unread bytes the kernel would reset the connection, and the peer might miss the last packet.
-        _ = self.input.skip(4 * READ_BYTES);
+        (self.tls, self.encrypted) = (None, Vec::new());
+        _ = self.socket.shutdown(ShutdownType::Send);
+    }
+
+    /// Discards what has arrived, and returns whether more may come.
+    pub fn discard(&self) -> bool {
+        self.input.skip(READ_BYTES).is_ok()
     }
 }
 

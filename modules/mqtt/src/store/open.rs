@@ -61,8 +61,8 @@ impl Log {
                 File::Snapshot(number) => log.adopt_snapshot(number, length),
             }
         }
-        // A new segment leaves a torn end, and the writes of a displaced broker, behind.
-        log.active.number = log.sealed.last().map_or(0, |segment| segment.number + 1).max(log.snapshot.0);
+        // A new segment leaves a torn end behind. A displaced broker may still write to the last one, or begin the next.
+        log.active.number = log.sealed.last().map_or(0, |segment| segment.number + 1).max(log.snapshot.0) + 1;
         log.replay(apply)?;
         Ok(log)
     }

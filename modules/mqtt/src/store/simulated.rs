@@ -73,7 +73,7 @@ impl Disk for Simulated {
         let volume = &mut *self.0.borrow_mut();
         volume.syncs += 1;
         let file = volume.files.get_mut(name).ok_or(ErrorKind::NotFound)?;
-        file.synced = file.bytes.clone();
+        file.synced.clone_from(&file.bytes);
         Ok(())
     }
 

@@ -205,9 +205,14 @@ fn a_broker_whose_log_another_has_opened_acknowledges_nothing() {
     let mut lab = Lab::new("");
     lab.register("reader", "t");
     let mut writer = lab.connect(&clean("writer"));
-    let _second = start(&lab.config, &lab.disk, 9);
+    let second = start(&lab.config, &lab.disk, 9);
     assert_eq!(lab.publish(&mut writer, &numbered("t", 0, 1)), None);
     assert!(lab.broker.is_displaced());
+    lab.broker = second;
+    writer = lab.connect(&clean("writer"));
+    (1..5).for_each(|number| assert_eq!(lab.publish(&mut writer, &numbered("t", number, 1)), Some(0)));
+    lab.crash();
+    assert!(lab.numbers_of("reader").ends_with(&[1, 2, 3, 4]));
 }
 
 #[test]

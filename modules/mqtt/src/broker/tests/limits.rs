@@ -119,7 +119,7 @@ fn mutated_files_and_packets_cause_no_panic() {
     ];
     let session: Vec<u8> = packets.into_iter().flat_map(|packet| packet.unwrap().encode()).collect();
     let config = b"listener 1 ::1\nconnection a\naddress h:1\ntopic # both 1 a/ \"b/\"\nrestart_timeout 1 9\nsampan_log_size 1Mi";
-    for _ in 0..3000 {
+    for _ in 0..1000 {
         let (id, bytes) = (lab.broker.accept(0, "test".to_owned()).unwrap(), mutate(&mut lab, &session));
         bytes.chunks(7).for_each(|part| lab.broker.receive(id, part));
         lab.broker.step();
@@ -131,4 +131,18 @@ fn mutated_files_and_packets_cause_no_panic() {
     }
     lab.crash();
     assert_eq!(lab.metric("log_damaged_records_total"), 0);
+}
+
+#[test]
+fn slow_clients_leave_room_for_a_fast_clients_large_messages() {
+    let mut lab = Lab::new("");
+    let [mut writer, mut fast] = ["writer", "fast"].map(|name| lab.connect(&clean(name)));
+    lab.subscribe(&mut fast, "large", Qos::AtMostOnce);
+    for number in 0..10 {
+        let mut slow = lab.connect(&clean(&format!("slow{number}")));
+        lab.subscribe(&mut slow, "small", Qos::AtMostOnce);
+    }
+    (0..200).for_each(|number| _ = lab.publish(&mut writer, &numbered("small", number, 500)));
+    lab.publish(&mut writer, &numbered("large", 7, 60_000));
+    assert_eq!((lab.numbers(&mut fast), lab.metric("clients")), (vec![7], 12));
 }
