@@ -107,8 +107,9 @@ impl App {
             self.server.as_mut().map(|server| server.receive(now)).unwrap_or_default()
         {
             let Request { method, url, headers, body } = request;
-            let call =
-                Call::Request(connection, format!("{method} {}", url.split('?').next().unwrap_or_default()));
+            // The query may contain secrets.
+            let path = url.splitn(4, '/').last().and_then(|rest| rest.split('?').next()).unwrap_or_default();
+            let call = Call::Request(connection, format!("{method} /{path}"));
             if self.exports.has_http && self.versions.working().is_some() {
                 self.call(
                     call,
@@ -316,9 +317,13 @@ impl App {
             .iter()
             .map(|(expression, schedule)| schedule.due(earlier(expression), time))
             .collect();
-        self.versions.accept();
+        if self.versions.accept()
+            && let Some(broker) = &mut self.broker
+        {
+            broker.inbox.forgive(now);
+        }
         self.exports = exports;
-        self.broker.iter_mut().try_for_each(|broker| broker.subscribe(&self.exports.filters, now))
+        self.broker.iter_mut().try_for_each(|broker| broker.subscribe(&self.exports.filters))
     }
 
     fn report_readiness(&mut self) {

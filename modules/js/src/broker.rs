@@ -100,7 +100,7 @@ impl Broker {
 
     /// Changes the subscriptions to those that these valid filters need. Those that stay are not requested again, which
     /// would repeat their retained messages.
-    pub fn subscribe(&mut self, filters: &[String], now: Instant) -> io::Result<()> {
+    pub fn subscribe(&mut self, filters: &[String]) -> io::Result<()> {
         let mut old = mem::take(&mut self.subscriptions);
         for filter in widest(filters) {
             let filter = self
@@ -123,7 +123,6 @@ impl Broker {
         {
             warn!(target: "js", "failed to write {}: {error}", self.settings.filters_file.display());
         }
-        self.inbox.forgive(now);
         Ok(())
     }
 

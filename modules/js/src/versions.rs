@@ -165,10 +165,12 @@ impl Versions {
         }
     }
 
-    /// Makes the candidate the current version.
-    pub fn accept(&mut self) {
+    /// Makes the candidate the current version. Returns whether its files differ from those of the version before.
+    pub fn accept(&mut self) -> bool {
+        let is_edit = self.restart.take() != self.candidate.as_ref().map(|version| version.script.source());
         self.retired = std::mem::replace(&mut self.current, self.candidate.take());
-        (self.restart, self.has_loaded) = (None, true);
+        self.has_loaded = true;
+        is_edit
     }
 
     /// Drops the candidate.

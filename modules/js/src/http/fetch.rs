@@ -103,7 +103,7 @@ fn build(request: &Outgoing) -> Result<(OutgoingRequest, OutgoingBody), String> 
     let scheme = match request.scheme.as_str() {
         "http:" => Scheme::Http,
         "https:" => Scheme::Https,
-        other => return Err(format!("scheme {other} expected http: or https:")),
+        other => return Err(format!("scheme \"{other}\": expected http or https")),
     };
     let outgoing = OutgoingRequest::new(headers);
     outgoing.set_method(&Method::Other(request.method.clone())).map_err(|()| "method")?;
