@@ -112,7 +112,9 @@ def rate(broker: Broker, qos: int, clean: bool, seconds: float) -> str:
 
 def latency(broker: Broker, qos: int, clean: bool, seconds: float) -> str:
     times = [moment for moment, _ in exchange(broker, qos, clean, 1, seconds)[1:]]
-    percentiles = statistics.quantiles([later - earlier for earlier, later in itertools.pairwise(times)], n=100, method="inclusive")
+    percentiles = statistics.quantiles(
+        [later - earlier for earlier, later in itertools.pairwise(times)], n=100, method="inclusive"
+    )
     return f"{percentiles[49] * 1e3:.2f}; {percentiles[98] * 1e3:.2f}"
 
 

@@ -123,6 +123,7 @@ class Site:
         lab.deploy("site", self.files(), claim="64Mi")
         lab.deploy("bare", {}, env={"MQTT_USERNAME": "user", "MQTT_PASSWORD": "word"})
         lab.deploy("local", {})
+        lab.deploy("own", {"mosquitto.conf": "connection own\naddress localhost\ntopic a out 1"})
         lab.deploy("refused", {"mosquitto.conf": "listener 1883\nallow_anonymous true\nplugin security.so"})
         self.host = lab.address("site")
 
@@ -181,8 +182,9 @@ def defaults(lab: Lab) -> None:
     command = ["mosquitto_pub", "-h", lab.address("bare"), "-t", "a", "-m", "b", "-q", "1"]
     check("a login from two variables is enough", attempt(*command, "-u", "user", "-P", "word"), "")
     check("and keeps others out", "not authorised" in attempt(*command))
-    check("without any setting, only the pod can connect", "refused" in attempt(*command, "-h", lab.address("local")))
+    check("without any setting, other machines cannot connect", attempt(*command, "-h", lab.address("local")) != "")
     check("and the log says how to change that", "MQTT_USERNAME" in lab.logs("local"))
+    check("the pod itself can", until("the bridge to localhost", lambda: "bridge own is connected" in lab.logs("own")))
     check("an unknown restriction is refused", until("the refusal", lambda: "conf:3: plugin" in lab.logs("refused")))
     check("another unknown option warns", "pid_file" in lab.logs("site"))
 

@@ -298,16 +298,16 @@ impl Broker {
         }
         session.will.take_if(|_| reason == code::SUCCESS);
         let (name, user, port) = (session.name.clone(), session.user.clone(), session.port);
-        if let Some(expiry) = expiry.filter(|_| self.accepts_changes()) {
-            if self.update_session(&SessionRecord {
+        if let Some(expiry) = expiry.filter(|_| self.accepts_changes())
+            && self.update_session(&SessionRecord {
                 name: &name,
                 user: user.as_deref(),
                 port,
                 expiry,
                 away: 0,
-            }) {
-                self.note_change(key);
-            }
+            })
+        {
+            self.note_change(key);
         }
         Err(Ending::new(code::SUCCESS, "it sent DISCONNECT"))
     }

@@ -216,6 +216,13 @@ impl Broker {
             (labels(&[("reason", label)]), counters.losses.get(&loss).copied().unwrap_or(0))
         });
         text.family("dropped_messages_total", "Dropped messages.", losses);
+        self.queue_metrics(&backlogs, &mut text);
+        self.bridge_metrics(&mut text);
+        self.memory_metrics(&mut text);
+        text.0
+    }
+
+    fn queue_metrics(&self, backlogs: &[(QueueId, Backlog)], text: &mut Exposition) {
         let named = backlogs.iter().zip(0..).filter(|((_, backlog), rank)| {
             *rank < self.bridges.len() || (*rank < self.bridges.len() + NAMED_QUEUES && backlog.messages > 0)
         });
@@ -233,7 +240,9 @@ impl Broker {
             "Bytes of the bridges and the longest queues.",
             named.map(|(key, one)| (key, one.bytes)),
         );
-        self.bridge_metrics(&mut text);
+    }
+
+    fn memory_metrics(&self, text: &mut Exposition) {
         let memory = &self.state.memory;
         let parts = [
             ("connections", &memory.connections),
@@ -252,7 +261,6 @@ impl Broker {
             "The limit of each part of the memory.",
             parts.map(|(key, budget)| (key, budget.limit() as u64)),
         );
-        text.0
     }
 
     fn bridge_metrics(&self, text: &mut Exposition) {

@@ -101,7 +101,8 @@ mod tests {
             routes.visit(name, |route| found.push(route.filter.clone()));
             let mut expected: Vec<_> =
                 filters.into_iter().filter(|filter| topic::matches(filter, name)).collect();
-            (found.sort(), expected.sort_unstable());
+            found.sort();
+            expected.sort_unstable();
             assert_eq!(found, expected, "{name}");
         }
     }

@@ -308,7 +308,7 @@ impl Parser {
                 listener.addresses = values::addresses("localhost")?;
                 listener.security.allow_anonymous.get_or_insert(listener.security.password_file.is_none());
                 self.warnings.push(
-                    "no listener is configured, so only the pod itself and port-forward can connect: set MQTT_USERNAME \
+                    "no listener is configured, so only containers of this pod can connect: set MQTT_USERNAME \
                      and MQTT_PASSWORD, or add `listener 1883` to /mosquitto/config/mosquitto.conf"
                         .to_owned(),
                 );

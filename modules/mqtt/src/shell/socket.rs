@@ -103,19 +103,16 @@ impl Listener {
     }
 
     /// A new connection and its peer's address, if one waits.
-    pub fn accept(&self) -> io::Result<Option<(Socket, String)>> {
+    pub fn accept(&self) -> io::Result<Option<(Socket, SocketAddr)>> {
         let (socket, input, output) = match self.socket.accept() {
             Err(ErrorCode::WouldBlock | ErrorCode::ConnectionAborted) => return Ok(None),
             other => other.map_err(failure)?,
         };
         let peer = match socket.remote_address() {
-            Ok(IpSocketAddress::Ipv4(peer)) => {
-                SocketAddr::from((<[u8; 4]>::from(peer.address), peer.port)).to_string()
-            }
-            Ok(IpSocketAddress::Ipv6(peer)) => {
-                SocketAddr::from((<[u16; 8]>::from(peer.address), peer.port)).to_string()
-            }
-            Err(_) => "an unknown address".to_owned(),
+            Ok(IpSocketAddress::Ipv4(peer)) => (<[u8; 4]>::from(peer.address), peer.port).into(),
+            Ok(IpSocketAddress::Ipv6(peer)) => (<[u16; 8]>::from(peer.address), peer.port).into(),
+            // The connection has ended already.
+            Err(_) => return Ok(None),
         };
         // Otherwise a client without a keep-alive interval that vanishes would keep its place for ever.
         _ = socket.set_keep_alive_enabled(true);

@@ -18,6 +18,9 @@ const PROGRESS: u8 = 6;
 const RECEIPT: u8 = 7;
 const RELEASE: u8 = 8;
 
+/// A session, and the identifier of a message of QoS 2 from its client.
+type Receipt = (QueueId, u16);
+
 /// A change of the state. Applying one twice does no harm.
 pub enum Record<'a> {
     /// A message with all that it changes, so that a crash keeps all of it or nothing.
@@ -25,7 +28,7 @@ pub enum Record<'a> {
         message: &'a Message,
         targets: &'a [Target],
         is_retained: bool,
-        receipt: Option<(QueueId, u16)>,
+        receipt: Option<Receipt>,
     },
     Session(SessionRecord<'a>),
     End(QueueId),
@@ -151,7 +154,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The rest of a message's record: the message, whether it is retained, and the receipt.
-    fn message(&mut self, sequence: Sequence) -> Option<(Message, bool, Option<(QueueId, u16)>)> {
+    fn message(&mut self, sequence: Sequence) -> Option<(Message, bool, Option<Receipt>)> {
         let (qos, retain, [is_retained, has_receipt, expires]) = self.flags()?;
         let receipt = if has_receipt { Some((self.queue()?, self.number()?)) } else { None };
         let expiry =

@@ -58,7 +58,7 @@ fn subscriptions_retained_messages_and_sessions_are_refused_at_their_bounds() {
 #[test]
 fn connections_that_never_log_in_keep_nobody_out() {
     let mut lab = Lab::new("");
-    let count = std::iter::from_fn(|| lab.broker.accept(0, "idle".to_owned())).take(1000).count();
+    let count = std::iter::from_fn(|| lab.broker.accept(0, PEER)).take(1000).count();
     assert!((100..200).contains(&count), "{count}");
     lab.wait(Duration::from_secs(2));
     lab.connect(&clean("client"));
@@ -67,7 +67,7 @@ fn connections_that_never_log_in_keep_nobody_out() {
 #[test]
 fn large_or_endless_input_ends_its_connection() {
     let mut lab = Lab::new("");
-    let early = lab.broker.accept(0, "early".to_owned()).unwrap();
+    let early = lab.broker.accept(0, PEER).unwrap();
     lab.broker.receive(early, b"\x10\x80\x80\x04");
     assert!(lab.broker.output(early).1);
     let [mut large, pinger] = ["large", "pinger"].map(|name| lab.connect(&clean(name)));
@@ -120,7 +120,7 @@ fn mutated_files_and_packets_cause_no_panic() {
     let session: Vec<u8> = packets.into_iter().flat_map(|packet| packet.unwrap().encode()).collect();
     let config = b"listener 1 ::1\nconnection a\naddress h:1\ntopic # both 1 a/ \"b/\"\nrestart_timeout 1 9\nsampan_log_size 1Mi";
     for _ in 0..1000 {
-        let (id, bytes) = (lab.broker.accept(0, "test".to_owned()).unwrap(), mutate(&mut lab, &session));
+        let (id, bytes) = (lab.broker.accept(0, PEER).unwrap(), mutate(&mut lab, &session));
         bytes.chunks(7).for_each(|part| lab.broker.receive(id, part));
         lab.broker.step();
         lab.broker.remove(id, None);

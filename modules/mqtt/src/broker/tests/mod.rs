@@ -5,6 +5,7 @@ mod bridge;
 mod durability;
 mod limits;
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use sampan_mqtt_wire::server::{Frame, Request};
@@ -18,6 +19,7 @@ use crate::store::simulated::Simulated;
 
 const OPEN: &str = "listener 1883\nallow_anonymous true\n";
 const MEMORY: u64 = 8 << 20;
+const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 42, 0, 7)), 4000);
 
 struct Lab {
     broker: Broker,
@@ -116,7 +118,7 @@ impl Lab {
     }
 
     fn try_connect(&mut self, login: &Connect<'_>) -> (Peer, Option<Packet>) {
-        let id = self.broker.accept(0, "test".to_owned()).unwrap();
+        let id = self.broker.accept(0, PEER).unwrap();
         let mut peer = Peer { id, version: login.version, input: Vec::new(), last_id: 0 };
         self.send(&peer, &Packet::connect(login).unwrap());
         let response = self.next(&mut peer);
@@ -174,11 +176,14 @@ impl Lab {
 
     /// Receives and acknowledges messages until none comes at once.
     fn drain(&mut self, peer: &mut Peer) -> Vec<Message> {
-        let next = || {
-            self.message(peer)
-                .inspect(|(_, id)| (*id > 0).then(|| self.acknowledge(peer, kind::PUBACK, *id)).unwrap_or(()))
-        };
-        std::iter::from_fn(next).map(|(message, _)| message).collect()
+        let mut all = Vec::new();
+        while let Some((message, id)) = self.message(peer) {
+            if id > 0 {
+                self.acknowledge(peer, kind::PUBACK, id);
+            }
+            all.push(message);
+        }
+        all
     }
 
     fn numbers(&mut self, peer: &mut Peer) -> Vec<usize> {
