@@ -31,6 +31,7 @@ pub struct Broker {
     /// Those that were stored.
     stored_statuses: BTreeMap<String, String>,
     map_error: Option<String>,
+    has_connected: bool,
     lost: u64,
     /// Whether the outbox has refused the last messages.
     is_full: bool,
@@ -105,6 +106,7 @@ impl Broker {
             statuses: BTreeMap::new(),
             stored_statuses: BTreeMap::new(),
             map_error: None,
+            has_connected: false,
             lost: 0,
             is_full: false,
             received: Vec::new(),
@@ -206,8 +208,9 @@ impl Broker {
         let is_new = self.publisher.poll(for_publisher, others, &mut Vec::new());
         if is_new {
             // The broker may have published the will, or lost its retained messages.
-            for (topic, payload) in std::mem::take(&mut self.stored_statuses) {
-                self.statuses.entry(topic).or_insert(payload);
+            if std::mem::replace(&mut self.has_connected, true) {
+                self.stored_statuses.append(&mut self.statuses);
+                self.statuses = std::mem::take(&mut self.stored_statuses);
             }
             self.set_own_status("online");
         }

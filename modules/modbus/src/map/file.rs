@@ -12,11 +12,16 @@ use super::{Device, Map, topic_level};
 
 /// Telegraf's default.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The parser recurses, and the stack is small.
+const MAX_DEPTH: usize = 10;
 
 /// The map of these files, by their names and texts, or its first error.
 pub fn parse(files: &BTreeMap<String, String>, variables: Variables<'_>) -> Result<Map> {
-    let files: Vec<_> =
-        files.iter().map(|(name, text)| File { name: name.clone(), text: expand(text, variables) }).collect();
+    let files = files.iter().map(|(name, text)| match expand(text, variables) {
+        (text, ..=MAX_DEPTH) => Ok(File { name: name.clone(), text }),
+        _ => Err(format!("{name}: more than {MAX_DEPTH} brackets or braces are open at a time")),
+    });
+    let files = files.collect::<Result<Vec<_>>>()?;
     let tables = files.iter().map(|file| {
         DeTable::parse(&file.text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);

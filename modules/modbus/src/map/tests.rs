@@ -119,7 +119,7 @@ fn what_cannot_be_honoured_is_refused_by_name_and_line() {
         (load(&HEAD.replace("meter", "${NONE}")), "a.conf:3: controller has a variable that is not set"),
         (load(&format!("{HEAD}slave_id = 256\n{coil}")), "from 0 to 255"),
         (load(&format!("{HEAD}metricpass = 'true'")), "metricpass is not supported"),
-        (load(&format!("a = {}", "[".repeat(10_000))), "a.conf:1"),
+        (load(&format!("a = {}", "[".repeat(10_000))), "a.conf: more than 10 brackets"),
         (load(""), "no [[inputs.modbus]]"),
         (request("", "{address=65535, name='a', type='INT32'}"), "a.conf:6: address leaves no room"),
         (request("", "{address=0, name='a', type='INT24'}"), "\"INT24\" is not a known type"),

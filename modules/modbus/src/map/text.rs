@@ -16,15 +16,17 @@ pub fn decode(bytes: &[u8]) -> String {
 }
 
 pub fn without_comments(text: &str) -> String {
-    rewrite(text, None)
+    rewrite(text, None).0
 }
 
 /// Removes comments and replaces variables. One that is not set stays as it is, as in Telegraf.
-pub fn expand(text: &str, variables: Variables<'_>) -> String {
+/// Also returns how deeply brackets and braces are nested.
+pub fn expand(text: &str, variables: Variables<'_>) -> (String, usize) {
     rewrite(text, Some(variables))
 }
 
-fn rewrite(mut text: &str, variables: Option<Variables<'_>>) -> String {
+fn rewrite(mut text: &str, variables: Option<Variables<'_>>) -> (String, usize) {
+    let (mut depth, mut deepest) = (0_usize, 0);
     let (mut output, mut quote) = (String::new(), None::<&str>);
     while !text.is_empty() {
         let mut copied = 1;
@@ -33,6 +35,8 @@ fn rewrite(mut text: &str, variables: Option<Variables<'_>>) -> String {
                 text = text.trim_start_matches(|character| character != '\n');
                 continue;
             }
+            None if text.starts_with(['[', '{']) => (depth, deepest) = (depth + 1, deepest.max(depth + 1)),
+            None if text.starts_with([']', '}']) => depth = depth.saturating_sub(1),
             None => {
                 quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| text.starts_with(quote));
                 copied = quote.map_or(1, str::len);
@@ -55,7 +59,7 @@ fn rewrite(mut text: &str, variables: Option<Variables<'_>>) -> String {
             text = characters.as_str();
         }
     }
-    output
+    (output, deepest)
 }
 
 /// The value of the variable with which the text begins, and the text after it.
@@ -104,7 +108,7 @@ mod tests {
             (r##""\"#${QUOTED}" '\'#"##, r##""\"#a\"b" '\'"##),
             ("\"\"\"\n# \"a\"\"\"\" # b", "\"\"\"\n# \"a\"\"\"\" "),
         ] {
-            assert_eq!(expand(text, &variables), expected);
+            assert_eq!(expand(text, &variables).0, expected);
         }
     }
 }
