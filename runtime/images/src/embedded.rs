@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use crate::{Digest, Flavor, ImageConfig, ModuleBytes, ModuleSource};
+use crate::{Digest, Flavor, ImageConfig, ModuleBytes, ModuleSource, Reference};
 
 /// The toolbox's image: one module with all its programs, chosen by the base name of argument 0.
 pub const TOOLBOX: &str = "docker.io/sampan/toolbox:latest";
@@ -26,12 +26,22 @@ macro_rules! module {
     };
 }
 
+/// The same for a module of the Cargo feature `gateway`. It is empty in a build that leaves the feature out.
+macro_rules! gateway_module {
+    ($file:literal) => {
+        if cfg!(any(feature = "gateway", not(feature = "minimal"))) { module!($file) } else { &[] }
+    };
+}
+
 /// Name, program and module. The toolbox has no program of its own: the container's command names one. Without
 /// a command the image's name does, including the name of an image that the toolbox replaces.
-static MODULES: [(&str, &[&str], Flavor, &[u8]); 3] = [
+static MODULES: [(&str, &[&str], Flavor, &[u8]); 6] = [
     ("docker.io/sampan/hello:latest", &["hello"], Flavor::CommandP2, module!("hello")),
     ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http")),
     (TOOLBOX, &[], Flavor::CommandP2, module!("toolbox")),
+    ("docker.io/sampan/js:latest", &["js"], Flavor::CommandP2, gateway_module!("js")),
+    ("docker.io/sampan/modbus:latest", &["modbus"], Flavor::CommandP2, gateway_module!("modbus")),
+    ("docker.io/sampan/mqtt:latest", &["mqtt"], Flavor::CommandP2, gateway_module!("mqtt")),
 ];
 
 static IMAGES: LazyLock<Vec<Embedded>> = LazyLock::new(|| {
@@ -67,10 +77,15 @@ pub(crate) fn all() -> &'static [Embedded] {
     &IMAGES
 }
 
+/// Whether this build lacks a built-in image of this name. No registry is asked for it: the name there is not ours.
+pub(crate) fn is_left_out(name: &Reference) -> bool {
+    let name = name.to_string();
+    MODULES.iter().any(|(built_in, .., packed)| *built_in == name && packed.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Reference;
     use crate::detect;
 
     #[test]

@@ -10,6 +10,7 @@ use crate::cluster::{self, Pulled};
 use crate::single_flight::{SingleFlight, Stage};
 use crate::{
     Cluster, Digest, ImageKind, Library, LibraryError, ModuleBytes, Reference, Registry, StoredImage,
+    embedded,
 };
 
 /// An image's full name, and the credentials for its registry.
@@ -56,6 +57,10 @@ impl Puller {
                     Some(id) => find_received(self.library.clone(), id).await?,
                     None => held,
                 }
+            }
+            (None, _) if reference.parse().is_ok_and(|name| embedded::is_left_out(&name)) => {
+                let why = "this sampan was built without the Cargo feature `gateway`".to_owned();
+                return Err(ImageError::Pull { name: reference.to_owned(), why });
             }
             (None, None) => {
                 let why = "this node uses no registries".to_owned();

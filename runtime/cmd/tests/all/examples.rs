@@ -217,6 +217,35 @@ async fn meter() {
     assert!(after.windows(2).all(|pair| pair[1] == pair[0] + 1), "{after:?}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateway() {
+    let cluster = example("gateway", &[]).await;
+    let client = cluster.client().await;
+    let page = async |path: &str| {
+        let path = format!("/api/v1/namespaces/default/services/page:8080/proxy{path}");
+        client.request_text(http::Request::get(path).body(Vec::new()).unwrap()).await.ok()
+    };
+    let readings = eventually(&cluster, "a reading on the page", async || {
+        let meters: serde_json::Value = serde_json::from_str(&page("/readings").await?).unwrap();
+        meters.get("meter/1").cloned()
+    })
+    .await;
+    let power = readings["fields"]["power"].as_i64().unwrap();
+    assert!((200..=3000).contains(&power), "{readings}");
+    assert_eq!(readings["overload"], power > 2000);
+    assert!(page("/").await.unwrap().contains("<h1>Gateway</h1>"));
+    // Readings and the rule's messages cross the bridge.
+    let pods = cluster.pods().await;
+    eventually(&cluster, "a reading in the cloud", async || {
+        let collector =
+            pods.list(&ListParams::default().labels("app=collector")).await.unwrap().items.pop()?;
+        let log = pods.logs(&collector.metadata.name?, &LogParams::default()).await.ok()?;
+        (log.contains("sites/1/modbus/meter/1/readings {") && log.contains("sites/1/alarms/meter/1 {"))
+            .then_some(())
+    })
+    .await;
+}
+
 /// Repeats a look at the cluster until it finds something.
 pub(crate) async fn eventually<T>(cluster: &Cluster, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
@@ -295,7 +324,7 @@ fn every_example_has_a_test() {
     names.sort();
     assert_eq!(
         names,
-        ["blue-green", "hello", "meter", "operator", "prune", "shop", "shop-database"],
+        ["blue-green", "gateway", "hello", "meter", "operator", "prune", "shop", "shop-database"],
         "a new example needs a test here"
     );
 }
