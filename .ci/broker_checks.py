@@ -221,6 +221,13 @@ def clients(site: Site) -> None:
     large = os.urandom(100_000).hex()
     watcher.client.publish("will", large, 2)
     check("a message of 200 kB passes", watcher.payloads(2)[1] == large)
+    stalled = site.admin("stalled").subscribe("flood", 0)
+    stalled.client.loop_stop()
+    for _ in range(60):
+        watcher.client.publish("flood", large, 1).wait_for_publish(60)
+    check("a client that reads nothing loses messages", metrics(site.host)['dropped_messages_total{reason="slow_client"}'] > 0)
+    check("and closing its connection holds nobody up", site.publish("a", "1", *ADMIN, "-i", "stalled"), "")
+    check("nor anything later", site.receive("kept", 1, *ADMIN), ["value"])
     for peer in [watcher, *members]:
         peer.close()
 

@@ -1,6 +1,6 @@
 //! Serves the metrics over HTTP, with one request on each connection.
 
-use super::socket::Socket;
+use super::socket::{MAX_WRITE_BYTES, Socket};
 
 const MAX_REQUEST_BYTES: usize = 8 << 10;
 
@@ -35,8 +35,9 @@ impl Scrape {
             );
         }
         let response = self.response.as_mut()?;
-        let count = self.socket.write(response, response.len()).ok()?;
+        let count = self.socket.write(response, MAX_WRITE_BYTES).ok()?;
         response.drain(..count);
+        self.socket.is_stalled |= !response.is_empty();
         self.socket.is_stalled.then_some(())
     }
 }

@@ -11,7 +11,7 @@ use wasip2::clocks::{monotonic_clock, wall_clock};
 
 use super::scrape::Scrape;
 use super::settings::{Settings, Source, Watch, bridge_tls};
-use super::socket::{Connecting, Listener, Socket};
+use super::socket::{Connecting, Listener, MAX_WRITE_BYTES, Socket};
 use crate::broker::{Broker, ConnectionId, Dial};
 use crate::config::Config;
 
@@ -23,8 +23,10 @@ const MAX_SCRAPES: usize = 4;
 /// A closed connection is read for a while. Otherwise the peer's next bytes would reset it, and might cost it the reason.
 const LINGER: Duration = Duration::from_secs(2);
 const MAX_LINGERING: usize = 4;
+/// No connection is accepted while so many closed ones wait for the kernel.
+const MAX_FLUSHING: usize = 32;
 /// The node keeps what the kernel does not take of a write, so writes become small once some sockets are stalled.
-const WRITE_BYTES: (usize, usize) = (64 << 10, 4 << 10);
+const WRITE_BYTES: (usize, usize) = (MAX_WRITE_BYTES, 4 << 10);
 const FEW_STALLED: usize = 2;
 
 pub enum Stop {
@@ -44,6 +46,8 @@ pub struct Server<'a> {
     connecting: BTreeMap<ConnectionId, (Connecting, Option<TlsSession>)>,
     scrapes: VecDeque<Scrape>,
     lingering: VecDeque<(Socket, Duration)>,
+    /// Closed connections that cannot be dropped yet without waiting.
+    flushing: Vec<Socket>,
     shutdown: Option<Pollable>,
     /// It is kept while no earlier one is needed.
     timer: Option<(Duration, Pollable)>,
@@ -64,6 +68,7 @@ enum Event {
     Writable(ConnectionId),
     Scrape,
     Lingering,
+    Flushed,
 }
 
 /// Listens on the addresses, or on all. One of several may be of a family that the pod lacks.
@@ -112,6 +117,7 @@ impl<'a> Server<'a> {
             connecting: BTreeMap::new(),
             scrapes: VecDeque::new(),
             lingering: VecDeque::new(),
+            flushing: Vec::new(),
             shutdown: shutdown::subscribe(),
             timer: None,
             started: monotonic_clock::now(),
@@ -138,6 +144,7 @@ impl<'a> Server<'a> {
                         self.timer = None;
                         self.lingering.retain(|(_, until)| self.now < *until);
                     }
+                    Event::Flushed => self.flushing.retain(|socket| !socket.writable.ready()),
                     Event::Lingering => self.lingering.retain(|(socket, _)| socket.discard()),
                     Event::Listener(index) => self.accept(index),
                     Event::Readable(id) => self.read(id),
@@ -261,7 +268,9 @@ impl<'a> Server<'a> {
             // A failed handshake has an alert to send.
             let (bytes, is_last) = self.broker.output(id);
             socket.close(if is_last { bytes } else { &[] });
-            if is_last || failure.is_some() {
+            if !socket.writable.ready() {
+                self.flushing.push(socket);
+            } else if is_last || failure.is_some() {
                 self.lingering.drain(..usize::from(self.lingering.len() >= MAX_LINGERING));
                 self.lingering.push_back((socket, self.now + LINGER));
             }
@@ -355,13 +364,15 @@ impl<'a> Server<'a> {
             all.push((&socket.readable, Event::Readable(id)));
             all.extend(socket.is_stalled.then_some((&socket.writable, Event::Writable(id))));
         }
-        let listeners = self.listeners.iter().enumerate().filter(|_| is_accepting);
+        let listeners =
+            self.listeners.iter().enumerate().filter(|_| is_accepting && self.flushing.len() < MAX_FLUSHING);
         all.extend(listeners.map(|(index, (listener, _))| (&listener.ready, Event::Listener(index))));
         let scrapes = self.scrapes.iter().map(|scrape| &scrape.socket);
         all.extend(scrapes.map(|socket| {
             (if socket.is_stalled { &socket.writable } else { &socket.readable }, Event::Scrape)
         }));
         all.extend(self.lingering.iter().map(|(socket, _)| (&socket.readable, Event::Lingering)));
+        all.extend(self.flushing.iter().map(|socket| (&socket.writable, Event::Flushed)));
         let (pollables, events): (Vec<_>, Vec<_>) = all.into_iter().unzip();
         let ready = wasip2::io::poll::poll(&pollables).into_iter();
         let mut events: Vec<_> = ready.filter_map(|index| events.get(index as usize).copied()).collect();

@@ -1,6 +1,8 @@
 //! TCP over `wasi:sockets`, with or without TLS. No call waits: each type has a pollable for the loop.
 //!
-//! WASI's resources must be dropped before their parents, which the order of the fields ensures.
+//! WASI's resources must be dropped before their parents, which the order of the fields ensures. Dropping an output
+//! stream waits until the kernel has taken all that was written, so a peer that reads nothing could stop the broker.
+//! The kernel's buffer is therefore small, and is enlarged at the end, when it takes the rest.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,6 +21,10 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
 const READ_BYTES: u64 = 16 << 10;
 const BACKLOG: u64 = 512;
+/// The kernel's send buffer while a connection is open, and at its end. Linux doubles both, and by default allows 208 KiB.
+const SEND_BUFFER_BYTES: (u64, u64) = (32 << 10, 1 << 20);
+/// The most bytes of one write, which the enlarged buffer must hold.
+pub const MAX_WRITE_BYTES: usize = 48 << 10;
 /// The time for each address of a host but the last.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -122,6 +128,7 @@ impl Listener {
 
 impl Socket {
     fn new(socket: TcpSocket, input: InputStream, output: OutputStream) -> Self {
+        _ = socket.set_send_buffer_size(SEND_BUFFER_BYTES.0);
         let (readable, writable) = (input.subscribe(), output.subscribe());
         Self {
             readable,
@@ -178,7 +185,8 @@ impl Socket {
 
     /// Sends the last bytes if the socket takes them at once.
     pub fn close(&mut self, bytes: &[u8]) {
-        _ = self.write(bytes, usize::MAX / 4);
+        _ = self.socket.set_send_buffer_size(SEND_BUFFER_BYTES.1);
+        _ = self.write(bytes, MAX_WRITE_BYTES);
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.is_established()) {
             tls.close();
             _ = self.write(&[], 0);
@@ -190,6 +198,12 @@ impl Socket {
     /// Discards what has arrived, and returns whether more may come.
     pub fn discard(&self) -> bool {
         self.input.skip(READ_BYTES).is_ok()
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        _ = self.socket.set_send_buffer_size(SEND_BUFFER_BYTES.1);
     }
 }
 
