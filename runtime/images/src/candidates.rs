@@ -9,7 +9,7 @@ use wasmparser::{Chunk, Parser, Payload};
 
 /// The candidate of WASI 0.2 that Spin 2.0 introduced.
 pub const RC_2023_10_18: &str = "0.2.0-rc-2023-10-18";
-/// The candidate of WASI 0.2 that Spin 2.1 introduced.
+/// The candidate of WASI 0.2 that followed it.
 pub const RC_2023_11_10: &str = "0.2.0-rc-2023-11-10";
 /// The candidate of WASI 0.3 that Spin 4.0 uses.
 const RC_2026_03_15: &str = "0.3.0-rc-2026-03-15";

@@ -2,9 +2,10 @@
 //! but carry no component type; this module supplies it. Pure.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME as PREVIEW_1;
-use wasmparser::{FuncType, Parser, Payload, TypeRef, ValType};
+use wasmparser::{FuncType, FunctionBody, Operator, Parser, Payload, TypeRef, ValType};
 use wit_component::StringEncoding;
 
 use crate::SPIN_V1_HANDLER;
@@ -22,6 +23,10 @@ const WORLD: &str = "package sampan:spin-v1; world handler {
     }
     record response { status: u16, headers: option<list<tuple<string, string>>>, body: option<list<u8>> }
     export handle-http-request: func(request: request) -> response;";
+/// The function with which the host allocates the guest's memory.
+const ALLOCATOR: &str = "canonical_abi_realloc";
+/// The instruction that does nothing.
+const NOP: u8 = 0x01;
 /// The only import that the host provides.
 const CONFIG: (&str, &str, &str) = (
     "spin-config",
@@ -43,10 +48,14 @@ pub(super) fn is_handler(bytes: &[u8]) -> bool {
 
 /// A copy of such a module with its component type.
 pub(super) fn with_type(module: &[u8]) -> Result<Vec<u8>, ImportError> {
-    let imports = imports(module).map_err(|error| ImportError::broken(error.to_string()))?;
+    let malformed = |error: wasmparser::Error| ImportError::broken(error.to_string());
+    let imports = imports(module).map_err(malformed)?;
     let interfaces = imports.iter().map(|(name, items)| format!("import %{name}: interface {{ {items} }}\n"));
     let world = format!("{WORLD}\n{}}}", interfaces.collect::<String>());
     let (mut resolve, mut typed) = (wit_component::metadata::Bindgen::default().resolve, module.to_vec());
+    for call in constructor_calls(module).map_err(malformed)? {
+        typed.get_mut(call).unwrap_or_default().fill(NOP);
+    }
     let embedded = resolve
         .push_str("spin-v1.wit", &world)
         .and_then(|package| resolve.select_world(&[package], None))
@@ -59,6 +68,48 @@ pub(super) fn with_type(module: &[u8]) -> Result<Vec<u8>, ImportError> {
             "the module exports {SPIN_V1_HANDLER}, but its imports ({names}) are not those of Spin 1; \
              rebuild it with a current Spin SDK"
         ))
+    })
+}
+
+/// Where the allocator calls the module's constructors and destructors. The linker has wrapped each export of an old Rust
+/// module in these. They call imports, which a component's allocator must not do; the handler still runs them.
+fn constructor_calls(module: &[u8]) -> wasmparser::Result<Vec<Range<usize>>> {
+    let (mut index, mut allocator) = (0, None);
+    for payload in Parser::new(0).parse_all(module) {
+        match payload? {
+            Payload::ImportSection(section) => {
+                for import in section.into_imports() {
+                    index += u32::from(matches!(import?.ty, TypeRef::Func(_)));
+                }
+            }
+            Payload::ExportSection(section) => {
+                let mut exports = section.into_iter().map_while(Result::ok);
+                allocator = exports.find(|export| export.name == ALLOCATOR).map(|export| export.index);
+            }
+            Payload::CodeSectionEntry(body) if Some(index) == allocator => return calls_around(&body),
+            Payload::CodeSectionEntry(_) => index += 1,
+            _ => {}
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// The first and the last call of a function that only passes its four arguments on between them.
+fn calls_around(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<Range<usize>>> {
+    use Operator::{Call, End, LocalGet};
+    let operators = body.get_operators_reader()?.into_iter_with_offsets().take(9);
+    Ok(match operators.collect::<Result<Vec<_>, _>>()?.as_slice() {
+        [
+            (Call { .. }, start),
+            (LocalGet { local_index: 0 }, arguments),
+            (LocalGet { local_index: 1 }, _),
+            (LocalGet { local_index: 2 }, _),
+            (LocalGet { local_index: 3 }, _),
+            (Call { .. }, _),
+            (Call { .. }, last),
+            (End, end),
+        ] => vec![*start..*arguments, *last..*end],
+        _ => Vec::new(),
     })
 }
 
@@ -103,4 +154,26 @@ fn placeholder(name: &str, signature: &FuncType) -> String {
     let parameters = signature.params().iter().enumerate().map(|(n, core)| format!("p{n}: {}", wit(core)));
     let result = signature.results().first().map(|core| format!(" -> {}", wit(core))).unwrap_or_default();
     format!("%{name}: func({}){result};", parameters.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_allocator_that_the_linker_has_wrapped_is_changed() {
+        let module = |before: &str, after: &str| {
+            let text = format!(
+                r#"(module (import "{PREVIEW_1}" "sched_yield" (func (result i32)))
+                (func) (func (param i32 i32 i32 i32) (result i32) unreachable)
+                (func (export "{ALLOCATOR}") (param i32 i32 i32 i32) (result i32)
+                    {before} (call 2 (local.get 0) (local.get 1) (local.get 2) (local.get 3)) {after}))"#
+            );
+            wat::parse_str(text).unwrap()
+        };
+        assert!(with_type(&module("call 1", "call 1")).unwrap().starts_with(&module("nop nop", "nop nop")));
+        for other in [module("", ""), module("call 0 drop", "call 1")] {
+            assert!(with_type(&other).unwrap().starts_with(&other));
+        }
+    }
 }
