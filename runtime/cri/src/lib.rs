@@ -15,6 +15,7 @@ mod runtime;
 mod streams;
 pub mod testing;
 mod types;
+mod workload;
 
 pub use counters::{ContainerCounters, CpuThrottling, NetworkCounters, Traffic};
 pub use eviction::eviction_rank;
@@ -27,3 +28,4 @@ pub use linux::{
 pub use runtime::{ContainerRuntime, EventStream, RuntimeError};
 pub use streams::{CapturedOutput, Input, Output, Streams, TerminalSizes};
 pub use types::*;
+pub use workload::{Owner, Succession};

@@ -200,6 +200,15 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         false
     }
 
+    /// Whether a container has sessions at message brokers, and so needs [`ContainerRuntime::retire_container`].
+    fn has_sessions(&self, _id: &ContainerId) -> bool {
+        false
+    }
+
+    /// Announces, before the request to stop, that a container's pod ends for good. Without this call, the runtime
+    /// expects the container to run again.
+    fn retire_container(&self, _id: &ContainerId, _succession: crate::Succession) {}
+
     /// Writes the lines that the runtime has buffered to the container's log file.
     async fn flush_log(&self, _id: &ContainerId) {}
 

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use crate::linux::{LinuxContainer, LinuxSandbox};
+use crate::workload::Owner;
 
 /// A sandbox's ID, chosen by the runtime; unique over the life of the node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -203,6 +204,9 @@ pub struct ContainerConfig {
     pub log_path: PathBuf,
     /// The pod's annotations under `sampan.dev/`, for settings that have no field.
     pub annotations: BTreeMap<String, String>,
+    /// Its pod's controller.
+    #[serde(default)]
+    pub owner: Option<Owner>,
     /// Settings that only Linux containers have.
     #[serde(default)]
     pub linux: LinuxContainer,
@@ -316,6 +320,13 @@ pub enum ContainerEvent {
         pod: PodRef,
         /// Its name in the pod.
         container: String,
+        /// The event's reason.
+        reason: &'static str,
+        /// The event's message.
+        message: String,
+    },
+    /// Something has happened that concerns no pod of the node any more; the node should get an event.
+    NodeWarning {
         /// The event's reason.
         reason: &'static str,
         /// The event's message.

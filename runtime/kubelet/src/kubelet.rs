@@ -345,6 +345,9 @@ async fn watch_runtime_events(manager: Arc<Manager>, mut events: EventStream, sh
             Some(ContainerEvent::Warning { pod, container, reason, message }) => {
                 manager.warn(&pod.uid, &container, reason, message);
             }
+            Some(ContainerEvent::NodeWarning { reason, message }) => {
+                manager.context().record_node_event(sampan_client::EventType::Warning, reason, message);
+            }
             Some(ContainerEvent::Lagged) => match runtime.list_containers(None).await {
                 Ok(all) => {
                     for status in all {

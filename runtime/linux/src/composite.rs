@@ -376,6 +376,14 @@ impl ContainerRuntime for CompositeRuntime {
         self.of(&id.0).stops_promptly(id).await
     }
 
+    fn has_sessions(&self, id: &ContainerId) -> bool {
+        self.of(&id.0).has_sessions(id)
+    }
+
+    fn retire_container(&self, id: &ContainerId, succession: sampan_cri::Succession) {
+        self.of(&id.0).retire_container(id, succession);
+    }
+
     async fn flush_log(&self, id: &ContainerId) {
         self.of(&id.0).flush_log(id).await;
     }

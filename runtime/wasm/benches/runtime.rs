@@ -117,6 +117,7 @@ impl Bench {
             read_only_root: false,
             log_path: "bench/0.log".into(),
             annotations: BTreeMap::new(),
+            owner: None,
             linux: Default::default(),
         };
         let id = self.runtime.create_container(sandbox, config).await.unwrap();

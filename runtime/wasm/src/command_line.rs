@@ -104,6 +104,7 @@ mod tests {
             read_only_root: false,
             log_path: "c/0.log".into(),
             annotations: BTreeMap::new(),
+            owner: None,
             linux: Default::default(),
         }
     }

@@ -2,14 +2,14 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use sampan_cri::{
     ContainerConfig, ContainerId, ContainerResources, ContainerState, ContainerStats, ContainerStatus,
-    RuntimeError,
+    RuntimeError, Succession,
 };
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -95,6 +95,10 @@ pub(crate) struct Container {
     pub traffic: Traffic,
     /// The state of the interfaces beyond WASI, if its program imports any.
     pub host: Option<Box<HostState>>,
+    /// Whether it has sessions at MQTT brokers.
+    pub has_sessions: AtomicBool,
+    /// Set before it is asked to end, if it will not run again.
+    pub succession: OnceLock<Succession>,
 }
 
 /// What a container is created from, beside its configuration.
@@ -162,6 +166,8 @@ impl Container {
             requests: Requests::default(),
             traffic: Traffic::default(),
             host: making.host,
+            has_sessions: AtomicBool::new(false),
+            succession: OnceLock::new(),
         }
     }
 

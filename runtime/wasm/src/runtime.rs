@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, ContainerResources, ContainerRuntime, ContainerState,
     ContainerStats, ContainerStatus, EventStream, RuntimeError, SandboxConfig, SandboxId, SandboxStatus,
-    Streams, VolumeLimit,
+    Streams, Succession, VolumeLimit,
 };
 use sampan_resources::limits;
 use tokio::sync::{broadcast, watch};
@@ -41,6 +42,7 @@ use crate::node::{self, NodeFacts};
 use crate::program::Programs;
 use crate::record::{ContainerRecord, Records, SandboxRecord};
 use crate::threads::GuestThreads;
+use crate::trigger::Sessions;
 
 /// The version of wasmtime; a test compares it with the lock file.
 const WASMTIME: &str = "48.0.8";
@@ -121,6 +123,7 @@ struct Inner {
     threads: GuestThreads,
     abandoned: AbandonedThreads,
     volumes: Arc<Volumes>,
+    sessions: Arc<Sessions>,
     handler_addresses: HandlerAddresses,
     scheduler: Arc<FairScheduler>,
     account: Arc<NodeAccount>,
@@ -156,7 +159,9 @@ impl WasmRuntime {
         let records = Records::open(config.directory.clone(), config.overflow.clone())
             .map_err(io_error("opening the runtime's directory"))?;
         let (sandboxes, containers) = records.load().map_err(io_error("reading the runtime's records"))?;
-        let network = config.network.clone();
+        let (network, events) = (config.network.clone(), broadcast::channel(1024).0);
+        let earlier_pods = containers.iter().map(|record| record.pod().uid.clone()).collect();
+        let sessions = Sessions::open(config.directory.join("messages"), earlier_pods, events.clone());
         let earlier = sandboxes.into_iter().map(|record| {
             let net = Arc::new(PodNet::new(&record.config, network.clone()));
             (record.id.clone(), Sandbox { record, net, ready: false, files: None })
@@ -169,6 +174,7 @@ impl WasmRuntime {
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
             GuestThreads::start(config.threads).map_err(io_error("starting the guests' threads"))?;
+        threads.batch().spawn(Sessions::sweep_forever(Arc::downgrade(&sessions)));
         if config.tune_host {
             limits::raise_memory_maps();
         }
@@ -190,7 +196,8 @@ impl WasmRuntime {
             recent: exec::RecentPrograms::default(),
             loading: exec::LoadingPrograms::default(),
             tables: Mutex::new(tables),
-            events: broadcast::channel(1024).0,
+            events,
+            sessions,
             facts,
             started_at: SystemTime::now(),
             config,
@@ -340,6 +347,7 @@ impl ContainerRuntime for WasmRuntime {
         let net = Arc::new(PodNet::new(&record.config, self.inner.config.network.clone()));
         let (records, saved) = (self.inner.records.clone(), record.clone());
         self.inner.blocking("recording a sandbox", move || records.save_sandbox(&saved)).await?;
+        self.inner.sessions.sandbox_started(&id, &record.config.pod);
         self.inner
             .tables
             .lock()
@@ -360,6 +368,7 @@ impl ContainerRuntime for WasmRuntime {
             async move { inner.end(&container, Duration::ZERO).await }
         });
         futures::future::join_all(ends).await;
+        self.inner.sessions.sandbox_stopped(id);
         Ok(())
     }
 
@@ -485,6 +494,16 @@ impl ContainerRuntime for WasmRuntime {
     async fn stops_promptly(&self, id: &ContainerId) -> bool {
         let Ok(container) = self.inner.container(id) else { return true };
         container.stops_promptly().await
+    }
+
+    fn has_sessions(&self, id: &ContainerId) -> bool {
+        self.inner.container(id).is_ok_and(|container| container.has_sessions.load(Relaxed))
+    }
+
+    fn retire_container(&self, id: &ContainerId, succession: Succession) {
+        if let Ok(container) = self.inner.container(id) {
+            container.succession.get_or_init(|| succession);
+        }
     }
 
     async fn flush_log(&self, id: &ContainerId) {

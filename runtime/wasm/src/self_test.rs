@@ -103,6 +103,7 @@ fn container(image_id: String) -> ContainerConfig {
         read_only_root: false,
         log_path: "check/0.log".into(),
         annotations: BTreeMap::new(),
+        owner: None,
         linux: Default::default(),
     }
 }

@@ -65,6 +65,7 @@ impl Subject for Fake {
             read_only_root: false,
             log_path: "a/0.log".into(),
             annotations: BTreeMap::new(),
+            owner: None,
             linux: Default::default(),
         }
     }

@@ -11,7 +11,7 @@ use sampan_cri::{
     ContainerConfig, ContainerId, ContainerPort, Device, ImageInfo, LinuxContainer, MemoryVolumes, Mount,
 };
 
-use super::{env_files, limits, linux, mixed, termination_message};
+use super::{env_files, limits, linux, mixed, termination_message, workload};
 use crate::ApiError;
 use crate::context::Context;
 use crate::devices::DeviceError;
@@ -123,6 +123,7 @@ pub async fn build(
             .filter(|(key, _)| key.starts_with("sampan.dev/"))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect(),
+        owner: workload::owner(pod),
         linux: LinuxContainer {
             beside: request.target_container.cloned(),
             relabelled,

@@ -20,3 +20,4 @@ pub mod start;
 pub mod stop;
 mod termination_message;
 pub mod volumes;
+pub mod workload;

@@ -142,6 +142,13 @@ impl Manager {
                         .await;
             }
         }
+        let is_final = {
+            let inner = slot.inner.lock();
+            crate::pod::spec::is_deleted(&inner.pod) || inner.state.verdict.is_some() || inner.state.gone
+        };
+        if is_final {
+            crate::act::workload::retire(&self.context, &pod, &id).await;
+        }
         let record = stop::stop(&self.context, &pod, &id, grace).await;
         slot.inner.lock().cancels.remove(&name);
         // The record goes first: after `StopDone` alone, the plan would see a running container and stop it again.

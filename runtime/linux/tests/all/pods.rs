@@ -45,6 +45,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         read_only_root: false,
         log_path: format!("a/{attempt}.log").into(),
         annotations: BTreeMap::new(),
+        owner: None,
         linux: LinuxContainer::default(),
     }
 }

@@ -9,6 +9,8 @@ use url::Url;
 
 /// The seconds between two checks of a connection, unless the user chooses.
 const DEFAULT_KEEP_ALIVE: u16 = 30;
+/// The variable with the application protocol for TLS.
+const ALPN: &str = "SAMPAN_MQTT_ALPN";
 
 /// An MQTT setting of a container or of its Spin application is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +20,8 @@ pub(crate) enum SettingError {
     /// The error does not hold the address, which may contain a password.
     #[error("the address of the MQTT broker is invalid: expected mqtt://host:port or mqtts://host:port")]
     InvalidAddress,
+    #[error("{ALPN}: expected a name of at most 255 bytes, and a broker with mqtts://")]
+    InvalidAlpn,
 }
 
 /// A container's environment.
@@ -54,8 +58,12 @@ pub(crate) struct Broker {
     pub login: Option<(String, String)>,
     /// The seconds between two checks of a connection.
     pub keep_alive: u16,
-    /// The client ID of the connection that publishes; `None` for a random one.
+    /// The client ID that the URL names for publishing.
     pub publisher_id: Option<String>,
+    /// Without that, the client ID of a connection that only publishes; `None` for a random one.
+    pub fallback_id: Option<String>,
+    /// The application protocol that the user has chosen for TLS.
+    pub alpn: Option<String>,
 }
 
 impl Broker {
@@ -79,6 +87,8 @@ impl Broker {
                 .query_pairs()
                 .find(|(name, _)| name == "client_id")
                 .map(|(_, id)| id.into_owned()),
+            fallback_id: None,
+            alpn: None,
         };
         Some(broker.with_login(&decode(url.username()), &decode(url.password().unwrap_or_default())))
     }
@@ -104,8 +114,12 @@ impl Broker {
                 value: text.to_owned(),
             })?,
         };
-        let publisher_id = variables.get("SAMPAN_MQTT_CLIENT_ID").map(|id| format!("{id}.out"));
-        Ok(Some(Self { publisher_id, ..broker }.with_keep_alive(keep_alive).with_login(
+        if variables.get(ALPN).is_some_and(|name| name.len() > 255 || !broker.has_tls()) {
+            return Err(SettingError::InvalidAlpn);
+        }
+        let fallback_id = variables.get("SAMPAN_MQTT_CLIENT_ID").map(|id| format!("{id}.out"));
+        let alpn = variables.get(ALPN).map(str::to_owned);
+        Ok(Some(Self { fallback_id, alpn, ..broker }.with_keep_alive(keep_alive).with_login(
             variables.get("SAMPAN_MQTT_USERNAME").unwrap_or(&manifest.username),
             variables.get("SAMPAN_MQTT_PASSWORD").unwrap_or(&manifest.password),
         )))
@@ -131,8 +145,19 @@ impl Broker {
     }
 
     /// Whether connections use TLS.
-    pub(super) fn has_tls(&self) -> bool {
+    pub(crate) fn has_tls(&self) -> bool {
         matches!(self.scheme.as_str(), "mqtts" | "ssl")
+    }
+
+    /// The application protocol to announce in the TLS handshake.
+    pub(super) fn protocol_name(&self) -> Option<&str> {
+        self.alpn.as_deref().or_else(|| sampan_mqtt_wire::default_alpn(&self.host, self.port))
+    }
+
+    /// Whether the other one is the same server with the same login.
+    pub(super) fn is_same_account(&self, other: &Self) -> bool {
+        (self.has_tls(), &self.host, self.port, &self.login)
+            == (other.has_tls(), &other.host, other.port, &other.login)
     }
 }
 
@@ -168,6 +193,21 @@ mod tests {
             (broker.login, broker.publisher_id),
             (Some(("me".into(), "a@b".into())), Some("mine".into()))
         );
+    }
+
+    #[test]
+    fn the_protocol_name_is_the_users_or_that_of_aws_iot() {
+        let name = |address: &str, alpn: &str| {
+            let variables = [("SAMPAN_MQTT_BROKER", address), (ALPN, alpn)];
+            let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let broker = Broker::of_container(Variables(&variables), &application::Broker::default())?;
+            Ok(broker.unwrap().protocol_name().map(str::to_owned))
+        };
+        let aws = "mqtts://a-ats.iot.eu-west-1.amazonaws.com:443";
+        assert_eq!(name(aws, ""), Ok(Some("x-amzn-mqtt-ca".to_owned())));
+        assert_eq!(name(aws, "mqtt"), Ok(Some("mqtt".to_owned())));
+        assert_eq!(name("mqtts://broker:443", ""), Ok(None));
+        assert_eq!(name("mqtt://broker", "mqtt"), Err(SettingError::InvalidAlpn));
     }
 
     #[test]

@@ -42,7 +42,8 @@ pub(super) async fn open(
     }
     let handshake = async {
         // The files are read for each connection, so that a renewed Secret needs no restart.
-        let settings = launch.blocking(tls_settings).await?;
+        let mut settings = launch.blocking(tls_settings).await?;
+        settings.alpn = broker.protocol_name().map(str::to_owned);
         let config = Client::of(container)?.tls_config(&settings).await;
         let config = Arc::new(config.map_err(|error| io::Error::other(chain(&error)))?);
         let name = ServerName::try_from(broker.host.trim_matches(['[', ']']).to_owned());

@@ -101,6 +101,8 @@ pub(crate) enum Refusal {
         reason(*code)
     )]
     Connection { broker: String, code: u8 },
+    #[error("the MQTT broker refuses a subscription below _INBOX/ for replies: {}", reason(*code))]
+    Replies { code: u8 },
     #[error("the MQTT broker refuses the message: {}", reason(*code))]
     Message { code: u8 },
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use sampan_http::BoxedStream;
-use sampan_mqtt_wire::{Connect, Limits, Packet, Version, kind, malformed};
+use sampan_mqtt_wire::{Capabilities, Connect, Limits, Packet, Version, kind, malformed};
 use sampan_resources::Lease;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -25,6 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size to which the buffers shrink.
 const BUFFER_BYTES: usize = 4 << 10;
+/// How much of an oversized packet is read at once.
+const FRAGMENT_BYTES: usize = 32 << 10;
 
 /// The session that a connection asks for.
 #[derive(Clone)]
@@ -50,8 +52,12 @@ pub(crate) enum ReadMode {
 pub(crate) enum Event {
     /// A packet has arrived.
     Packet(Packet),
-    /// A PUBLISH of this size is too large. The packet ends after its identifier, and the rest is skipped.
+    /// A PUBLISH of this size is too large. The packet ends after its identifier.
     Oversized(Packet, usize),
+    /// The next bytes of that PUBLISH, from its first one on.
+    Fragment(Vec<u8>),
+    /// The broker has responded to a PINGREQ.
+    Pong,
     /// All packets have been passed to the network.
     Sent,
 }
@@ -62,6 +68,8 @@ pub(crate) struct Link {
     pub version: Version,
     /// What the broker allows.
     pub limits: Limits,
+    /// What else it has announced.
+    pub capabilities: Capabilities,
     /// Whether the broker still had the session.
     pub is_resumed: bool,
     wire: Wire,
@@ -81,6 +89,9 @@ struct Wire {
     ping_at: Instant,
     /// Whether the broker has shown any sign of life since the last PINGREQ.
     is_alive: bool,
+    /// How many PINGREQs were queued, and how many responses have arrived.
+    pings: u64,
+    pongs: u64,
     /// Ready when a network policy no longer allows the connection.
     forbidden: BoxFuture<'static, ()>,
     _descriptor: Lease,
@@ -146,7 +157,8 @@ impl Link {
                 wire.keep_alive = Duration::from_secs(seconds.into());
             }
             wire.ping_at = Instant::now() + wire.keep_alive;
-            Self { version, limits, is_resumed, wire }
+            let capabilities = response.capabilities(version).unwrap_or_default();
+            Self { version, limits, capabilities, is_resumed, wire }
         }))
     }
 
@@ -158,6 +170,16 @@ impl Link {
     /// Queues a packet that consists of an identifier.
     pub(crate) fn acknowledge(&mut self, kind: u8, id: u16) {
         self.send(&Packet::new(kind, &id.to_be_bytes()));
+    }
+
+    /// Queues a PINGREQ, and returns its number for [`Self::has_answered`].
+    pub(crate) fn ping(&mut self) -> u64 {
+        self.wire.ping()
+    }
+
+    /// Whether the broker has responded to a PINGREQ, and so has read all that was queued before it.
+    pub(crate) fn has_answered(&self, ping: u64) -> bool {
+        self.wire.pongs >= ping
     }
 
     /// Whether so much waits to be sent that the owner should not queue more.
@@ -174,8 +196,16 @@ impl Link {
     }
 
     /// Sends what is queued, and ends the connection.
-    pub(crate) async fn close(mut self) {
-        self.send(&Packet::new(kind::DISCONNECT, &[]));
+    pub(crate) async fn close(self) {
+        self.close_with_expiry(None).await;
+    }
+
+    /// The same; a broker of MQTT 5 then keeps the session for so many seconds instead.
+    pub(crate) async fn close_with_expiry(mut self, expiry: Option<u32>) {
+        // The reason code, the length of the properties, and the Session Expiry Interval.
+        let body = expiry.map(|seconds| [&[0, 5, 0x11][..], &seconds.to_be_bytes()].concat());
+        let has_session = self.version == Version::V5 && self.capabilities.session_expiry != Some(0);
+        self.send(&Packet::new(kind::DISCONNECT, &body.filter(|_| has_session).unwrap_or_default()));
         let Wire { reader, writer, output, .. } = &mut self.wire;
         let close = async {
             writer.write_all(output).await?;
@@ -205,6 +235,8 @@ impl Wire {
             keep_alive: Duration::from_secs(broker.keep_alive.into()),
             ping_at: Instant::now() + CONNECT_TIMEOUT,
             is_alive: true,
+            pings: 0,
+            pongs: 0,
             forbidden: Box::pin(async move { net.until_forbidden(remote).await }),
             _descriptor: descriptor,
         })
@@ -213,6 +245,12 @@ impl Wire {
     fn send(&mut self, packet: &Packet) {
         self.output.extend(packet.encode());
         self.is_flushed = false;
+    }
+
+    fn ping(&mut self) -> u64 {
+        self.send(&Packet::new(kind::PINGREQ, &[]));
+        self.pings += 1;
+        self.pings
     }
 
     async fn next_packet(&mut self) -> io::Result<Packet> {
@@ -252,7 +290,7 @@ impl Wire {
                     if !std::mem::take(&mut self.is_alive) {
                         return Err(io::Error::new(ErrorKind::TimedOut, "the broker does not respond"));
                     }
-                    self.send(&Packet::new(kind::PINGREQ, &[]));
+                    self.ping();
                     self.ping_at = Instant::now() + self.keep_alive;
                 }
                 read = self.reader.read_buf(&mut self.input), if reads => {
@@ -267,28 +305,31 @@ impl Wire {
 
     /// The next packet among the received bytes that concerns the owner.
     fn take(&mut self) -> io::Result<Option<Event>> {
-        loop {
-            self.unwanted -= self.input.drain(..self.unwanted.min(self.input.len())).len();
-            let packet = match Packet::take(&mut self.input, self.max_packet_bytes) {
-                Ok(Some(packet)) => packet,
-                Ok(None) => return Ok(None),
-                Err(error) if error.kind() == ErrorKind::FileTooLarge => {
-                    let Some((packet, size)) = Packet::beginning(&self.input) else { return Ok(None) };
-                    self.unwanted = size;
-                    return if packet.kind == kind::PUBLISH {
-                        Ok(Some(Event::Oversized(packet, size)))
-                    } else {
-                        Err(error)
-                    };
-                }
-                Err(error) => return Err(error),
-            };
-            self.input.shrink_to(BUFFER_BYTES);
-            match packet.kind {
-                kind::PINGRESP => {}
-                kind::DISCONNECT => return Err(packet.disconnection().1),
-                _ => return Ok(Some(Event::Packet(packet))),
+        if self.unwanted > 0 {
+            let bytes: Vec<_> = self.input.drain(..self.unwanted.min(self.input.len())).collect();
+            self.unwanted -= bytes.len();
+            self.input.reserve(self.unwanted.min(FRAGMENT_BYTES));
+            return Ok((!bytes.is_empty()).then_some(Event::Fragment(bytes)));
+        }
+        let packet = match Packet::take(&mut self.input, self.max_packet_bytes) {
+            Ok(Some(packet)) => packet,
+            Ok(None) => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                let Some((packet, size)) = Packet::beginning(&self.input) else { return Ok(None) };
+                self.unwanted = size;
+                let is_message = packet.kind == kind::PUBLISH;
+                return if is_message { Ok(Some(Event::Oversized(packet, size))) } else { Err(error) };
             }
+            Err(error) => return Err(error),
+        };
+        self.input.shrink_to(BUFFER_BYTES);
+        match packet.kind {
+            kind::PINGRESP => {
+                self.pongs += 1;
+                Ok(Some(Event::Pong))
+            }
+            kind::DISCONNECT => Err(packet.disconnection().1),
+            _ => Ok(Some(Event::Packet(packet))),
         }
     }
 }

@@ -361,7 +361,7 @@ impl Inner {
         let components = Instantiator::of(container, program, &self.records);
         let handler = Handler::new(container, &components, &settings)?;
         application::prepare(&components).await?;
-        Ok((Arc::new(handler), trigger::plan(&components, &settings).await?))
+        Ok((Arc::new(handler), trigger::plan(&components, &settings, &self.sessions).await?))
     }
 
     /// Records the end of a container that could not be started.

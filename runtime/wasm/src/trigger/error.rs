@@ -7,6 +7,8 @@ use sampan_api::cron::ScheduleError;
 use super::SCHEDULE;
 use super::call::CRON_EXPORT;
 use super::inbox::WINDOW;
+use super::sessions::MAX_SESSIONS;
+use super::settings::MAX_FILTERS;
 use crate::mqtt::SettingError;
 
 /// A trigger does not fit its component, or has invalid settings.
@@ -72,6 +74,14 @@ pub(crate) enum SubscriptionError {
     Group(String),
     #[error(transparent)]
     Filter(io::Error),
+    #[error("the container has more than {MAX_FILTERS} topic filters")]
+    TooManyFilters,
+    #[error(
+        "the node has {MAX_SESSIONS} MQTT sessions that are in use or have stored messages, which is its limit"
+    )]
+    TooManySessions,
+    #[error("SAMPAN_MQTT_SESSION_EXPIRY: invalid value 0: a session must outlast its connection")]
+    Expiry,
     #[error("invalid quality of service {0:?}: expected 0, 1 or 2")]
     Qos(String),
     #[error("SAMPAN_MQTT_CONCURRENCY: invalid value {0}: expected 1 to {WINDOW}")]

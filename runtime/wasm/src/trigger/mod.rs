@@ -2,16 +2,24 @@
 //!
 //! - [`call`] finds a component's exports, and calls one;
 //! - [`cron`] follows a schedule;
-//! - [`subscriber`] keeps a session at an MQTT broker as its [`settings`] say, and carries out what its [`inbox`] decides;
+//! - [`settings`] and [`identity`] name a session at an MQTT broker, and [`tenure`] claims it among the node's [`sessions`];
+//! - [`subscriber`] serves it on a [`channel`], and carries out what its [`inbox`] decides, with a [`spool`] on the disk;
 //! - [`status`] tells the user what fails.
 
 mod call;
+mod channel;
 mod cron;
 mod error;
+mod identity;
 mod inbox;
+mod sessions;
 mod settings;
+mod shared;
+mod spool;
 mod status;
 mod subscriber;
+mod subscriptions;
+mod tenure;
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +31,10 @@ use sampan_images::application::{self, Application};
 use self::call::{CRON_EXPORT, Callee, MessageExport};
 pub(crate) use self::error::TriggerError;
 use self::error::UnusedHandler;
-use self::settings::{Client, Settings};
+use self::identity::Client;
+pub(crate) use self::sessions::Sessions;
+use self::settings::Settings;
+use self::shared::Shared;
 use self::status::Status;
 use crate::handler::HandlerSettings;
 use crate::host;
@@ -37,6 +48,7 @@ const SCHEDULE: &str = "SAMPAN_CRON";
 /// The triggers of a container while they are collected.
 struct Plan {
     status: Arc<Status>,
+    sessions: Arc<Sessions>,
     timeout: Duration,
     triggers: Vec<BoxFuture<'static, ()>>,
 }
@@ -49,10 +61,12 @@ struct Plan {
 pub(crate) async fn plan(
     components: &[Arc<Instantiator>],
     settings: &HandlerSettings,
+    sessions: &Arc<Sessions>,
 ) -> Result<Vec<BoxFuture<'static, ()>>, TriggerError> {
     let Some(first) = components.first() else { return Ok(Vec::new()) };
     let status = Arc::new(Status::new(first));
-    let mut plan = Plan { status, timeout: settings.request_timeout, triggers: Vec::new() };
+    let mut plan =
+        Plan { status, sessions: sessions.clone(), timeout: settings.request_timeout, triggers: Vec::new() };
     let unused = match &first.program.config.application {
         Some(application) => Box::pin(plan.add_application(application, components)).await?,
         None => Box::pin(plan.add_module(first)).await?,
@@ -82,7 +96,7 @@ impl Plan {
         let filters = settings::filters(variables);
         if !filters.is_empty() {
             let broker = Broker::of_container(variables, &application::Broker::default())?;
-            let settings = Settings::new(variables, broker, filters, &client(component, None))?;
+            let settings = Settings::new(variables, broker, filters, &self.client(component, None))?;
             self.subscribe(callee.clone(), export, &launch, settings)?;
         } else if export.is_some() {
             unused.push(UnusedHandler::NoTopics);
@@ -128,7 +142,7 @@ impl Plan {
                 count => format!("{id}.{count}"),
             };
             let settings =
-                Settings::new(variables, broker, vec![filter], &client(component, Some((&name, &qos))))?;
+                Settings::new(variables, broker, vec![filter], &self.client(component, Some((&name, &qos))))?;
             let callee = self.callee(component, format!("the component {id:?}"));
             self.subscribe(callee, MessageExport::of_application(component), &launch, settings)?;
         }
@@ -164,14 +178,20 @@ impl Plan {
         settings: Settings,
     ) -> Result<(), TriggerError> {
         let export = export.ok_or_else(|| TriggerError::NoMessageExport { callee: callee.name.clone() })?;
-        self.triggers.push(subscriber::run(callee, export, launch.clone(), settings));
+        let (launch, sessions) = (launch.clone(), self.sessions.clone());
+        self.triggers.push(tenure::run(Shared { callee, export, launch, settings, sessions })?);
         Ok(())
     }
-}
 
-fn client<'a>(component: &'a Instantiator, spin_trigger: Option<(&'a str, &'a str)>) -> Client<'a> {
-    let container = &component.container;
-    Client { pod: container.record().pod().clone(), container: &container.config.name, spin_trigger }
+    fn client<'a>(
+        &self,
+        component: &'a Instantiator,
+        spin_trigger: Option<(&'a str, &'a str)>,
+    ) -> Client<'a> {
+        let (config, pod) = (&component.container.config, component.container.record().pod().clone());
+        let is_inherited = self.sessions.is_inherited(&pod);
+        Client { pod, owner: config.owner.as_ref(), is_inherited, container: &config.name, spin_trigger }
+    }
 }
 
 /// Replaces the variables in templates.

@@ -1,48 +1,25 @@
-//! The settings of a subscriber, from its container's variables and its pod's name. Pure.
+//! The settings of a subscriber, from its container's variables and its pod's owner. Pure.
 
-use sampan_cri::PodRef;
 use sampan_mqtt_wire::{Message, Packet, Qos, Version, topic};
 
 use super::error::SubscriptionError;
+use super::identity::{Client, Identity};
 use super::inbox::WINDOW;
 use crate::mqtt::{Broker, Session, Variables};
 
-/// The seconds for which a broker keeps the session of a client that will come back, and of one that will not once its
-/// pod is gone. The latter outlasts the longest pause between two restarts of a container.
-const LASTING_EXPIRY: u32 = 30 * 86_400;
-const TRANSIENT_EXPIRY: u32 = 10 * 60;
+/// The most topic filters of a subscriber.
+pub(super) const MAX_FILTERS: usize = 1024;
 const DEFAULT_CONCURRENCY: usize = 8;
 const DEFAULT_MAX_ATTEMPTS: u32 = 10;
-/// The characters of the suffixes that controllers add to the names of pods.
-const SUFFIX_ALPHABET: &str = "bcdfghjklmnpqrstvwxz2456789";
-
-/// Who subscribes.
-pub(super) struct Client<'a> {
-    /// The pod.
-    pub pod: PodRef,
-    /// The container's name.
-    pub container: &'a str,
-    /// The name and the quality of service of a trigger of a Spin application.
-    pub spin_trigger: Option<(&'a str, &'a str)>,
-}
-
-/// Whether the pod's successor will continue its session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lifetime {
-    /// It will: the broker keeps messages for it.
-    Lasting,
-    /// It will not: the subscriptions end with the pod.
-    Transient,
-}
 
 /// See the module's description.
 pub(super) struct Settings {
     /// The broker.
     pub broker: Broker,
     /// The session there.
-    pub session: Session,
-    /// How long that is of use.
-    pub lifetime: Lifetime,
+    pub identity: Identity,
+    /// The seconds for which that outlasts a connection.
+    pub expiry: u32,
     /// The topic filters, with the prefix of a shared subscription.
     pub filters: Vec<String>,
     /// Their quality of service.
@@ -87,14 +64,17 @@ impl Settings {
             _ => filter,
         };
         let filters: Vec<_> = filters.into_iter().map(share).collect();
+        if filters.len() > MAX_FILTERS {
+            return Err(SubscriptionError::TooManyFilters);
+        }
         for filter in &filters {
             Packet::subscription(Version::V5, filter, None, 1).map_err(SubscriptionError::Filter)?;
         }
-        let (name, lifetime) = match variables.get("SAMPAN_MQTT_CLIENT_ID") {
-            Some(name) => (name.to_owned(), Lifetime::Lasting),
-            None => client.default_id(&filters),
-        };
-        let expiry = if lifetime == Lifetime::Lasting { LASTING_EXPIRY } else { TRANSIENT_EXPIRY };
+        let identity = Identity::new(client, variables.get("SAMPAN_MQTT_CLIENT_ID"), &filters);
+        let expiry = variables.number("SAMPAN_MQTT_SESSION_EXPIRY")?.unwrap_or(identity.expiry);
+        if expiry == 0 {
+            return Err(SubscriptionError::Expiry);
+        }
         let qos = variables.get("SAMPAN_MQTT_QOS").or(client.spin_trigger.map(|(_, qos)| qos));
         let qos = match qos.unwrap_or_default().trim() {
             "0" => Qos::AtMostOnce,
@@ -118,9 +98,9 @@ impl Settings {
         }
         Ok(Self {
             broker,
-            session: Session { client_id: name + &suffix, expiry: Some(expiry), window: Some(WINDOW) },
-            lifetime,
-            filters,
+            identity,
+            expiry,
+            filters: without_redundant(filters),
             qos,
             concurrency,
             max_attempts: if max_attempts == 0 { u32::MAX } else { max_attempts },
@@ -128,7 +108,12 @@ impl Settings {
         })
     }
 
-    /// Whether messages of a topic are for the handler. A session keeps the filters of earlier containers, and a dead
+    /// What a connection with this client ID asks for.
+    pub(super) fn session(&self, client_id: &str) -> Session {
+        Session { client_id: client_id.to_owned(), expiry: Some(self.expiry), window: Some(WINDOW) }
+    }
+
+    /// Whether messages of a topic are for the handler. A session may have filters of earlier containers, and a dead
     /// letter must not fail again.
     pub(super) fn matches_topic(&self, topic: &str) -> bool {
         let rest = self.dead_letter_topic.as_deref().and_then(|prefix| topic.strip_prefix(prefix));
@@ -137,31 +122,42 @@ impl Settings {
     }
 }
 
-impl Client<'_> {
-    /// The client ID if the user chooses none. A Deployment's pods continue one session, unless they share their
-    /// subscriptions: then each needs its own.
-    fn default_id(&self, filters: &[String]) -> (String, Lifetime) {
-        let name = self.pod.name.as_str();
-        let is_shared =
-            filters.iter().any(|filter| filter.starts_with("$share/") || filter.starts_with("$queue/"));
-        let owner = without_suffix(name, 5..=5);
-        let (name, lifetime) = match (owner, owner.and_then(|owner| without_suffix(owner, 5..=10))) {
-            (None, _) => (name, Lifetime::Lasting),
-            (_, Some(deployment)) if !is_shared => (deployment, Lifetime::Lasting),
-            _ => (name, Lifetime::Transient),
-        };
-        (format!("{}.{name}.{}", self.pod.namespace, self.container), lifetime)
+/// Leaves out the filters that select nothing beyond another one: a broker may send a copy of a message for each.
+fn without_redundant(filters: Vec<String>) -> Vec<String> {
+    let mut kept: Vec<String> = Vec::new();
+    for filter in filters {
+        if !kept.iter().any(|other| covers(other, &filter)) {
+            kept.retain(|other| !covers(&filter, other));
+            kept.push(filter);
+        }
     }
+    kept
 }
 
-/// A name without its generated suffix, if it has one of such a length.
-fn without_suffix(name: &str, length: std::ops::RangeInclusive<usize>) -> Option<&str> {
-    let (rest, suffix) = name.rsplit_once('-')?;
-    (length.contains(&suffix.len()) && suffix.chars().all(|c| SUFFIX_ALPHABET.contains(c))).then_some(rest)
+/// Whether `wide` selects all that `narrow` does, in the same group.
+fn covers(wide: &str, narrow: &str) -> bool {
+    let mut levels = narrow.split('/');
+    for (index, wanted) in wide.split('/').enumerate() {
+        let level = levels.next();
+        // A wildcard selects neither the broker's own topics nor a group's prefix.
+        let is_first = index == 0
+            || (index == 1 && wide.starts_with("$queue/"))
+            || (index == 2 && wide.starts_with("$share/"));
+        let is_hidden = is_first && level.is_some_and(|level| level.starts_with('$'));
+        match wanted {
+            "#" => return !is_hidden,
+            "+" if !is_hidden && level.is_some_and(|level| level != "#") => {}
+            _ if level == Some(wanted) => {}
+            _ => return false,
+        }
+    }
+    levels.next().is_none()
 }
 
 #[cfg(test)]
 mod tests {
+    use sampan_cri::PodRef;
+
     use super::*;
 
     fn settings(
@@ -178,31 +174,29 @@ mod tests {
             variables,
             Broker::parse("broker"),
             filters(variables),
-            &Client { pod, container: "c", spin_trigger },
+            &Client { pod, owner: None, is_inherited: false, container: "c", spin_trigger },
         )
     }
 
     #[test]
-    fn the_client_id_outlasts_the_pod_wherever_a_successor_can_use_it() {
-        let group = [("GROUP", "all")];
-        for (pod, variables, id, lifetime) in [
-            ("alarm", &[][..], "plant.alarm.c", Lifetime::Lasting),
-            ("heat-alarm", &[], "plant.heat-alarm.c", Lifetime::Lasting),
-            ("alarm-0", &group, "plant.alarm-0.c", Lifetime::Lasting),
-            ("alarm-dfbcgkhjlm-x7k2p", &[], "plant.alarm.c", Lifetime::Lasting),
-            ("alarm-dfbcgkhjlm-x7k2p", &group, "plant.alarm-dfbcgkhjlm-x7k2p.c", Lifetime::Transient),
-            ("alarm-x7k2p", &[], "plant.alarm-x7k2p.c", Lifetime::Transient),
-            ("alarm-x7k2p", &[("CLIENT_ID", "mine")], "mine", Lifetime::Lasting),
+    fn a_filter_that_another_one_covers_is_left_out() {
+        for (topics, expected) in [
+            ("a/+/t, a/#, a, a/#", &["a/#"][..]),
+            ("a/+, a/b, a/b/c", &["a/+", "a/b/c"]),
+            ("+/+, a/#, #, $SYS/load", &["#", "$SYS/load"]),
+            (
+                "$share/g/#, $share/g/a, $share/h/a, $share/g/$SYS/a",
+                &["$share/g/#", "$share/h/a", "$share/g/$SYS/a"],
+            ),
         ] {
-            let settings = settings(pod, None, variables).unwrap();
-            assert_eq!((settings.session.client_id.as_str(), settings.lifetime), (id, lifetime), "{pod}");
+            assert_eq!(settings("p", None, &[("TOPICS", topics)]).unwrap().filters, expected);
         }
     }
 
     #[test]
     fn each_trigger_of_an_application_has_its_own_session_and_group() {
         let settings = settings("app", Some(("first", "0")), &[("GROUP", "all")]).unwrap();
-        assert_eq!(settings.session.client_id, "plant.app.c.first");
+        assert_eq!(settings.identity.client_id, "plant.app.c.first");
         assert_eq!(settings.filters, ["$share/all.first/a/#"]);
         assert_eq!((settings.qos, settings.concurrency), (Qos::AtMostOnce, 1));
     }
@@ -231,6 +225,7 @@ mod tests {
         for (variable, start) in [
             (("TOPICS", "a/#/b"), r#""a/#/b" is not a topic filter"#),
             (("GROUP", "a/b"), r#"SAMPAN_MQTT_GROUP: invalid value "a/b": expected a name"#),
+            (("SESSION_EXPIRY", "0"), "SAMPAN_MQTT_SESSION_EXPIRY: invalid value 0"),
             (("QOS", "3"), r#"invalid quality of service "3": expected 0, 1 or 2"#),
             (("CONCURRENCY", "0"), "SAMPAN_MQTT_CONCURRENCY: invalid value 0: expected 1 to 16"),
             (("CONCURRENCY", "17"), "SAMPAN_MQTT_CONCURRENCY: invalid value 17: expected 1 to 16"),

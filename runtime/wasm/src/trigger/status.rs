@@ -23,6 +23,36 @@ pub(super) struct Status {
     last_events: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
+/// Whether one subscriber receives messages. The container is ready when all do.
+pub(super) struct Availability {
+    status: Arc<Status>,
+    is_up: bool,
+}
+
+impl Availability {
+    /// That of a subscriber that receives none yet.
+    pub(super) fn new(status: Arc<Status>) -> Self {
+        status.change_outages(|outages| outages + 1);
+        Self { status, is_up: false }
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.is_up
+    }
+
+    pub(super) fn set_up(&mut self) {
+        if !std::mem::replace(&mut self.is_up, true) {
+            self.status.change_outages(|outages| outages.saturating_sub(1));
+        }
+    }
+
+    pub(super) fn set_down(&mut self) {
+        if std::mem::take(&mut self.is_up) {
+            self.status.change_outages(|outages| outages + 1);
+        }
+    }
+}
+
 impl Status {
     /// The status of the container whose first component this is.
     pub(super) fn new(first: &Instantiator) -> Self {
@@ -37,23 +67,16 @@ impl Status {
 
     /// The same, with an event unless there was one with this reason lately.
     pub(super) fn report(&self, reason: &'static str, message: &str) {
+        let is_due = self.last_events.lock().get(reason).is_none_or(|last| last.elapsed() >= EVENT_INTERVAL);
+        if is_due { self.announce(reason, message) } else { self.log(message) }
+    }
+
+    /// The same, always with an event: for what happens once.
+    pub(super) fn announce(&self, reason: &'static str, message: &str) {
         self.log(message);
-        let mut last_events = self.last_events.lock();
-        if last_events.get(reason).is_none_or(|last| last.elapsed() >= EVENT_INTERVAL) {
-            last_events.insert(reason, Instant::now());
-            let summary: String = message.chars().take_while(|c| *c != '\n').take(MAX_EVENT_CHARS).collect();
-            self.container.account.event(reason, &summary);
-        }
-    }
-
-    /// Counts a subscriber that receives no messages; the container is ready when there is none.
-    pub(super) fn begin_outage(&self) {
-        self.change_outages(|outages| outages + 1);
-    }
-
-    /// Undoes [`Self::begin_outage`].
-    pub(super) fn end_outage(&self) {
-        self.change_outages(|outages| outages.saturating_sub(1));
+        self.last_events.lock().insert(reason, Instant::now());
+        let summary: String = message.chars().take_while(|c| *c != '\n').take(MAX_EVENT_CHARS).collect();
+        self.container.account.event(reason, &summary);
     }
 
     fn change_outages(&self, change: fn(usize) -> usize) {

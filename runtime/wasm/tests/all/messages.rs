@@ -1,5 +1,8 @@
 //! Handlers for messages against Mosquitto, outgoing MQTT, and schedules.
 
+mod mock;
+mod sessions;
+
 use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,6 +12,7 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 use sampan_cri::testing::reserved_port;
 use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, ContainerRuntime as _, ContainerState, EventStream, Mount,
+    Owner, Succession,
 };
 use sampan_images::ImageConfig;
 use sampan_images::application::{self, Application, Permissions, Schedule, Subscription};
@@ -47,6 +51,17 @@ async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out before {what}"));
 }
 
+fn module(handler: Handler) -> Vec<u8> {
+    let mut bytes = std::fs::read(modules().join("msgguest.wasm")).unwrap();
+    for name in &PREFERRED[..handler as usize] {
+        let hidden = name.replace("handler", "ignored");
+        while let Some(at) = memchr::memmem::find(&bytes, name.as_bytes()) {
+            bytes[at..at + name.len()].copy_from_slice(hidden.as_bytes());
+        }
+    }
+    bytes
+}
+
 impl Site {
     fn new(handler: Handler) -> Self {
         Self::with(handler, |_| ImageConfig::default())
@@ -54,13 +69,7 @@ impl Site {
 
     /// `image` gets the broker's address.
     fn with(handler: Handler, image: impl FnOnce(String) -> ImageConfig) -> Self {
-        let mut bytes = std::fs::read(modules().join("msgguest.wasm")).unwrap();
-        for name in &PREFERRED[..handler as usize] {
-            let hidden = name.replace("handler", "ignored");
-            while let Some(at) = memchr::memmem::find(&bytes, name.as_bytes()) {
-                bytes[at..at + name.len()].copy_from_slice(hidden.as_bytes());
-            }
-        }
+        let bytes = module(handler);
         let (node, port) = (Node::new(), reserved_port(HOST));
         let mut config =
             container(&node.configured_component(&bytes, image(format!("mqtt://{HOST}:{port}"))));
@@ -81,6 +90,27 @@ impl Site {
 
     fn set(&mut self, name: &str, value: &str) {
         self.config.env.push((name.into(), value.into()));
+    }
+
+    /// Makes the next pods those of a workload; an empty kind makes them bare pods.
+    fn own(&mut self, kind: &str, name: &str) {
+        self.config.owner = (!kind.is_empty()).then(|| Owner { kind: kind.into(), name: name.into() });
+    }
+
+    /// Starts the runtime again on its directory, which kills the containers of [`Handler::Sdk`].
+    fn restart_node(&mut self) {
+        self.node = self.node.restarted();
+        self.events = self.node.runtime.events();
+        self.config.image_id = self.node.configured_component(&module(Handler::Sdk), ImageConfig::default());
+    }
+
+    /// Ends a container's pod for good, as the kubelet does.
+    async fn delete(&self, id: &ContainerId, succession: Succession, grace: Duration) {
+        let runtime = &self.node.runtime;
+        assert!(runtime.has_sessions(id));
+        runtime.retire_container(id, succession);
+        self.stop(id, grace).await;
+        runtime.stop_sandbox(&runtime.container_status(id).await.unwrap().sandbox).await.unwrap();
     }
 
     fn write(&self, path: &str, content: impl AsRef<[u8]>) {
@@ -129,7 +159,7 @@ impl Site {
 
     async fn create(&mut self, pod: &str) -> ContainerId {
         let mut sandbox = self.node.sandbox(HOST);
-        sandbox.pod.name = pod.into();
+        (sandbox.pod.name, sandbox.pod.uid) = (pod.into(), format!("uid-of-{pod}"));
         self.config.attempt += 1;
         self.config.log_path = format!("guest/{}.log", self.config.attempt).into();
         let sandbox = self.node.runtime.run_sandbox(sandbox).await.unwrap();
@@ -207,9 +237,10 @@ async fn a_handler_that_nothing_would_call_does_not_start_and_one_with_a_schedul
 
 #[ignore = "needs Debian's mosquitto; .ci/run runs it"]
 #[tokio::test]
-async fn only_handled_messages_are_acknowledged_and_the_others_come_again() {
+async fn messages_that_were_not_handled_reach_the_next_pod() {
     let mut site = Site::subscribing(Handler::Sdk).await;
     site.config.resources.memory_limit_bytes = Some(32 << 20);
+    site.own("Deployment", "alarm");
     let first = site.start_ready("alarm-bcdfghjklm-bbbbb").await;
     for payload in ["needs fix", "trap", "grow"] {
         site.publish("in/a", payload).await;
@@ -229,12 +260,14 @@ async fn only_handled_messages_are_acknowledged_and_the_others_come_again() {
 
     site.publish("in/a", "meanwhile").await;
     site.write("config/fix", "");
+    site.config.resources.memory_limit_bytes = Some(64 << 20);
     let second = site.start("alarm-cdfghjklmb-ccccc").await;
     for line in
         ["handled in/a needs fix", "handled in/b awaits fix", "called in/a trap", "handled in/a meanwhile"]
     {
         site.logs(&second, line, 1).await;
     }
+    site.logs(&second, "handled in/a xxx", 1).await;
     assert_eq!(site.lines(&second, "called in/a good").await, [""; 0]);
 }
 
@@ -275,13 +308,14 @@ async fn a_stop_finishes_the_call_in_progress_and_a_replica_leaves_its_share_to_
     assert_eq!(site.lines(&id, "called").await, ["called in/a next"]);
 
     site.set("SAMPAN_MQTT_GROUP", "all");
+    site.own("Deployment", "app");
     let replicas =
         [site.start_ready("app-bcdfghjklm-bbbbb").await, site.start_ready("app-bcdfghjklm-ccccc").await];
     site.client("mosquitto_pub", &["-t", "in/a", "-m", "shared", "--repeat", "10"]).await;
     for replica in &replicas {
         site.logs(replica, "handled in/a shared", 5).await;
     }
-    site.stop(&replicas[0], TEST_TIMEOUT).await;
+    site.delete(&replicas[0], Succession::ThisNode, TEST_TIMEOUT).await;
     site.client("mosquitto_pub", &["-t", "in/a", "-m", "rest", "--repeat", "10"]).await;
     site.logs(&replicas[1], "handled in/a rest", 10).await;
     assert_eq!(site.lines(&replicas[1], "handled in/a shared").await.len(), 5);

@@ -257,6 +257,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         read_only_root: false,
         log_path: "guest/0.log".into(),
         annotations: BTreeMap::new(),
+        owner: None,
         linux: Default::default(),
     }
 }

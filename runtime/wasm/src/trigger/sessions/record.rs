@@ -1,0 +1,130 @@
+//! What the node remembers of a session, and how much all sessions may store. Pure.
+
+use std::ops::{Add, Sub};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::trigger::identity::{Naming, is_shared};
+
+/// What one session may store, and all of them together.
+pub(super) const SESSION_LIMIT: Usage = Usage { messages: 4096, bytes: 32 << 20 };
+pub(super) const NODE_LIMIT: Usage = Usage { messages: 16_384, bytes: 128 << 20 };
+/// The most filters that a record has; it forgets the oldest.
+const MAX_FILTERS: usize = 1024;
+/// What a file takes at least.
+const BLOCK_BYTES: u64 = 4096;
+/// The hours for which stored messages wait for a pod, and those while the node's store is nearly full.
+const RETENTION_HOURS: u32 = 30 * 24;
+const CROWDED_RETENTION_HOURS: u32 = 24;
+
+/// An amount of stored messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::trigger) struct Usage {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+/// A session at a broker. It has no password.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::trigger) struct Record {
+    /// See [`crate::trigger::identity::Identity::family`].
+    pub family: String,
+    /// The UID of the pod that had it last.
+    pub pod: String,
+    /// The broker's URL.
+    pub broker: String,
+    pub client_id: String,
+    pub naming: Naming,
+    /// The filters that it may have.
+    pub filters: Vec<String>,
+    /// Whether the broker has granted its subscriptions, and so should have it.
+    pub is_established: bool,
+    /// The seconds for which the broker keeps it.
+    pub expiry: u32,
+    /// For how many hours the node has run since its pod is gone. They are counted, because the clock may jump.
+    pub idle_hours: u32,
+}
+
+impl Usage {
+    pub(in crate::trigger) fn of_file(size: u64) -> Self {
+        Self { messages: 1, bytes: size.max(1).next_multiple_of(BLOCK_BYTES) }
+    }
+
+    pub(super) fn fits(self, limit: Self) -> bool {
+        self.messages <= limit.messages && self.bytes <= limit.bytes
+    }
+
+    /// Whether it is more than three quarters of the node's limit.
+    fn is_crowded(self) -> bool {
+        !self.fits(Self { messages: NODE_LIMIT.messages / 4 * 3, bytes: NODE_LIMIT.bytes / 4 * 3 })
+    }
+}
+
+impl Add for Usage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+    }
+}
+
+impl Sub for Usage {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self {
+            messages: self.messages.saturating_sub(other.messages),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+}
+
+impl std::iter::Sum for Usage {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), Add::add)
+    }
+}
+
+impl Record {
+    /// The name of its directory.
+    pub(super) fn name(&self) -> String {
+        let hash = Sha256::new().chain_update(&self.family).chain_update([0]).chain_update(&self.client_id);
+        sampan_util::hex::encode(hash.finalize().get(..16).unwrap_or_default())
+    }
+
+    /// The record of a subscriber that continues the session of `earlier`.
+    pub(super) fn continuing(&self, earlier: &Self) -> Self {
+        let obsolete = earlier.filters.iter().filter(|filter| !self.filters.contains(filter));
+        Self {
+            filters: self.filters.iter().chain(obsolete.take(MAX_FILTERS)).cloned().collect(),
+            is_established: earlier.is_established && earlier.broker == self.broker,
+            ..self.clone()
+        }
+    }
+
+    /// Whether this session is a member of all groups that the other one is in, at least one, in the same namespace.
+    pub(super) fn covers_groups_of(&self, other: &Self) -> bool {
+        let mut groups = other.filters.iter().filter(|filter| is_shared(filter)).peekable();
+        (&self.broker, self.family.split('/').next()) == (&other.broker, other.family.split('/').next())
+            && groups.peek().is_some()
+            && groups.all(|filter| self.filters.contains(filter))
+    }
+
+    /// Whether the subscriber of this session takes the messages of one whose pod is gone.
+    pub(super) fn inherits_from(&self, other: &Self) -> bool {
+        self.family == other.family
+            || (self.covers_groups_of(other) && other.filters.iter().all(|filter| is_shared(filter)))
+    }
+
+    /// Whether a session without a pod is forgotten. `own`: what it has stored; `node`: what all have.
+    pub(super) fn has_expired(&self, own: Usage, node: Usage) -> bool {
+        self.idle_hours
+            >= match own.messages {
+                0 => self.expiry.div_ceil(3600).min(RETENTION_HOURS) + 1,
+                _ if node.is_crowded() => CROWDED_RETENTION_HOURS,
+                _ => RETENTION_HOURS,
+            }
+    }
+}
