@@ -208,6 +208,7 @@ impl Spool {
                 other.transfer(Usage::of_file(size), &self.claim);
                 moved.push(id);
             }
+            other.set_usage(Usage::default());
             if moved.is_empty() { Ok(()) } else { file::sync_directory(&self.claim.directory) }
         });
         (moved, result)

@@ -77,22 +77,22 @@ impl Claim {
 
     /// Records that the broker no longer has the session; forgets it unless it has stored messages. Blocks.
     pub(in crate::trigger) fn end(&self) -> io::Result<()> {
-        self.update(|record| (record.filters, record.is_established) = (Vec::new(), false));
+        // Its filters tell which group the messages are for.
+        self.update(|record| record.is_established = false);
         if self.with(|slot| slot.usage.messages == 0) == Some(true) { self.remove() } else { self.save() }
     }
 
-    /// Removes the directory with all messages. Blocks.
+    /// Removes the directory with all messages. What a failure leaves is found again at the node's next start. Blocks.
     pub(super) fn remove(&self) -> io::Result<()> {
         let _alone = self.saving.lock();
-        match std::fs::remove_dir_all(&self.directory) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
         self.with(|slot| {
             (slot.usage, slot.is_saved, slot.record.expiry) = (Usage::default(), false, 0);
             slot.record.filters.clear();
         });
-        Ok(())
+        match std::fs::remove_dir_all(&self.directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     /// Takes room for a message. Blocks.

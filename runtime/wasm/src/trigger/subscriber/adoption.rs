@@ -106,7 +106,6 @@ impl Subscriber {
                 &format!("the session {id:?} of an earlier pod stays at the MQTT broker {broker}"),
             );
         }
-        self.adoption.skipped.push(record.client_id);
         self.spawn(blocking(move || claim.end()).map(|_| Done::Nothing).boxed());
     }
 

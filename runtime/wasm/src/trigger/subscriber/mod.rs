@@ -219,6 +219,7 @@ impl Subscriber {
     }
 
     fn finish(&mut self, done: Done) {
+        self.stop.iter_mut().for_each(Stop::extend);
         match done {
             Done::Attempt(key, outcome) => self.inbox.finish(key, outcome, Instant::now()),
             Done::Stored(files, result) => {

@@ -95,7 +95,7 @@ impl Subscriber {
             }
             Event::Fragment(bytes) => self.continue_draft(origin, bytes).await,
             Event::Packet(packet) if packet.kind == kind::PUBLISH => {
-                drop(self.deliver(origin, &packet, version, None)?)
+                self.deliver(origin, &packet, version, None)?;
             }
             Event::Packet(packet) => {
                 let (id, code) = packet.acknowledgement(version).ok_or_else(malformed)?;

@@ -55,7 +55,7 @@ impl Stop {
         self.is_leaving().then_some(self.give_up_at)
     }
 
-    /// The broker has sent something.
+    /// The broker has sent something, or may do so after an acknowledgement.
     pub(super) fn extend(&mut self) {
         self.give_up_at = Instant::now() + PATIENCE;
     }
@@ -114,15 +114,13 @@ impl Subscriber {
         }
         stop.is_drained = stop.is_leaving() && !self.inbox.owes(Origin::Own) && self.own.is_drained(now);
         if !self.tasks.is_empty() {
-            // The broker sends more after the next acknowledgement.
-            stop.extend();
             return false;
         }
         !stop.is_leaving() || stop.is_drained || stop.give_up_at <= now
     }
 
     pub(super) async fn close(self) {
-        let Self { own, stop, mut commands, shared, spool, .. } = self;
+        let Self { own, stop, mut commands, shared, .. } = self;
         let Some(Stop { is_drained, mut farewell, .. }) = stop else { return };
         commands.close();
         if is_drained {
@@ -132,7 +130,5 @@ impl Subscriber {
             let expiry = farewell.as_ref().and_then(|_| shared.settings.identity.final_expiry());
             own.close(expiry.filter(|expiry| *expiry < shared.settings.expiry)).await;
         }
-        // The next holder and waiting callers connect only now.
-        drop((commands, spool));
     }
 }

@@ -120,10 +120,10 @@ async fn bad_and_slow_messages_hold_up_no_others_and_survive_a_kill_while_acknow
         site.restart_node();
         site.write(&format!("config/{pod}"), "");
         let id = site.start(pod).await;
+        let _peer = Peer::subscribed(&listener, version).await;
         site.logs(&id, "handled in/bad", 20).await;
         site.logs(&id, "handled in/slow", 2).await;
         assert!(site.lines(&id, "handled in/slow").await[1].contains("behind"));
-        let _peer = Peer::subscribed(&listener, version).await;
         assert!(site.warning("SessionLost").await.contains("no longer has the session"));
         site.stop(&id, TEST_TIMEOUT).await;
     }
@@ -169,11 +169,13 @@ async fn a_publish_that_is_never_acknowledged_is_sent_again_on_a_new_connection(
     let sender = Peer::accept(&other, Version::V5, &[0, 0, 0]).await;
     assert!(sender.hello.ends_with(b"sender"));
     let resend = async |mut peer: Peer, listener: &TcpListener, is_resumed: u8| {
-        let dropped = peer.expect(kind::PUBLISH).await;
-        while peer.next().await.is_some() {}
+        let mut dropped = Vec::new();
+        while let Some(packet) = peer.next().await {
+            dropped.extend((packet.kind == kind::PUBLISH).then(|| packet.message(Version::V5)));
+        }
         let mut peer = Peer::accept(listener, Version::V5, &[is_resumed, 0, 0]).await;
         let again = peer.expect(kind::PUBLISH).await;
-        assert_eq!(again.message(Version::V5), dropped.message(Version::V5));
+        assert_eq!(dropped, [again.message(Version::V5)]);
         assert_eq!(again.flags & DUPLICATE, is_resumed * DUPLICATE);
         peer.send(&Packet::new(kind::PUBACK, &again.message(Version::V5).unwrap().1.to_be_bytes())).await;
         peer
