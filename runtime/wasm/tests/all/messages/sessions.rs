@@ -37,7 +37,7 @@ impl Site {
     async fn refuse_version_5(&mut self) {
         let (relay, port) = (TcpListener::bind((HOST, 0)).await.unwrap(), self.port);
         self.set("SAMPAN_MQTT_BROKER", &format!("mqtt://{}", relay.local_addr().unwrap()));
-        let serve = async move |mut client: tokio::net::TcpStream| {
+        let serve = move |mut client: tokio::net::TcpStream| async move {
             let mut input = Vec::new();
             client.read_buf(&mut input).await?;
             let hello = Packet::take(&mut input.clone(), MAX_PACKET_BYTES)?;
