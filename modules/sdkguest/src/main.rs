@@ -4,6 +4,7 @@ mod data;
 mod devices;
 mod mqtt;
 mod others;
+mod tls;
 
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ fn call(words: &[&str]) -> Outcome {
             shown(store()?.update(key, |old| [old.unwrap_or_default(), vec![b'x']].concat())?.len())
         }
         ["mqtts", broker, secret] => mqtt::echo(broker, secret),
+        ["serve-tls", port, secret, clients] => tls::serve(port, secret, clients),
+        ["mqtt-until-stop", broker] => mqtt::until_stop(broker),
         ["wasmcloud"] => others::wasmcloud(),
         ["spin", variable] => others::spin(variable),
         ["config-keys"] => others::config_keys(),

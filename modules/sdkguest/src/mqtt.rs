@@ -1,4 +1,4 @@
-//! MQTT over TLS.
+//! The MQTT client.
 
 use std::time::Duration;
 
@@ -21,4 +21,14 @@ pub fn echo(broker: &str, secret: &str) -> Outcome {
             _ => {}
         }
     }
+}
+
+/// Waits for the broker and for the stop request together, without a time limit.
+pub fn until_stop(broker: &str) -> Outcome {
+    let mut client = Client::open(Options { keep_alive: 0, ..Options::new(broker, "guest", "/outbox") })?;
+    let stop = sampan_guest::shutdown::subscribe().ok_or("no pod")?;
+    while let Some(event) = client.poll_with(Duration::MAX, &[&stop]) {
+        println!("{event:?}");
+    }
+    shown(sampan_guest::shutdown::requested())
 }

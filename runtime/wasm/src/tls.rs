@@ -2,13 +2,13 @@
 
 use std::io;
 
-use sampan_http::tls::{Authorities, ClientIdentity, TlsError, Trust, client_config};
+use sampan_http::tls::{Authorities, ClientIdentity, ServerIdentityError, TlsError, Trust, client_config};
 use tokio_rustls::rustls::{self, ClientConfig};
 
 pub(crate) use crate::host::bindings::sdk::sampan::tls::client::Settings;
 
 /// The most bytes of all settings together.
-const MAX_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 /// Why a guest's settings or its container's CA certificates make no TLS configuration.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +19,8 @@ pub(crate) enum TlsConfigError {
     InvalidAlpn,
     #[error(transparent)]
     Pem(#[from] TlsError),
+    #[error(transparent)]
+    ServerIdentity(#[from] ServerIdentityError),
     #[error("{path}")]
     CaFile { path: &'static str, source: TlsError },
     #[error("the container's SSL_CERT_FILE or SSL_CERT_DIR")]

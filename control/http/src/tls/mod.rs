@@ -1,5 +1,5 @@
 //! The client's side of TLS for servers outside the cluster's own PKI: registries, webhooks, aggregated APIs, S3, OpenID
-//! Connect issuers, and the servers of guests.
+//! Connect issuers, and the servers of guests. [`server_config`] is the other side, for guests' listeners.
 //!
 //! The aim is to accept what programs in Go accept, because people's certificates were made for those. Beyond ordinary
 //! chains that means:
@@ -9,6 +9,7 @@
 //! - X.509 v1 works for CAs, for clients, and for servers that are not verified. It cannot have subject alternative
 //!   names, and the common name never counts, so it cannot identify a server.
 
+mod server;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -25,6 +26,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+pub use self::server::{ClientAuth, ServerIdentity, ServerIdentityError, common_name, server_config};
 use self::verify::Verifier;
 use crate::BoxedStream;
 

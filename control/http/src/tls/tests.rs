@@ -142,3 +142,69 @@ fn invalid_files_are_refused() {
     let wide: Vec<u8> = format!("{damaged}{own}{own}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(Authorities::from_pem(&wide).unwrap().roots.len(), 1);
 }
+
+/// The common name that a server sees of a client, which must be the same in TLS 1.2 and 1.3.
+async fn accept(
+    clients: impl Fn() -> ClientAuth,
+    client: Option<Arc<CertifiedKey>>,
+) -> Result<Option<String>, String> {
+    let (pem, mut results) = (certificate(None, |_| {}), Vec::new());
+    for version in [&TLS12, &TLS13] {
+        let own = ServerIdentity::from_pem(pem.as_bytes(), pem.as_bytes()).unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(server_config(own, clients(), &[version]).unwrap()));
+        let config = client_config(Trust::Any, client.clone().map(ClientIdentity)).unwrap();
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let (_client, server) =
+            tokio::join!(handshake(Arc::new(config), HOST, Box::new(near)), acceptor.accept(far));
+        let name = server.map(|stream| common_name(stream.get_ref().1.peer_certificates()?.first()?));
+        results.push(name.map_err(|error| error.to_string()));
+    }
+    assert_eq!(results[0], results[1]);
+    results.remove(0)
+}
+
+#[tokio::test]
+async fn a_server_accepts_the_clients_that_its_authorities_vouch_for() {
+    // A CA, and an X.509 v1 certificate that it has signed for `meter`, with its key.
+    let (v1_root, v1) = (include_str!("v1-issuer.test.pem"), include_str!("v1-client.test.pem"));
+    let (root, other) = (certificate(None, ca), certificate(None, ca));
+    let signed = |change: fn(&mut CertificateParams)| Some(identity(&certificate(Some(&root), change)));
+    let forged = CertifiedKey::new(identity(v1).cert.clone(), identity(&other).key.clone());
+    for (case, trusted, client, expected) in [
+        ("chain", root.as_str(), signed(|_| {}), Ok("server")),
+        ("chain, other key", &other, signed(|_| {}), Err("BadSignature")),
+        (
+            "expired",
+            &root,
+            signed(|params| params.not_after = rcgen::date_time_ymd(2001, 1, 1)),
+            Err("expired"),
+        ),
+        (
+            "for servers",
+            &root,
+            signed(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]),
+            Err("usage"),
+        ),
+        ("signed CA", &root, signed(ca), Ok("server")),
+        ("signed CA, other key", &other, signed(ca), Err("UnknownIssuer")),
+        ("trusted itself", &root, Some(identity(&root)), Ok("root")),
+        ("version 1", v1_root, Some(identity(v1)), Ok("meter")),
+        ("version 1, other CA", &root, Some(identity(v1)), Err("UnknownIssuer")),
+        ("version 1, without its key", v1_root, Some(Arc::new(forged)), Err("BadSignature")),
+    ] {
+        for mode in [ClientAuth::Required, ClientAuth::Optional] {
+            match (
+                accept(|| mode(Authorities::from_pem(trusted.as_bytes()).unwrap()), client.clone()).await,
+                expected,
+            ) {
+                (Ok(Some(name)), Ok(expected)) if name == expected => {}
+                (Err(error), Err(part)) if error.contains(part) => {}
+                (result, _) => panic!("{case}: {result:?}"),
+            }
+        }
+    }
+    let trusted = || Authorities::from_pem(root.as_bytes()).unwrap();
+    assert!(accept(|| ClientAuth::Required(trusted()), None).await.is_err());
+    assert_eq!(accept(|| ClientAuth::Optional(trusted()), None).await, Ok(None));
+    assert_eq!(accept(|| ClientAuth::None, signed(|_| {})).await, Ok(None));
+}

@@ -22,18 +22,23 @@ pub(super) struct Verifier {
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
+/// Whose certificate is checked.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Server,
+    Client,
+}
+
 impl Verifier {
-    /// Checks that a trusted CA has signed a CA certificate which a server presents as its own. CAs with name
+    /// Checks that a trusted CA has signed a certificate which webpki refuses by its form. CAs with name
     /// constraints do not count, because only webpki can check those.
-    fn check_issuer(
+    pub(super) fn check_issuer(
         &self,
         authorities: &Authorities,
         certificate: &X509Certificate<'_>,
+        purpose: Purpose,
     ) -> Result<(), Error> {
-        let usage = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
-        if usage.is_some_and(|usage| !usage.value.any && !usage.value.server_auth) {
-            return Err(CertificateError::InvalidPurpose.into());
-        }
+        check_usage(certificate, purpose)?;
         let (issuer, _) = element(certificate.issuer().as_raw()).ok_or(CertificateError::BadEncoding)?;
         let signed: &[u8] = certificate.tbs_certificate.as_ref();
         let is_signed = authorities.roots.roots.iter().any(|root| {
@@ -69,7 +74,7 @@ impl ServerCertVerifier for Verifier {
         if authorities.contains(end_entity) {
             check_validity(&certificate, now)?;
         } else if certificate.is_ca() {
-            self.check_issuer(authorities, &certificate)?;
+            self.check_issuer(authorities, &certificate, Purpose::Server)?;
             check_validity(&certificate, now)?;
         } else {
             let (roots, algorithms) = (&authorities.roots, self.algorithms.all);
@@ -115,7 +120,7 @@ pub(super) fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'
     Ok(parse(certificate)?.public_key().raw.to_vec().into())
 }
 
-fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, Error> {
+pub(super) fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, Error> {
     match x509_parser::parse_x509_certificate(certificate) {
         Ok(([], parsed)) => Ok(parsed),
         _ => Err(CertificateError::BadEncoding.into()),
@@ -144,7 +149,16 @@ fn is_signed_by(
     })
 }
 
-fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+pub(super) fn check_usage(certificate: &X509Certificate<'_>, purpose: Purpose) -> Result<(), Error> {
+    let usage = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
+    let is_allowed = usage.is_none_or(|usage| match purpose {
+        Purpose::Server => usage.value.any || usage.value.server_auth,
+        Purpose::Client => usage.value.any || usage.value.client_auth,
+    });
+    if is_allowed { Ok(()) } else { Err(CertificateError::InvalidPurpose.into()) }
+}
+
+pub(super) fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
     let (now, validity) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity());
     if now < validity.not_before.timestamp() {
         Err(CertificateError::NotValidYet.into())

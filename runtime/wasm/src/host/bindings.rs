@@ -12,6 +12,8 @@ pub(crate) mod sdk {
             "sampan:device/serial.port": crate::host::device::serial::Port,
             "sampan:lan/udp.socket": crate::host::lan::Socket,
             "sampan:tls/client.session": tokio_rustls::rustls::ClientConnection,
+            "sampan:tls/server.acceptor": crate::host::tls::server::Acceptor,
+            "sampan:tls/server.session": tokio_rustls::rustls::ServerConnection,
             "wasi:i2c/i2c.i2c": crate::host::device::i2c::Bus,
             "wasi:io": wasmtime_wasi::p2::bindings::io,
             "wasi:keyvalue/atomics.cas": crate::host::store::wasi::Cas,

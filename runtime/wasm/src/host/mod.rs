@@ -13,7 +13,7 @@ pub(crate) mod messaging;
 mod secrets;
 pub(crate) mod sqlite;
 mod store;
-mod tls;
+pub(crate) mod tls;
 mod toolbox;
 
 use std::sync::Arc;
@@ -63,6 +63,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ),
     ("sampan:lifecycle/updates@0.1.0", define!(sampan::lifecycle::updates)),
     ("sampan:tls/client@0.1.0", define!(sampan::tls::client)),
+    ("sampan:tls/server@0.1.0", define!(sampan::tls::server)),
     ("sampan:toolbox/container", define!(bindings::toolbox::sampan::toolbox::container)),
     ("spin-config", config::define_spin_v1),
     ("spin:key-value/key-value@3.0.0", define!(spin::key_value::key_value)),

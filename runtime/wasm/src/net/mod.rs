@@ -10,6 +10,7 @@
 
 mod names;
 mod namespace;
+mod no_delay;
 mod p2;
 mod p3;
 mod resolve;

@@ -156,6 +156,9 @@ pub(super) fn after_bind(
 ) {
     if let Some(bound) = bound {
         let net = guest.net();
+        if transport == Transport::Tcp {
+            super::no_delay::set(bound.port());
+        }
         if transport == Transport::Udp && !net.host_network {
             if named.port() != 0 {
                 net.udp_ports.add(named.port());

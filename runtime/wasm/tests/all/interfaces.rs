@@ -176,3 +176,15 @@ async fn guests_of_spins_sdk_have_variables_stores_and_databases() {
     }
     node.logs(&id, |line| line.contains("spin:redis/redis@3.0.0, which sampan does not provide")).await;
 }
+
+#[tokio::test]
+async fn a_guest_waits_for_its_broker_and_for_the_stop_request_together() {
+    let broker = tokio::net::TcpListener::bind("127.42.60.1:0").await.unwrap();
+    let mut guest = Guest::new();
+    let id = guest.start(&[&format!("mqtt-until-stop {}", broker.local_addr().unwrap())]).await;
+    let (mut connection, _) = tokio::time::timeout(TEST_TIMEOUT, broker.accept()).await.unwrap().unwrap();
+    tokio::io::AsyncWriteExt::write_all(&mut connection, &[0x20, 2, 0, 0]).await.unwrap();
+    guest.node.logged(&id, "Connected").await;
+    guest.node.runtime.stop_container(&id, TEST_TIMEOUT).await.unwrap();
+    assert_eq!(guest.output(&id).await, ["Connected", "true"]);
+}

@@ -39,6 +39,7 @@ mod spin_adapters;
 mod stop;
 mod storage;
 mod text;
+mod tls_server;
 mod toolbox;
 mod volumes;
 
