@@ -142,7 +142,7 @@ mod tests {
             http::Request::post("/cgi/a%20b?x=1&y").header("host", "shop:81").header("proxy", "evil");
         let (head, ()) = request.header("content-type", "text/csv").body(()).unwrap().into_parts();
         let mut routes = Routes::new("");
-        routes.insert("/cgi/...", ());
+        routes.insert("/cgi/...", ()).unwrap();
         let variables =
             environment(&head, &routes.find(head.uri.path()).unwrap().1, "10.0.0.1:5".parse().unwrap(), 3);
         let value =
