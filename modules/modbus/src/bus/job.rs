@@ -105,8 +105,8 @@ impl Job {
     }
 
     /// A request that shows whether the device responds. Attempts differ, since it may ignore some addresses.
-    pub fn probe(&self, attempt: u32) -> Option<Block> {
-        let (Device { blocks, fields, .. }, turn) = (&self.device, attempt as usize / 2);
+    pub fn probe(&self, attempt: usize) -> Option<Block> {
+        let (Device { blocks, fields, .. }, turn) = (&self.device, attempt / 2);
         if attempt.is_multiple_of(2) {
             self.proven.as_ref().or_else(|| blocks.get(turn.checked_rem(blocks.len())?)).cloned()
         } else {

@@ -167,8 +167,8 @@ impl Bus {
                 (job, read(&self.jobs.get_mut(job)?.request(now, &mut self.output)?)?, Purpose::Poll)
             }
             Turn::Probe(index) => {
-                let job = self.jobs.get(index)?;
-                (index, read(&job.probe(self.units.get(&job.device.unit)?.probes)?)?, Purpose::Probe)
+                let (job, block) = self.probe(self.jobs.get(index)?.device.unit)?;
+                (job, read(&block)?, Purpose::Probe)
             }
             Turn::Write(index) => {
                 let mut write = self.writes.remove(index)?;
@@ -183,6 +183,14 @@ impl Bus {
         };
         self.sent = Some((job, purpose));
         Some((&self.jobs.get(job)?.device, request))
+    }
+
+    /// The next probe of a unit, and its job. The jobs take turns, since the unit may ignore all addresses of one.
+    fn probe(&self, unit: u8) -> Option<(usize, Block)> {
+        let jobs = || self.jobs.iter().enumerate().filter(|(_, job)| job.device.unit == unit);
+        let (attempt, count) = (self.units.get(&unit)?.probes as usize, jobs().count());
+        let (index, job) = jobs().nth(attempt.checked_rem(count)?)?;
+        Some((index, job.probe(attempt / count)?))
     }
 
     /// What is due first, and when.

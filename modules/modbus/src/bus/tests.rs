@@ -129,6 +129,23 @@ fn an_ignored_address_is_isolated_wherever_it_is() {
 }
 
 #[test]
+fn an_input_whose_addresses_are_all_ignored_does_not_silence_another_of_its_slave() {
+    for mode in ["TCP", "RTUoverTCP"] {
+        let input = |name, address| {
+            format!(
+                "[[inputs.modbus]]\nname='{name}'\ncontroller='tcp://m:502'\ntransmission_mode='{mode}'\nslave_id=1
+                holding_registers=[{{name='f', byte_order='AB', data_type='UINT16', scale=1, address=[{address}]}}]\n"
+            )
+        };
+        let devices = load(&(input("bad", 9) + &input("good", 0))).unwrap().devices;
+        let mut rig = Rig { bus: Bus::new(devices, Duration::ZERO), time: Duration::ZERO, sent: Vec::new() };
+        rig.run(600, |sent| if touches(sent, 9) { silence() } else { addresses(sent) });
+        assert!(rig.readings("good/1").len() >= 55, "{mode}");
+        assert!(rig.health(0).0 >= State::Failed && rig.health(1).0 == State::Ok);
+    }
+}
+
+#[test]
 fn dead_devices_delay_a_poll_by_one_timeout_at_most_and_recover() {
     let mut rig = Rig::new("", &[1, 2, 3, 4, 5, 6, 7, 8, 9]);
     let device = |sent: Sent| if sent.1 == 9 { addresses(sent) } else { silence() };
