@@ -134,8 +134,16 @@ impl Broker {
         self.open_commands();
     }
 
-    /// Opens the client for commands if it is missing; that fails on a full volume.
-    pub fn open_commands(&mut self) {
+    /// Tries again what a full volume has prevented.
+    pub fn retry(&mut self) {
+        self.open_commands();
+        // No reading may come that would take the statuses along.
+        if self.is_full && self.publisher.client.backlog() == 0 {
+            self.append(Vec::new());
+        }
+    }
+
+    fn open_commands(&mut self) {
         if self.commands.is_some() || self.filters.is_empty() {
             return;
         }
@@ -172,12 +180,13 @@ impl Broker {
     }
 
     /// Adds messages and the changed statuses to the outbox, with one sync. Returns whether it took them; otherwise the
-    /// messages are lost, and the statuses wait for the next messages.
-    pub fn store(&mut self, mut messages: Vec<Message>) -> bool {
+    /// messages are lost, and the statuses wait.
+    pub fn store(&mut self, messages: Vec<Message>) -> bool {
+        (messages.is_empty() && (self.statuses.is_empty() || self.is_full)) || self.append(messages)
+    }
+
+    fn append(&mut self, mut messages: Vec<Message>) -> bool {
         let count = messages.len() as u64;
-        if count == 0 && (self.statuses.is_empty() || self.is_full) {
-            return true;
-        }
         messages.extend(self.statuses.iter().map(|(topic, payload)| retained(topic, payload)));
         let result = self.publisher.client.publish_all(&messages);
         match (&result, std::mem::replace(&mut self.is_full, result.is_err())) {

@@ -35,7 +35,7 @@ fn main() -> ExitCode {
 
 /// Prints the map's warnings and requests.
 fn check() -> Result<(), String> {
-    let map = Source::new(settings::map_path(), None).changed().ok_or("failed to read the map")?;
+    let map = Source::from_environment(None)?.changed().ok_or("failed to read the map")?;
     let map = map.map_err(|error| format!("invalid map: {error}"))?;
     map.warnings.iter().for_each(|warning| println!("warning: {warning}"));
     for device in &map.devices {

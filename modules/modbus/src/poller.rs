@@ -14,7 +14,7 @@ use crate::bus::{Bus, Health, Job, Now, Output, State};
 use crate::command::{Command, Seen, Status};
 use crate::map::{Device, Link, Map, topic_level};
 use crate::report;
-use crate::settings::{self, Settings};
+use crate::settings::Settings;
 use crate::source::Source;
 
 /// How often the map's files are checked.
@@ -52,7 +52,7 @@ struct Controller {
 
 pub fn run() -> Result<(), String> {
     let settings = Settings::from_environment()?;
-    let source = Source::new(settings::map_path(), Some(settings.data.join("last-map.json")));
+    let source = Source::from_environment(Some(settings.data.join("last-map.json")))?;
     let mut poller = Poller {
         broker: Broker::open(&settings)?,
         settings,
@@ -159,7 +159,7 @@ impl Poller {
     }
 
     fn check_map(&mut self) {
-        self.broker.open_commands();
+        self.broker.retry();
         match self.source.changed() {
             Some(Ok(map)) => {
                 self.next_map = Some(map);

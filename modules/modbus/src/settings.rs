@@ -10,7 +10,9 @@ use sampan_guest::mqtt::Options;
 use crate::source::replace;
 
 const VOLUME: &str = "/data";
-const SMALLEST_OUTBOX: u64 = 64 << 10;
+const SMALLEST_SIZE: u64 = 64 << 10;
+/// The default, which fits a container of 4 MiB.
+pub const MAP_MEMORY: u64 = 2 << 20;
 /// The node's variables for handlers, which mean nothing to a poller.
 const IGNORED: [&str; 7] =
     ["TOPICS", "SUBJECTS", "QOS", "GROUP", "CONCURRENCY", "MAX_ATTEMPTS", "DEAD_LETTER_TOPIC"];
@@ -37,6 +39,10 @@ fn parsed<T>(name: &str, expected: &str, parse: impl FnOnce(&str) -> Option<T>) 
 
 pub fn map_path() -> PathBuf {
     variable("SAMPAN_MODBUS_MAP").unwrap_or_else(|| "/etc/config".into()).into()
+}
+
+pub fn map_memory() -> Result<u64, String> {
+    Ok(parsed("SAMPAN_MODBUS_MAP_MEMORY", "at least 64Ki", bytes)?.unwrap_or(MAP_MEMORY))
 }
 
 impl Settings {
@@ -78,7 +84,7 @@ fn bytes(text: &str) -> Option<u64> {
         ("Gi", 1 << 30),
     ];
     let (_, unit) = units.into_iter().find(|(suffix, _)| text.strip_prefix(number) == Some(suffix))?;
-    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= SMALLEST_OUTBOX)
+    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= SMALLEST_SIZE)
 }
 
 fn data_directory() -> Result<PathBuf, String> {

@@ -6,7 +6,8 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::map::{self, Map};
+use crate::map::{self, Budget, Map};
+use crate::settings;
 
 /// The limit of a ConfigMap.
 const MAX_BYTES: u64 = 1 << 20;
@@ -18,6 +19,8 @@ type Version = (Option<PathBuf>, Vec<(PathBuf, u64, Option<SystemTime>)>);
 
 pub struct Source {
     path: PathBuf,
+    /// The most bytes that loading a map may take.
+    memory: u64,
     /// Where the last valid files are kept.
     copy: Option<PathBuf>,
     /// The content of the copy, while it could not be written.
@@ -26,8 +29,9 @@ pub struct Source {
 }
 
 impl Source {
-    pub fn new(path: PathBuf, copy: Option<PathBuf>) -> Self {
-        Self { path, copy, unsaved: None, seen: None }
+    pub fn from_environment(copy: Option<PathBuf>) -> Result<Self, String> {
+        let (path, memory) = (settings::map_path(), settings::map_memory()?);
+        Ok(Self { path, memory, copy, unsaved: None, seen: None })
     }
 
     /// The map or its error, at the first call and after the files have changed.
@@ -38,14 +42,14 @@ impl Source {
         if self.seen.as_ref() == Some(&version) {
             return None;
         }
-        let files = version.clone().and_then(|version| read(&version));
+        let files = version.clone().and_then(|version| read(&version, &Budget::new(self.memory)));
         // The files may be of two versions. The next call reads them again.
         if self.seen.is_some() && self.version() != version {
             return None;
         }
         self.seen = Some(version);
         Some(files.and_then(|files| {
-            let map = parse(&files)?;
+            let map = self.parse(&files)?;
             self.unsaved = self.copy.as_ref().and_then(|_| serde_json::to_vec(&files).ok());
             drop(files);
             if let Err(error) = self.save() {
@@ -57,7 +61,11 @@ impl Source {
 
     /// The last valid map of an earlier run.
     pub fn saved(&self) -> Option<Map> {
-        parse(&serde_json::from_slice(&fs::read(self.copy.as_ref()?).ok()?).ok()?).ok()
+        self.parse(&serde_json::from_slice(&fs::read(self.copy.as_ref()?).ok()?).ok()?).ok()
+    }
+
+    fn parse(&self, files: &Files) -> Result<Map, String> {
+        map::parse(files, &|name| std::env::var(name).ok(), &Budget::new(self.memory))
     }
 
     fn save(&mut self) -> io::Result<()> {
@@ -95,7 +103,7 @@ impl Source {
     }
 }
 
-fn read((_, files): &Version) -> Result<Files, String> {
+fn read((_, files): &Version, budget: &Budget) -> Result<Files, String> {
     if files.iter().map(|(_, size, _)| size).sum::<u64>() > MAX_BYTES {
         return Err("the map's files are larger than 1 MiB".into());
     }
@@ -104,21 +112,18 @@ fn read((_, files): &Version) -> Result<Files, String> {
         let read = File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes));
         read.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
         // Most of a generated telegraf.conf is comments.
-        let text = map::without_comments(&map::decode(&bytes));
-        Ok((path.file_name().unwrap_or_default().to_string_lossy().into_owned(), text))
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let text = map::decode(&bytes, budget).map_err(|error| format!("{name}: {error}"))?;
+        Ok((name, text))
     };
     files.iter().map(text).collect()
-}
-
-fn parse(files: &Files) -> Result<Map, String> {
-    map::parse(files, &|name| std::env::var(name).ok())
 }
 
 /// Replaces a file, so that a crash leaves its old or its new content.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    file.write_all(bytes)?;
-    file.sync_data()?;
-    fs::rename(new, path)
+    let written =
+        File::create(&new).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()));
+    // On a full volume, a part of the file would take the outbox's last room.
+    written.and_then(|()| fs::rename(&new, path)).inspect_err(|_| drop(fs::remove_file(&new)))
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 
 use sampan_guest::modbus::Table;
 
 use super::plan::Optimization;
 use super::section::{Result, Section};
-use super::{Field, Series, Tags};
+use super::{Field, Tags};
 use crate::codec::{Codec, Kind, Location, Order, Output};
 
 const MEASUREMENT: &str = "modbus";
@@ -51,7 +52,8 @@ pub struct Group {
 }
 
 pub enum Entry {
-    Field(Field, Series),
+    /// A field with its measurement and tags.
+    Field(Field, String, Rc<Tags>),
     /// Addresses that are read only to join requests.
     Omitted(Range<usize>),
 }
@@ -62,7 +64,7 @@ struct Parent<'a> {
     order: Order,
     location: Location,
     measurement: &'a str,
-    tags: Tags,
+    tags: Rc<Tags>,
     fields: Vec<Section<'a>>,
 }
 
@@ -108,10 +110,7 @@ fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>
                     .about("address", &format!("must have {} entries for this type", codec.kind.length())));
             }
             let measurement = section.string("measurement")?.unwrap_or(MEASUREMENT).into();
-            entries.push(Entry::Field(
-                field(&section, table, first, codec)?,
-                Series { measurement, tags: Tags::new() },
-            ));
+            entries.push(Entry::Field(field(&section, table, first, codec)?, measurement, Rc::default()));
         }
         if !entries.is_empty() {
             groups.push(Group { unit, table, optimization: Optimization::None, entries });
@@ -213,7 +212,7 @@ impl<'a> Parent<'a> {
             order: section.choice("byte_order", &ORDERS)?.unwrap_or(ABCD),
             location,
             measurement: section.string("measurement")?.unwrap_or(MEASUREMENT),
-            tags: section.tags("tags")?,
+            tags: section.tags("tags")?.into(),
             fields,
         })
     }
@@ -232,10 +231,7 @@ impl<'a> Parent<'a> {
             return Ok(Entry::Omitted(addresses));
         }
         let measurement = section.string("measurement")?.unwrap_or(self.measurement).into();
-        Ok(Entry::Field(
-            field(section, table, address, codec)?,
-            Series { measurement, tags: self.tags.clone() },
-        ))
+        Ok(Entry::Field(field(section, table, address, codec)?, measurement, Rc::clone(&self.tags)))
     }
 
     fn codec(&self, section: &Section<'_>) -> Result<Codec> {

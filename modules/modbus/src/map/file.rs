@@ -8,18 +8,16 @@ use toml::de::DeTable;
 use super::input::{self, Defaults};
 use super::section::{File, Result, Section};
 use super::text::{Variables, expand};
-use super::{Device, Map, topic_level};
+use super::{Budget, Device, Map, topic_level};
 
 /// Telegraf's default.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The parser recurses, and the stack is small.
-const MAX_DEPTH: usize = 10;
 
 /// The map of these files, by their names and texts, or its first error.
-pub fn parse(files: &BTreeMap<String, String>, variables: Variables<'_>) -> Result<Map> {
-    let files = files.iter().map(|(name, text)| match expand(text, variables) {
-        (text, ..=MAX_DEPTH) => Ok(File { name: name.clone(), text }),
-        _ => Err(format!("{name}: more than {MAX_DEPTH} brackets or braces are open at a time")),
+pub fn parse(files: &BTreeMap<String, String>, variables: Variables<'_>, budget: &Budget) -> Result<Map> {
+    let files = files.iter().map(|(name, text)| {
+        let text = expand(text, variables, budget).map_err(|error| format!("{name}: {error}"))?;
+        Ok(File { name: name.clone(), text })
     });
     let files = files.collect::<Result<Vec<_>>>()?;
     let tables = files.iter().map(|file| {
@@ -41,7 +39,7 @@ pub fn parse(files: &BTreeMap<String, String>, variables: Variables<'_>) -> Resu
         }
     }
     for section in &inputs {
-        map.devices.extend(input::read(section, &defaults, &mut map.warnings)?);
+        map.devices.extend(input::read(section, &defaults, budget, &mut map.warnings)?);
     }
     if map.devices.is_empty() {
         return Err("the map has no [[inputs.modbus]] with a field to read".into());

@@ -10,7 +10,7 @@ use super::fields::{self, Entry, Group};
 use super::filter::Filter;
 use super::plan::{self, Block};
 use super::section::{Result, Section};
-use super::{Device, Field, Link, Options, Series, Tags};
+use super::{Budget, Device, Field, Link, Options, Series, Tags};
 use crate::codec::Location;
 
 const MAX_BITS: u16 = 2000;
@@ -49,7 +49,12 @@ struct Layout<'a> {
 }
 
 /// The input's devices, without their topics.
-pub fn read(input: &Section<'_>, defaults: &Defaults, warnings: &mut Vec<String>) -> Result<Vec<Device>> {
+pub fn read(
+    input: &Section<'_>,
+    defaults: &Defaults,
+    budget: &Budget,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Device>> {
     let name = input.string("name")?.ok_or_else(|| input.missing("name"))?;
     let (link, workarounds) = (link(input)?, input.section("workarounds")?);
     let options = options(input, &workarounds, defaults)?;
@@ -81,8 +86,8 @@ pub fn read(input: &Section<'_>, defaults: &Defaults, warnings: &mut Vec<String>
             blocks: Vec::new(),
         });
         layout
-            .add(group, device, &mut seen)
-            .map_err(|field| input.about("name", &format!("{name:?}: {field}")))?;
+            .add(group, device, &mut seen, budget)
+            .map_err(|error| input.about("name", &format!("{name:?}: {error}")))?;
     }
     if options.heartbeat.is_none()
         && devices.values().flat_map(|device| &device.fields).any(|field| field.deadband > 0.0)
@@ -153,6 +158,16 @@ fn options(input: &Section<'_>, workarounds: &Section<'_>, defaults: &Defaults) 
     })
 }
 
+/// The position of a series among the device's, to which it is added if it is new.
+fn series_index(device: &mut Device, series: Series, budget: &Budget) -> Result<usize> {
+    if let Some(index) = device.series.iter().position(|other| *other == series) {
+        return Ok(index);
+    }
+    budget.spend_on_tags(&series.tags)?;
+    device.series.push(series);
+    Ok(device.series.len() - 1)
+}
+
 impl<'a> Layout<'a> {
     fn read(input: &Section<'a>, workarounds: &Section<'a>, defaults: &Defaults) -> Result<Self> {
         let is_single = workarounds.flag("one_request_per_field")?;
@@ -170,7 +185,13 @@ impl<'a> Layout<'a> {
     }
 
     /// Adds a group's fields and requests to its device. `seen` has the unit, series and name of the input's fields.
-    fn add(&self, group: Group, device: &mut Device, seen: &mut BTreeSet<(u8, usize, String)>) -> Result<()> {
+    fn add(
+        &self,
+        group: Group,
+        device: &mut Device,
+        seen: &mut BTreeSet<(u8, usize, String)>,
+        budget: &Budget,
+    ) -> Result<()> {
         let mut spans = Vec::new();
         for entry in group.entries {
             let (field, series) = match entry {
@@ -178,15 +199,12 @@ impl<'a> Layout<'a> {
                     spans.push((addresses, None));
                     continue;
                 }
-                Entry::Field(field, series) => (field, series),
+                Entry::Field(field, measurement, tags) => {
+                    (field, Series { measurement, tags: Tags::clone(&tags) })
+                }
             };
             let series = self.filter.apply(&self.tagged(series, device, group.table), &field.name);
-            let series = series.map(|series| {
-                device.series.iter().position(|other| *other == series).unwrap_or_else(|| {
-                    device.series.push(series);
-                    device.series.len() - 1
-                })
-            });
+            let series = series.map(|series| series_index(device, series, budget)).transpose()?;
             if series.is_some_and(|series| !seen.insert((device.unit, series, field.name.clone()))) {
                 return Err(format!(
                     "the field {field} of slave {} is duplicated in its measurement",

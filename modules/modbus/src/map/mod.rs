@@ -1,5 +1,6 @@
 //! The register map: Telegraf's configuration, checked and turned into devices with their requests. Pure.
 
+mod budget;
 mod fields;
 mod file;
 mod filter;
@@ -16,9 +17,10 @@ use std::time::Duration;
 use sampan_guest::device::serial::Parity;
 use sampan_guest::modbus::{Framing, Table};
 
+pub use self::budget::Budget;
 pub use self::file::parse;
 pub use self::plan::Block;
-pub use self::text::{decode, without_comments};
+pub use self::text::decode;
 use crate::codec::Codec;
 
 pub type Tags = BTreeMap<String, String>;

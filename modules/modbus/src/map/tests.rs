@@ -7,7 +7,15 @@ use super::*;
 const HEAD: &str = "[[inputs.modbus]]\nname = 'm'\ncontroller = 'tcp://meter:502'\n";
 
 pub fn load(text: &str) -> Result<Map, String> {
-    parse(&[("a.conf".to_owned(), text.to_owned())].into(), &|name| (name == "UNIT").then(|| "7".into()))
+    parse(
+        &[("a.conf".to_owned(), text.to_owned())].into(),
+        &|name| (name == "UNIT").then(|| "7".into()),
+        &budget(),
+    )
+}
+
+fn budget() -> Budget {
+    Budget::new(crate::settings::MAP_MEMORY)
 }
 
 /// The devices of an input with slave 1.
@@ -48,7 +56,7 @@ fn a_whole_telegraf_file_gives_its_devices_in_any_encoding() {
     let windows = text.replace('\n', " \r\n");
     let utf16 = format!("\u{feff}{windows}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [text.into(), format!("\u{feff}{windows}").into_bytes(), utf16] {
-        let Map { devices, warnings } = load(&without_comments(&decode(&bytes))).unwrap();
+        let Map { devices, warnings } = load(&decode(&bytes, &budget()).unwrap()).unwrap();
         assert_eq!(
             warnings,
             ["a.conf: these have no effect: agent.flush_interval, inputs.cpu, outputs.influxdb_v2"]
@@ -119,7 +127,9 @@ fn what_cannot_be_honoured_is_refused_by_name_and_line() {
         (load(&HEAD.replace("meter", "${NONE}")), "a.conf:3: controller has a variable that is not set"),
         (load(&format!("{HEAD}slave_id = 256\n{coil}")), "from 0 to 255"),
         (load(&format!("{HEAD}metricpass = 'true'")), "metricpass is not supported"),
-        (load(&format!("a = {}", "[".repeat(10_000))), "a.conf: more than 10 brackets"),
+        (load(&format!("a = {}", "[".repeat(10_000))), "a.conf: tables and lists are nested"),
+        (load(&format!("{}a = 1", "a.".repeat(70))), "nested"),
+        (load(&format!("a = ${{NONE:-{}}}", "[".repeat(70))), "nested"),
         (load(""), "no [[inputs.modbus]]"),
         (request("", "{address=65535, name='a', type='INT32'}"), "a.conf:6: address leaves no room"),
         (request("", "{address=0, name='a', type='INT24'}"), "\"INT24\" is not a known type"),
@@ -137,6 +147,34 @@ fn what_cannot_be_honoured_is_refused_by_name_and_line() {
         let error = result.unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn a_map_beyond_its_memory_is_refused_whatever_makes_it_large() {
+    let fields = |count, measurements: usize| -> String {
+        let field = |n| {
+            format!(
+                "{{ address = {n}, name = 'f{n}', type = 'INT16', measurement = 'm{}' }},\n",
+                n % measurements
+            )
+        };
+        (0..count).map(field).collect()
+    };
+    let tags: String = (0..100).map(|n| format!("tags.t{n} = '{}'\n", "x".repeat(250))).collect();
+    assert_eq!(request(&tags, &fields(700, 1)).unwrap().devices[0].fields.len(), 700);
+    for result in [
+        request("", &fields(5000, 1)),
+        request(&tags, &fields(100, 100)),
+        load(&"\n".repeat(100_000)),
+        load(&format!("a = [{}]", "[1],".repeat(10_000))),
+        load(&format!("a = '{}'", "x".repeat(600_000))),
+        load(&(0..3000).map(|n| format!("a{n}.b = 1\n")).collect::<String>()),
+    ] {
+        assert!(result.unwrap_err().contains("too large to load in 2048 KiB"));
+    }
+    let comments = b"  # Z\xe4hler, in Latin-1: 'a' = [{ and so on, to the end of the line\n".repeat(15_000);
+    assert_eq!(decode(&comments, &budget()).unwrap(), "\n".repeat(15_000));
+    assert!(decode(&vec![0xff; 1 << 20], &budget()).is_err());
 }
 
 #[test]

@@ -1,65 +1,145 @@
 //! What comes before TOML: encodings, comments and variables. Lines keep their numbers.
 
+use super::budget::{self, Budget};
+use super::section::Result;
+
+/// The parser recurses, and the stack is small.
+const MAX_DEPTH: usize = 10;
+
 /// Looks up an environment variable.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The text of a file in UTF-8 or, with a byte order mark, UTF-16. Invalid bytes are replaced: comments may have them.
-pub fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+/// The text of a file in UTF-8 or, with a byte order mark, UTF-16, without its comments. Invalid bytes are replaced:
+/// comments may have them. The file is not copied as a whole.
+pub fn decode(bytes: &[u8], budget: &Budget) -> Result<String> {
+    let mut scanner = Scanner::new(budget, None);
+    let mut utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        bytes.as_chunks().0.split_inclusive(|pair| unit(*pair) == u16::from(b'\n')).try_for_each(|line| {
+            let characters = char::decode_utf16(line.iter().copied().map(unit));
+            scanner
+                .scan(&characters.map(|one| one.unwrap_or(char::REPLACEMENT_CHARACTER)).collect::<String>())
+        })
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => rest.utf8_chunks().try_for_each(|chunk| {
+            scanner.scan(chunk.valid())?;
+            scanner.scan(if chunk.invalid().is_empty() { "" } else { "\u{fffd}" })
+        }),
+    }?;
+    Ok(scanner.output)
+}
+
+/// Removes comments and replaces variables. One that is not set stays as it is, as in Telegraf. It refuses a text that
+/// the parser's memory or stack would not hold.
+pub fn expand(text: &str, variables: Variables<'_>, budget: &Budget) -> Result<String> {
+    let mut scanner = Scanner::new(budget, Some(variables));
+    scanner.scan(text)?;
+    Ok(scanner.output)
+}
+
+/// Copies a text, and charges the budget for what parsing it will take.
+struct Scanner<'a> {
+    budget: &'a Budget,
+    variables: Option<Variables<'a>>,
+    output: String,
+    /// What ends the current string.
+    quote: Option<&'static str>,
+    is_in_comment: bool,
+    /// The open brackets and braces.
+    depth: usize,
+    /// The dots of the current key; `None` in a value.
+    dots: Option<usize>,
+}
+
+impl<'a> Scanner<'a> {
+    fn new(budget: &'a Budget, variables: Option<Variables<'a>>) -> Self {
+        let output = String::new();
+        Self { budget, variables, output, quote: None, is_in_comment: false, depth: 0, dots: Some(0) }
     }
-}
 
-pub fn without_comments(text: &str) -> String {
-    rewrite(text, None).0
-}
-
-/// Removes comments and replaces variables. One that is not set stays as it is, as in Telegraf.
-/// Also returns how deeply brackets and braces are nested.
-pub fn expand(text: &str, variables: Variables<'_>) -> (String, usize) {
-    rewrite(text, Some(variables))
-}
-
-fn rewrite(mut text: &str, variables: Option<Variables<'_>>) -> (String, usize) {
-    let (mut depth, mut deepest) = (0_usize, 0);
-    let (mut output, mut quote) = (String::new(), None::<&str>);
-    while !text.is_empty() {
-        let mut copied = 1;
-        match quote {
-            None if text.starts_with('#') => {
+    fn scan(&mut self, mut text: &str) -> Result<()> {
+        while let Some(first) = text.chars().next() {
+            if self.is_in_comment || (self.quote.is_none() && first == '#') {
+                self.output.truncate(self.output.trim_end_matches([' ', '\t']).len());
                 text = text.trim_start_matches(|character| character != '\n');
-                continue;
+                self.is_in_comment = text.is_empty();
+            } else if let Some((value, rest)) = self.variables.and_then(|variables| variable(text, variables))
+            {
+                self.insert(&value)?;
+                text = rest;
+            } else {
+                let (mut characters, count) = (text.chars(), self.step(first, text)?);
+                self.budget.spend(budget::BYTE * count * first.len_utf8())?;
+                self.output.extend(characters.by_ref().take(count));
+                text = characters.as_str();
             }
-            None if text.starts_with(['[', '{']) => (depth, deepest) = (depth + 1, deepest.max(depth + 1)),
-            None if text.starts_with([']', '}']) => depth = depth.saturating_sub(1),
+        }
+        Ok(())
+    }
+
+    /// Adds a variable's value, in which no further variable is replaced.
+    fn insert(&mut self, value: &str) -> Result<()> {
+        let Some(quote) = self.quote else {
+            let variables = self.variables.take();
+            let scanned = self.scan(value);
+            self.variables = variables;
+            return scanned;
+        };
+        self.budget.spend(budget::BYTE * value.len())?;
+        let escapes = quote.starts_with('"');
+        self.output += &if escapes { value.replace('\\', "\\\\").replace('"', "\\\"") } else { value.into() };
+        Ok(())
+    }
+
+    /// Follows the syntax at the text's beginning, and returns the number of characters to copy.
+    fn step(&mut self, first: char, text: &str) -> Result<usize> {
+        Ok(match self.quote {
             None => {
-                quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| text.starts_with(quote));
-                copied = quote.map_or(1, str::len);
+                self.count(first)?;
+                self.quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| text.starts_with(quote));
+                self.quote.map_or(1, str::len)
             }
             Some(open) if text.starts_with(open) => {
+                self.quote = None;
                 // A string of several lines may end with quotes of its own.
-                let run = text.bytes().take_while(|byte| open.as_bytes().contains(byte)).count();
-                (copied, quote) = (if open.len() == 1 { 1 } else { run }, None);
+                let run = text.bytes().take_while(|byte| open.as_bytes().contains(byte));
+                if open.len() == 1 { 1 } else { run.count() }
             }
-            Some(open) if open.starts_with('"') && text.starts_with('\\') => copied = 2,
-            Some(_) => {}
-        }
-        if let Some((value, rest)) = variables.and_then(|variables| variable(text, variables)) {
-            let escapes = quote.is_some_and(|quote| quote.starts_with('"'));
-            output += &if escapes { value.replace('\\', "\\\\").replace('"', "\\\"") } else { value };
-            text = rest;
-        } else {
-            let mut characters = text.chars();
-            output.extend(characters.by_ref().take(copied));
-            text = characters.as_str();
-        }
+            Some(open) if open.starts_with('"') && first == '\\' => 2,
+            Some(_) => 1,
+        })
     }
-    (output, deepest)
+
+    /// Accounts for a character outside of strings.
+    fn count(&mut self, character: char) -> Result<()> {
+        let is_blank = |character| matches!(character, ' ' | '\t');
+        let is_word = |character: char| {
+            !character.is_ascii() || character.is_ascii_alphanumeric() || "_-".contains(character)
+        };
+        let continues_token = self.output.chars().next_back().is_some_and(|last| {
+            (is_word(last) && is_word(character))
+                || (is_blank(last) && is_blank(character))
+                || last == '\r' && character == '\n'
+        });
+        let is_header = self.depth == 0 && self.dots.is_some();
+        let (cost, depth, dots) = match (character, self.dots) {
+            ('{', _) => (budget::TABLE, self.depth + 1, Some(0)),
+            ('[', dots) => (if is_header { budget::TABLE } else { budget::LIST }, self.depth + 1, dots),
+            (']' | '}', _) => (0, self.depth.saturating_sub(1), None),
+            ('.', Some(dots)) => (budget::TABLE, self.depth, Some(dots + 1)),
+            ('=', _) => (budget::VALUE, self.depth, None),
+            (',', _) => (budget::VALUE, self.depth, Some(0)),
+            ('\n', _) => (0, self.depth, Some(0)),
+            (_, dots) => (0, self.depth, dots),
+        };
+        (self.depth, self.dots) = (depth, dots);
+        if depth + dots.unwrap_or(0) > MAX_DEPTH {
+            return Err(format!("tables and lists are nested more than {MAX_DEPTH} levels deep"));
+        }
+        self.budget.spend(cost + if continues_token { 0 } else { budget::TOKEN })
+    }
 }
 
 /// The value of the variable with which the text begins, and the text after it.
@@ -102,13 +182,13 @@ mod tests {
             _ => None,
         };
         for (text, expected) in [
-            ("a = ${A} # it's ${A}\nb = \"$A#\"", "a = 1 \nb = \"1#\""),
+            ("a = ${A} # it's ${A}\nb = \"$A#\"", "a = 1\nb = \"1#\""),
             ("${B:-2} ${EMPTY:-3} ${EMPTY-4}. ${A:?unset}", "2 3 . 1"),
             ("'${B} $B ${B:?unset} ${A' $", "'${B} $B ${B:?unset} ${A' $"),
             (r##""\"#${QUOTED}" '\'#"##, r##""\"#a\"b" '\'"##),
-            ("\"\"\"\n# \"a\"\"\"\" # b", "\"\"\"\n# \"a\"\"\"\" "),
+            ("\"\"\"\n# \"a\"\"\"\" # b", "\"\"\"\n# \"a\"\"\"\""),
         ] {
-            assert_eq!(expand(text, &variables).0, expected);
+            assert_eq!(expand(text, &variables, &Budget::new(1 << 20)).unwrap(), expected);
         }
     }
 }

@@ -17,7 +17,6 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 use self::model::Model;
 use crate::map::Map;
 use crate::poller::CHECK_INTERVAL;
-use crate::settings;
 use crate::source::Source;
 
 /// A further client replaces the oldest one.
@@ -39,7 +38,7 @@ struct Client {
 }
 
 pub fn run() -> Result<(), String> {
-    let (mut source, mut ports) = (Source::new(settings::map_path(), None), BTreeMap::new());
+    let (mut source, mut ports) = (Source::from_environment(None)?, BTreeMap::new());
     load(source.changed().ok_or("failed to read the map")?, &mut ports)?;
     readiness::set(true);
     let (started, mut checked) = (Instant::now(), Instant::now());
