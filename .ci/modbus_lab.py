@@ -78,10 +78,11 @@ class Meter:
 class Lab:
     def __init__(self, sampan: str, kubectl: str, work: Path) -> None:
         self.sampan, self.work = sampan, work
-        # With this flag, kubectl fails while the file is missing, instead of trying localhost:8080.
-        self.kubectl = [kubectl, "--kubeconfig", str(work / "data/kubeconfig.yaml")]
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.ports = {name: free_port() for name in ("broker", "tcp", "faulty", "rtu", "api")}
+        self.kubeconfig = work / "data/kubeconfig.yaml"
+        # With an empty kubeconfig and no server, kubectl would try localhost:8080.
+        self.kubectl = [kubectl, "--kubeconfig", str(self.kubeconfig), "--server", f"https://127.0.0.1:{self.ports['api']}"]
         # It refuses connections, and no other program can take its port.
         self.closed = socket.socket()
         self.closed.bind(("127.0.0.1", 0))
@@ -91,6 +92,7 @@ class Lab:
         self.subnet = random.randrange(20, 220)
         self.environment = os.environ | {
             "HOME": str(work),
+            "KUBECONFIG": str(self.kubeconfig),
             "SAMPAN_DATA_DIR": str(work / "data"),
             "SAMPAN_CONTAINER_RUNTIME_ENDPOINT": "none",
         }
@@ -151,8 +153,7 @@ class Lab:
         network = ["--cluster-cidr", f"10.{self.subnet}.0.0/16", "--service-cidr", f"100.{64 + self.subnet % 64}.0.0/16"]
         device = ["--device", f"sampan.dev/serial={self.work}/poller.tty"]
         self.start("sampan", self.sampan, "dev", "--https-listen-port", str(self.ports["api"]), *network, *device)
-        kubeconfig = Path(self.kubectl[-1])
-        until("the kubeconfig", lambda: kubeconfig.exists() and kubeconfig.stat().st_size)
+        until("the kubeconfig", lambda: self.kubeconfig.exists() and self.kubeconfig.stat().st_size)
         until("the API", lambda: self.attempt(*self.kubectl, "get", "serviceaccount", "default").returncode == 0)
 
     def attempt(self, *command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:

@@ -77,8 +77,26 @@ def register_map(lab: Lab, name: str = "faulty") -> str:
     return "\n".join(sections)
 
 
+def padded_map(lab: Lab) -> str:
+    """A map whose readings fill the volume quickly."""
+    padding = "".join(f'tag{number} = "{"x" * 250}"\n' for number in range(100))
+    return register_map(lab).replace("[global_tags]\n", f"[global_tags]\n{padding}")
+
+
+def wide_input(lab: Lab, name: str, fields: int) -> str:
+    field = '  {{ name = "field_{}", byte_order = "AB", data_type = "UINT16", scale = 1.0, address = [0] }},\n'
+    head = f'[[inputs.modbus]]\nname = "{name}"\ncontroller = "tcp://127.0.0.1:{lab.ports["faulty"]}"\nslave_id = 1\n'
+    return f"{head}input_registers = [\n{''.join(map(field.format, range(fields)))}]\n"
+
+
 def apply(lab: Lab, kind: str, name: str, **content: Any) -> None:
-    lab.k("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}} | content))
+    lab.k(
+        "apply",
+        "--server-side",
+        "-f",
+        "-",
+        stdin=json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}} | content),
+    )
 
 
 def start_pod(lab: Lab, name: str) -> None:
@@ -99,6 +117,10 @@ def start_pod(lab: Lab, name: str) -> None:
 
 def wait_ready(lab: Lab, value: bool) -> None:
     lab.k("wait", f"--for=condition=Ready={value}", "pod/poller", "--timeout=100s")
+
+
+def restarts(lab: Lab) -> int:
+    return int(lab.k("get", "pod", "poller", "-o", "jsonpath={.status.containerStatuses[0].restartCount}"))
 
 
 def counted(lab: Lab, since: int = 0) -> list[int]:
@@ -203,7 +225,7 @@ def a_changed_map_is_taken_up(lab: Lab) -> None:
     apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab, "renamed")})
     lab.expect("renamed/1/readings")
     until("the end of the old device's status", lambda: lab.received("faulty/1/status")[-1] is None)
-    assert lab.k("get", "pod", "poller", "-o", "jsonpath={.status.containerStatuses[0].restartCount}") == "0"
+    assert restarts(lab) == 0
 
 
 def a_bad_map_leaves_the_old_one_running_also_after_a_restart(lab: Lab) -> None:
@@ -243,9 +265,7 @@ def kills_during_an_outage_lose_only_the_reading_in_progress(lab: Lab) -> None:
 
 
 def a_full_volume_is_reported_and_keeps_what_is_stored(lab: Lab) -> None:
-    padding = "".join(f'tag{number} = "{"x" * 250}"\n' for number in range(100))
-    padded = register_map(lab).replace("[global_tags]\n", f"[global_tags]\n{padding}")
-    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": padded})
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": padded_map(lab)})
     first = lab.expect("counter/1/readings", lambda reading: "tag0" in reading["tags"])["fields"]["n"]
     lab.stop("mosquitto")
     stored = count_on(lab, 3)
@@ -259,6 +279,36 @@ def a_full_volume_is_reported_and_keeps_what_is_stored(lab: Lab) -> None:
     wait_ready(lab, True)
 
 
+def a_start_on_a_full_volume_sends_what_is_stored(lab: Lab) -> None:
+    lab.stop("mosquitto")
+    first, reports = lab.meters["tcp"].count, lab.k("logs", "poller").count("new readings are lost")
+    stored = count_on(lab, 3)
+    until("the report", lambda: lab.k("logs", "poller").count("new readings are lost") > reports)
+    lab.k("delete", "pod", "poller")
+    # The poller also tries to save a copy of a changed map.
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": padded_map(lab) + wide_input(lab, "wide", 50)})
+    start_pod(lab, "poller")
+    until("the new pod's report", lambda: "new readings are lost" in lab.attempt(*lab.kubectl, "logs", "poller").stdout)
+    lab.start_broker()
+    last = count_on(lab, 3)
+    until("new readings", lambda: counted(lab)[-1] >= last)
+    assert set(range(first + 1, stored)) <= set(counted(lab))
+    wait_ready(lab, True)
+    assert restarts(lab) == 0
+
+
+def large_maps_are_loaded_or_refused_within_the_memory_limit(lab: Lab) -> None:
+    comments = f"  # {'x' * 95}\n" * 7000
+    for name, fields, more in (("wide", 400, comments), ("wider", 560, ""), ("widest", 570, "")):
+        apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab) + wide_input(lab, name, fields) + more})
+        lab.expect(f"{name}/1/readings")
+    since = len(lab.messages)
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": wide_input(lab, "huge", 5000)})
+    lab.expect("gw/status", lambda status: "too large" in (status.get("map_error") or ""), since)
+    lab.expect("widest/1/readings", since=len(lab.messages))
+    assert restarts(lab) == 0
+
+
 STEPS = [
     the_pods_become_ready,
     values_arrive_over_tcp_rtu_over_tcp_and_a_serial_line,
@@ -270,7 +320,12 @@ STEPS = [
     a_changed_map_is_taken_up,
     a_bad_map_leaves_the_old_one_running_also_after_a_restart,
 ]
-FAULTS = [kills_during_an_outage_lose_only_the_reading_in_progress, a_full_volume_is_reported_and_keeps_what_is_stored]
+FAULTS = [
+    kills_during_an_outage_lose_only_the_reading_in_progress,
+    a_full_volume_is_reported_and_keeps_what_is_stored,
+    a_start_on_a_full_volume_sends_what_is_stored,
+    large_maps_are_loaded_or_refused_within_the_memory_limit,
+]
 
 
 def main(sampan: str, kubectl: str, part: str = "") -> int:
