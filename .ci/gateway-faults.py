@@ -2,6 +2,7 @@
 
 It goes through an outage of the cloud, kills of the server at random moments, and a full disk. A reading counts as
 acknowledged when a subscriber of the gateway's broker has got it; all of those must reach the cloud, in order.
+So must its alarms. The script needs a network namespace and a mount namespace of its own.
 """
 
 import argparse
@@ -57,6 +58,9 @@ class Subscriber:
         numbers = (json.loads(text)["fields"]["energy"] for topic, text in lines if topic.endswith("/readings"))
         return list(dict.fromkeys(numbers))
 
+    def alarms(self) -> set[str]:
+        return {line.split(" ", 1)[1] for line in self.file.read_text().split("\n")[:-1] if "alarms/" in line}
+
     def await_more(self, count: int) -> None:
         wanted = len(self.readings()) + count
         eventually(f"{count} more readings in {self.file.name}", lambda: len(self.readings()) >= wanted)
@@ -68,6 +72,11 @@ class Gateway:
     def __init__(self, lab: Lab) -> None:
         self.lab, self.server, self.work = lab, lab.server, lab.work
         self.processes: list[subprocess.Popen[bytes]] = []
+
+    def start_peers(self) -> None:
+        meter = socketserver.ThreadingTCPServer((SERVER_ADDRESS, METER_PORT), Meter)
+        meter.daemon_threads = True
+        threading.Thread(target=meter.serve_forever, daemon=True).start()
         self.mosquitto = self.start_cloud()
         connect = ("-h", SERVER_ADDRESS, "-p", str(CLOUD_PORT))
         eventually("Mosquitto", lambda: run("mosquitto_pub", *connect, "-t", "probe", "-n") == "")
@@ -100,13 +109,14 @@ class Gateway:
         manifests = manifests.replace("meter:1502", f"{SERVER_ADDRESS}:{METER_PORT}")
         run(self.lab.sampan, "apply", "-f", "-", stdin=manifests)
         eventually("an alarm in the cloud", lambda: "sites/1/alarms/meter/1 " in self.cloud.file.read_text(), FIRST_START)
-        self.local = self.subscribe("gateway", "-h", self.address("broker"), "-t", "modbus/+/+/readings")
+        self.local = self.subscribe("gateway", "-h", self.address("broker"), "-t", "modbus/+/+/readings", "-t", "alarms/#")
 
     def check(self, what: str) -> None:
         """Checks that the gateway works, and that the cloud has every acknowledged reading."""
         self.local.await_more(3)
         eventually("the page", lambda: http_status(self.address("page"), 8080) == 200)
-        acknowledged = self.local.readings()
+        acknowledged, alarms = self.local.readings(), self.local.alarms()
+        eventually("every acknowledged alarm in the cloud", lambda: alarms <= self.cloud.alarms())
         eventually("the last acknowledged reading in the cloud", lambda: acknowledged[-1] in self.cloud.readings())
         arrived = self.cloud.readings()
         if lost := sorted(set(acknowledged) - set(arrived)):
@@ -171,11 +181,9 @@ def main() -> int:
     # The usual temporary directory may be in memory.
     work = Path(tempfile.mkdtemp(prefix="sampan-gateway-", dir="/var/tmp"))
     lab = Lab(work, options.sampan.resolve(), options.memory, options.memory)
-    meter = socketserver.ThreadingTCPServer((SERVER_ADDRESS, METER_PORT), Meter)
-    meter.daemon_threads = True
-    threading.Thread(target=meter.serve_forever, daemon=True).start()
     gateway, began = Gateway(lab), time.monotonic()
     try:
+        gateway.start_peers()
         gateway.start()
         gateway.check(f"the first start in {options.memory}, after {time.monotonic() - began:.0f} s")
         gateway.outage()
