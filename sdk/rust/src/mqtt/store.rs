@@ -11,6 +11,8 @@ use super::{Message, Options, Version, WhenFull};
 
 /// About so many bytes of rejected messages return to the outbox with one sync.
 const GROUP_BYTES: usize = 64 << 10;
+/// The note on the rejected messages while one of them was set aside without proof.
+const UNPROVEN: [u8; 1] = [1];
 
 pub(super) struct Store {
     pub outbox: Outbox,
@@ -85,6 +87,23 @@ impl Store {
             None => self.rejected.insert(Outbox::open(&self.rejected_folder, self.rejected_capacity)?),
         };
         rejected.push(record.as_slice(), WhenFull::Refuse)
+    }
+
+    /// Records that the broker may have failed at all messages, not only at the one that was set aside last.
+    pub(super) fn mark_unproven(&mut self) {
+        if let Some(rejected) = self.rejected.as_mut().filter(|rejected| rejected.head() < rejected.end()) {
+            rejected.set_note(UNPROVEN.to_vec());
+        }
+    }
+
+    /// The broker has recovered. The rejected messages return if one of them was set aside without proof.
+    pub(super) fn retry_unproven(&mut self) {
+        if self.rejected.as_ref().is_some_and(|rejected| rejected.note() == UNPROVEN)
+            && let Err(error) = self.retry_rejected()
+        {
+            log::warn!("failed to send again the messages that were set aside: {error}");
+            self.mark_unproven();
+        }
     }
 
     /// Moves the rejected messages to the end of the outbox, and returns their number.

@@ -67,6 +67,11 @@ impl Trial {
         self.proofs > 0
     }
 
+    /// Whether the failures are more than those of an ordinary loss of the connection.
+    pub(super) fn has_failed_often(self) -> bool {
+        self.failures >= FAILURES_AT_FIRST
+    }
+
     pub(super) fn is_overdue(self) -> bool {
         self.failures >= FAILURES_WITHOUT_PROBE
     }
@@ -74,7 +79,7 @@ impl Trial {
     pub(super) fn step(self) -> Step {
         if self.proofs >= PROOFS && self.recent > 0 {
             Step::Reject
-        } else if self.failures >= FAILURES_AT_FIRST && self.recent >= FAILURES_BETWEEN {
+        } else if self.has_failed_often() && self.recent >= FAILURES_BETWEEN {
             Step::Probe
         } else {
             Step::Send

@@ -180,6 +180,13 @@ impl Outbox {
         }
     }
 
+    /// Appends a copy of a record that is about to be removed, also if the outbox is full.
+    pub(super) fn repeat(&mut self, position: u64) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        self.read(position)?.0.iter().for_each(|record| frame(record, &mut bytes));
+        self.append(&bytes)
+    }
+
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let limit = MAX_SEGMENT_BYTES.min(self.capacity / 8);
         let last = self.segments.last().copied().filter(|last| !self.is_sealed && self.end - last < limit);

@@ -304,7 +304,9 @@ impl Sender {
     fn reject(&mut self, start: u64, topic: &str, why: &str) -> String {
         match self.store.set_aside(start) {
             Ok(()) => format!("a message to {topic}: {why}"),
-            Err(error) => format!("a message to {topic}: {why}; it could not be set aside: {error}"),
+            Err(error) => {
+                format!("a message to {topic}: {why}; it is lost, since it could not be set aside: {error}")
+            }
         }
     }
 

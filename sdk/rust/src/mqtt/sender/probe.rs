@@ -32,14 +32,18 @@ impl Sender {
             return Ok(None);
         };
         if trial.step() == Step::Reject {
+            let Some(report) = self.give_way(start, &first.topic) else { return Ok(None) };
             self.flights.retain(|flight| flight.start == start || flight.start >= trial.delivered);
             self.flights.iter_mut().take(1).for_each(|flight| flight.end = end.max(trial.delivered));
-            return Ok(Some(self.reject(start, &first.topic, &self.symptom.clone())));
+            return Ok(Some(report));
         }
         let Some(candidate) = self.choose(first, end, limits, now)? else {
             // This is no proof, so the message gives way only if it is kept.
             let gives_way =
                 trial.is_overdue() && end < self.store.outbox.end() && self.store.set_aside(start).is_ok();
+            if gives_way {
+                self.store.mark_unproven();
+            }
             return Ok(gives_way.then(|| format!("a message to {}: {}", first.topic, self.symptom)));
         };
         let (id, message) = (self.next_id(), self.fit(candidate.message, limits));
@@ -48,6 +52,22 @@ impl Sender {
             Some(Flight { stage: self.sent(now), ..Flight::new(candidate.start, candidate.end, id) });
         self.pace.sent(now.running);
         Ok(None)
+    }
+
+    /// Moves a message that has failed its trial out of the way, and returns the report. The cause may be a policy that
+    /// is mended later, so the message stays first if it cannot be kept elsewhere.
+    fn give_way(&mut self, start: u64, topic: &str) -> Option<String> {
+        let report = format!("a message to {topic}: {}", self.symptom);
+        let Err(error) = self.store.set_aside(start) else { return Some(report) };
+        match self.store.outbox.repeat(start) {
+            Ok(()) => {
+                Some(format!("{report}; it is sent again later, since it could not be set aside: {error}"))
+            }
+            Err(error) => {
+                log::warn!("failed to set aside {report}; it holds up the others: {error}");
+                None
+            }
+        }
     }
 
     /// The probe for the first message, which ends at `second`.

@@ -40,12 +40,16 @@ impl Sender {
             self.probe_taken(&probe);
             return Ok(None);
         }
-        let sent = self.sent(now);
+        let (sent, trial) = (self.sent(now), self.trial());
         // A late acknowledgement also counts for a message that waits to be sent again.
         let awaits = |flight: &&mut super::Flight| {
             flight.id == id && flight.stage != Stage::Done && (flight.was_sent || flight.is_open())
         };
         let Some(flight) = self.flights.iter_mut().find(awaits) else { return Ok(None) };
+        // The broker takes what it has failed at, so the trouble was its own.
+        if trial.has_failed_often() && flight.start == self.store.outbox.head() && !flight.is_abandoned {
+            self.store.retry_unproven();
+        }
         if packet.kind == kind::PUBREC {
             flight.stage = sent;
             self.store.outbox.set_received(flight.start);

@@ -145,12 +145,13 @@ impl Session {
             return Ok(None);
         };
         self.sender.check_acknowledgements(now)?;
-        if self.pings == 0 && self.sender.due(Read::Unconfirmed).is_some_and(|due| due <= now.running) {
-            self.ping(now);
-        }
         let in_flight = if self.caution == Caution::SendsOne { 1 } else { limits.in_flight };
         let limits = Limits { qos: limits.qos.min(self.max_qos), in_flight, ..limits };
         let event = self.sender.fill(limits, now, &mut self.output)?;
+        // It follows the messages, because its response shows that the broker has read all that were sent until now.
+        if self.pings == 0 && self.sender.due(Read::Unconfirmed).is_some_and(|due| due <= now.running) {
+            self.ping(now);
+        }
         if self.caution == Caution::SendsOne && self.sender.has_written() {
             self.caution = Caution::AwaitsSecondPing;
             self.ping(now);
@@ -202,7 +203,8 @@ impl Session {
         let (is_resumed, limits) = packet.acceptance(self.options.version)?;
         self.sender.version = self.options.version;
         let capabilities = packet.capabilities(self.options.version).ok_or_else(wire::malformed)?;
-        let (wanted, known) = (self.options.session_expiry, self.capabilities.as_ref());
+        let wanted = if self.is_clean { 0 } else { self.options.session_expiry };
+        let known = self.capabilities.as_ref();
         if let Some(seconds) = capabilities.session_expiry
             && seconds < wanted
             && known.is_none_or(|known| known.session_expiry != Some(seconds))
@@ -213,7 +215,7 @@ impl Session {
             );
         }
         if !is_resumed {
-            if known.is_some() && self.filters.values().any(Option::is_some) {
+            if wanted > 0 && known.is_some() && self.filters.values().any(Option::is_some) {
                 log::warn!(
                     "the broker has lost the session, and with it any messages that waited for this client"
                 );

@@ -235,6 +235,43 @@ fn a_message_gives_way_at_last_to_others_that_cannot_be_probes() {
 }
 
 #[test]
+fn messages_that_gave_way_without_proof_return_when_the_broker_recovers() {
+    let mut rig = Rig::new(Version::V311);
+    let messages = numbered(["a"; 3]).into_iter().map(|message| Message { qos: Qos::ExactlyOnce, ..message });
+    rig.publish(&messages.collect::<Vec<_>>());
+    rig.run(1000, |_, _| Reaction::Close);
+    assert_eq!(rig.discarded.len(), 2);
+    rig.restart();
+    assert_eq!(rig.run(50, |_, _| Reaction::Take), ["2", "0", "1"]);
+    assert_eq!((rig.session.backlog(), rig.session.sender.store.rejected_bytes()), (0, 0));
+}
+
+#[test]
+fn a_message_that_fails_its_trial_and_cannot_be_set_aside_goes_to_the_end_even_of_a_full_outbox() {
+    let mut rig = Rig::with(|options| options.outbox_bytes = 80);
+    std::fs::write(rig.folder.path().join("rejected"), "a file in the directory's place").unwrap();
+    rig.publish(&numbered(["a", "b", "b"]));
+    assert!(rig.session.sender.store.publish(&numbered(["a"]), 0).is_err());
+    let broker = |message: &Message, _| if message.topic == "b" { Reaction::Take } else { Reaction::Close };
+    assert_eq!(rig.run(500, broker), ["1", "2"]);
+    rig.restart();
+    assert_eq!(rig.run(50, |_, _| Reaction::Take), ["0"]);
+}
+
+#[test]
+fn a_ping_follows_the_messages_that_its_response_confirms() {
+    let mut rig = Rig::new(Version::V311);
+    rig.publish(&numbered(["a"]));
+    rig.sent();
+    rig.now.running += 5 * SECOND;
+    rig.publish(&numbered(["a"]));
+    assert_eq!(
+        rig.sent().iter().map(|packet| packet.kind).collect::<Vec<_>>(),
+        [kind::PUBLISH, kind::PINGREQ]
+    );
+}
+
+#[test]
 fn a_message_that_is_not_authorized_stays_if_it_cannot_be_set_aside() {
     let mut rig = Rig::new(Version::V5);
     std::fs::write(rig.folder.path().join("rejected"), "a file in the directory's place").unwrap();
