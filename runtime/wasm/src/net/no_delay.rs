@@ -5,13 +5,16 @@
 
 use std::os::fd::RawFd;
 
+/// The most descriptors that are examined, so that a bind stays cheap however many are open.
+const MAX_DESCRIPTORS: usize = 4096;
+
 /// Sets `TCP_NODELAY` on this process's TCP sockets with this local port. A socket that is missed works too, only slower.
 pub(super) fn set(port: u16) {
     let Ok(entries) = std::fs::read_dir("/proc/self/fd").or_else(|_| std::fs::read_dir("/dev/fd")) else {
         return;
     };
     let numbers = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    numbers.for_each(|number| set_if_bound(number, port));
+    numbers.take(MAX_DESCRIPTORS).for_each(|number| set_if_bound(number, port));
 }
 
 #[allow(unsafe_code, reason = "the safe calls need a descriptor that is owned or borrowed")]
