@@ -207,6 +207,15 @@ impl Client {
         })
     }
 
+    /// Ends the connection without the will, so that the broker sends the unacknowledged messages again on the next.
+    /// No [`Event::Disconnected`] follows.
+    pub fn reconnect(&mut self) {
+        if let State::Open(connection) = &mut self.state {
+            let _ = connection.close(&mut self.session, FAREWELL);
+            self.pause();
+        }
+    }
+
     /// Sends what it can in this time, and ends the connection without the will. The rest stays in the outbox;
     /// messages that arrive meanwhile stay unacknowledged.
     ///

@@ -30,6 +30,7 @@ mod trial;
 mod types;
 
 pub use client::Client;
+pub use outbox::Queue;
 pub use sampan_mqtt_wire as wire;
 pub use types::{Acknowledge, Delivery, Event, Options, Receipt, WhenFull};
 pub use wire::{Message, Properties, Qos, Version};

@@ -6,6 +6,7 @@
 //! goes on when `head` cannot be written, and an outbox on a full volume drains.
 
 mod disk;
+mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use std::io::{self, BufReader, ErrorKind, Read, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use self::disk::{Disk, Volume, is_full};
+pub use self::queue::Queue;
 use super::WhenFull;
 use crate::host::sync_directory;
 
