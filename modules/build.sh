@@ -25,9 +25,9 @@ for guest in "${@%/Cargo.toml}"; do
     sqlite) CC_wasm32_wasip1=${WASI_CC:-clang} CFLAGS_wasm32_wasip1="-isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi}" \
       LIBSQLITE3_FLAGS="-USQLITE_ENABLE_LOAD_EXTENSION -USQLITE_ENABLE_FTS3 -DSQLITE_OMIT_LOAD_EXTENSION" \
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build sqlite wasm32-wasip1 sqlite ;;
-    # So is QuickJS, whose build script would download a compiler. Small functions take a node less memory to compile.
+    # So is QuickJS. Small functions take a node less memory to compile.
     # The checksum makes Cargo notice a change of the header.
-    js) RQUICKJS_SYS_NO_WASI_SDK=1 CC_wasm32_wasip2=${WASI_CC:-clang} \
+    js) CC_wasm32_wasip2=${WASI_CC:-clang} \
       CFLAGS_wasm32_wasip2="--target=wasm32-wasi -isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi} -Oz -finline-hint-functions
         -mbulk-memory -msign-ext -mnontrapping-fptoint -include $PWD/js/stack.h -DSTACK_H=$(cksum <js/stack.h | tr ' ' _)" \
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=196608" build js wasm32-wasip2 js ;;
