@@ -19,9 +19,15 @@ use crate::broker::Resources;
 use crate::config::Config;
 use crate::store::Lifetime;
 
+// The node contains this module as it does the toolbox, so the interface without versions suits both.
 #[allow(unsafe_code, clippy::all, clippy::restriction, reason = "generated")]
 mod node {
-    wit_bindgen::generate!({ path: "wit", world: "mqtt" });
+    wit_bindgen::generate!({
+        path: "../toolbox/wit",
+        inline: "package sampan:mqtt; world mqtt { import sampan:toolbox/container; }",
+        world: "sampan:mqtt/mqtt",
+        generate_all,
+    });
 }
 
 /// Where the queues are kept without persistence.
