@@ -112,6 +112,8 @@ spec:
           env:
             - {name: SAMPAN_MQTT_BROKER, value: "mqtt://broker:1883"}
             - {name: SAMPAN_MQTT_CLIENT_ID, value: rules}
+            # This rule fails only for a message that is not a reading, which must not hold up the later ones.
+            - {name: SAMPAN_MQTT_MAX_ATTEMPTS, value: "3"}
           volumeMounts:
             - {name: scripts, mountPath: /etc/scripts}
             - {name: data, mountPath: /data}

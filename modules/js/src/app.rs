@@ -145,7 +145,7 @@ impl App {
             let Some(broker) = self.broker.as_mut().filter(|_| self.versions.working().is_some()) else {
                 return;
             };
-            let Some(message) = broker.inbox.start(now) else { return };
+            let Some(message) = broker.start(now) else { return };
             let (topic, fields) = (message.topic.clone(), Plain::message(message));
             let matches = |filter: &&String| topic::matches(filter, &topic) && !broker.is_dead_letter(&topic);
             let filters = Plain::Texts(self.exports.filters.iter().filter(matches).cloned().collect());

@@ -10,6 +10,7 @@ mod inbox;
 mod node;
 mod settings;
 mod source;
+mod spool;
 mod versions;
 
 use std::process::ExitCode;

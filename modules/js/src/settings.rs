@@ -14,6 +14,8 @@ use crate::{broker, inbox, node};
 const DEFAULT_SCRIPT: &str = "/etc/scripts/main.js";
 /// The memory of the container without a script's heap and buffers.
 const BASE_BYTES: u64 = 1536 << 10;
+/// As for the handlers that the node calls.
+const DEAD_LETTER_ATTEMPTS: u16 = 10;
 const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 pub struct Settings {
@@ -55,8 +57,9 @@ impl Settings {
 }
 
 fn read_broker(message_bytes: usize) -> io::Result<Option<broker::Settings>> {
-    let default = if Path::new("/data").is_dir() { "/data" } else { "/tmp" };
-    let data = PathBuf::from(variable("SAMPAN_JS_DATA_DIR").as_deref().unwrap_or(default));
+    let volume =
+        variable("SAMPAN_JS_DATA_DIR").or_else(|| Path::new("/data").is_dir().then(|| "/data".into()));
+    let data = PathBuf::from(volume.as_deref().unwrap_or("/tmp"));
     // MQTT obliges brokers to accept only 23 letters and digits.
     let random_id = format!("js{:016x}", RandomState::new().hash_one(0));
     let Some(mut options) = Options::from_env(&random_id, data.join("outbox"))? else { return Ok(None) };
@@ -72,15 +75,18 @@ fn read_broker(message_bytes: usize) -> io::Result<Option<broker::Settings>> {
         }
         text => Ok(text.map(|text| text.trim_end_matches('/').to_owned())),
     };
+    let dead_letter_topic = level("SAMPAN_MQTT_DEAD_LETTER_TOPIC", &[])?;
+    let attempts = if dead_letter_topic.is_some() { DEAD_LETTER_ATTEMPTS } else { 0 };
     Ok(Some(broker::Settings {
         options,
         has_session,
         filters_file: data.join("filters"),
+        spool_directory: volume.map(|_| data.join("waiting")),
         qos: if number("SAMPAN_MQTT_QOS", 0, 2, 1)? == 0 { Qos::AtMostOnce } else { Qos::AtLeastOnce },
         group: level("SAMPAN_MQTT_GROUP", &['/'])?,
-        dead_letter_topic: level("SAMPAN_MQTT_DEAD_LETTER_TOPIC", &[])?,
+        dead_letter_topic,
         policy: inbox::Policy {
-            max_attempts: Some(number("SAMPAN_MQTT_MAX_ATTEMPTS", 0, u16::MAX, 5)?.into())
+            max_attempts: Some(number("SAMPAN_MQTT_MAX_ATTEMPTS", 0, u16::MAX, attempts)?.into())
                 .filter(|count| *count > 0),
             concurrency: number("SAMPAN_MQTT_CONCURRENCY", 1, broker::WINDOW.get(), 64)?.into(),
             max_bytes: 2 * message_bytes,

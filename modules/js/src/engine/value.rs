@@ -56,8 +56,8 @@ impl Plain {
     }
 
     /// The fields of a message, as [`Arguments::message`] takes them.
-    pub fn message(message: &Message) -> [Self; 9] {
-        let Message { topic, payload, qos, retain, properties } = message.clone();
+    pub fn message(message: Message) -> [Self; 9] {
+        let Message { topic, payload, qos, retain, properties } = message;
         [
             Self::Text(topic),
             Self::Bytes(payload),

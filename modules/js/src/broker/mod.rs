@@ -1,8 +1,11 @@
 //! The script's session at the broker: its subscriptions, the inbox, and acknowledgements. A message is acknowledged
-//! when its call has ended and the broker has everything that was published until then.
+//! when its call has ended and the broker has everything that was published until then, or when it is set aside.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, Write as _};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,6 +18,7 @@ use sampan_guest::net::Pollable;
 
 use crate::inbox::{Inbox, Policy};
 use crate::node;
+use crate::spool::Spool;
 
 /// The most unacknowledged messages that a broker of MQTT 5 is asked to send.
 pub const WINDOW: NonZeroU16 = NonZeroU16::new(1024).unwrap();
@@ -24,8 +28,16 @@ const ASSUMED_WINDOW: u64 = 20;
 const BATCH: usize = 64;
 /// The most filters of earlier versions that are remembered.
 const MAX_DROPPED: usize = 64;
-/// The pause after an attempt whose messages the outbox did not take.
-const OUTBOX_PAUSE: Duration = Duration::from_secs(5);
+/// The pause after the volume has failed or was full.
+const DISK_PAUSE: Duration = Duration::from_secs(5);
+/// The most bytes of the messages that are set aside.
+const SPOOL_BYTES: u64 = 16 << 20;
+/// About so many bytes are set aside with one sync.
+const GROUP_BYTES: usize = 64 << 10;
+/// The longest that one turn of the event loop goes on to set messages aside.
+const SPOOL_TIME: Duration = Duration::from_millis(500);
+/// How long a full inbox may keep the client from its pings and its outbox.
+const MAX_STALL: Duration = Duration::from_secs(3);
 
 pub struct Settings {
     pub options: Options,
@@ -33,6 +45,8 @@ pub struct Settings {
     pub has_session: bool,
     /// The file that lists the filters that the session may have.
     pub filters_file: PathBuf,
+    /// Where messages are set aside; `None` without a volume.
+    pub spool_directory: Option<PathBuf>,
     pub qos: Qos,
     pub group: Option<String>,
     pub dead_letter_topic: Option<String>,
@@ -51,6 +65,12 @@ pub struct Broker {
     client: Client,
     pub settings: Settings,
     pub inbox: Inbox<Delivery>,
+    spool: Option<Spool>,
+    /// When the last attempt to set messages aside was made, if it has failed.
+    spool_failed: Option<Instant>,
+    full_since: Option<Instant>,
+    /// Whether a message of this connection has found no room, and was left unacknowledged. All later ones are too.
+    has_skipped: bool,
     /// The filters as they are subscribed, and whether the broker has granted each.
     subscriptions: Vec<(String, bool)>,
     /// Filters of earlier versions. The client does not report when the broker has dropped one, so each start asks again.
@@ -81,9 +101,22 @@ impl Broker {
             warn!(target: "js", "failed to send again the messages that the broker has rejected: {error}");
         }
         let listed = fs::read_to_string(&settings.filters_file).unwrap_or_default();
+        let open = |directory: PathBuf| {
+            let named = format!("failed to open {}", directory.display());
+            // Their entries may take about a quarter of the inbox.
+            Spool::open(directory, SPOOL_BYTES, settings.policy.max_bytes >> 10)
+                .map_err(|error| io::Error::other(format!("{named}: {error}")))
+        };
+        let spool = settings.spool_directory.clone().map(open).transpose()?;
+        let mut inbox = Inbox::new(settings.policy, ASSUMED_WINDOW);
+        spool.iter().flat_map(Spool::topics).for_each(|topic| inbox.restore(topic, Instant::now()));
         Ok(Self {
             client,
-            inbox: Inbox::new(settings.policy, ASSUMED_WINDOW),
+            inbox,
+            spool,
+            spool_failed: None,
+            full_since: None,
+            has_skipped: false,
             settings,
             subscriptions: Vec::new(),
             dropped: listed
@@ -147,59 +180,123 @@ impl Broker {
         rest.is_some_and(|rest| rest.starts_with('/'))
     }
 
+    /// Begins an attempt for the message that has been due for longest.
+    pub fn start(&mut self, now: Instant) -> Option<Message> {
+        let topic = self.inbox.start(now)?.topic.clone();
+        match self.first(&topic) {
+            Ok(Some(message)) => return Some(message),
+            Ok(None) => _ = self.inbox.finish(&topic),
+            Err(error) => self.postpone(&topic, "read a message that was set aside", &error, now),
+        }
+        None
+    }
+
     /// Ends the attempt for the first message of a topic.
     pub fn end(&mut self, topic: &str, outcome: Outcome, now: Instant) {
-        let is_finished = match outcome {
-            Outcome::Handled => true,
+        match outcome {
+            Outcome::Handled => self.finish(topic, now),
             Outcome::Failed(why) => self.fail(topic, &why, now),
-            Outcome::Unsafe => {
-                self.inbox.postpone(topic, now + OUTBOX_PAUSE);
-                false
-            }
-        };
-        let is_reliable = self.inbox.first(topic).is_some_and(|entry| entry.message.qos != Qos::AtMostOnce);
-        if is_finished && let Some(delivery) = self.inbox.finish(topic).filter(|_| is_reliable) {
-            self.finished.push_back((self.receipt, delivery));
+            Outcome::Unsafe => self.inbox.postpone(topic, now + DISK_PAUSE),
         }
     }
 
-    /// Returns whether the message was given up.
-    fn fail(&mut self, topic: &str, why: &str, now: Instant) -> bool {
+    /// The message of a topic whose turn it is; `None` if those that were set aside are all damaged.
+    fn first(&mut self, topic: &str) -> io::Result<Option<Message>> {
+        match (self.inbox.first(topic), &mut self.spool) {
+            (Some(entry), Some(spool)) if entry.is_set_aside() => spool.first(topic),
+            (entry, _) => Ok(entry.map(|entry| entry.message.clone())),
+        }
+    }
+
+    fn finish(&mut self, topic: &str, now: Instant) {
+        let Some(entry) = self.inbox.first(topic) else { return };
+        let is_held = entry.is_held();
+        match self.spool.as_mut().filter(|_| entry.is_set_aside()).map_or(Ok(false), |spool| spool.pop(topic))
+        {
+            Ok(true) => self.inbox.renew(topic, now),
+            Ok(false) => {
+                let delivery = self.inbox.finish(topic).filter(|_| is_held);
+                self.finished.extend(delivery.map(|delivery| (self.receipt, delivery)));
+            }
+            Err(error) => self.postpone(topic, "remove a message that was set aside", &error, now),
+        }
+    }
+
+    fn postpone(&mut self, topic: &str, action: &str, error: &io::Error, now: Instant) {
+        error!(target: "js", "{topic}: failed to {action}: {error}");
+        self.inbox.postpone(topic, now + DISK_PAUSE);
+    }
+
+    fn fail(&mut self, topic: &str, why: &str, now: Instant) {
         let is_last = self.inbox.fail(topic, now);
-        let Some(entry) = self.inbox.first(topic) else { return false };
+        let attempt = self.inbox.first(topic).map_or(0, |entry| entry.failures);
         let most = self.inbox.max_attempts().map(|most| format!(" of {most}")).unwrap_or_default();
-        error!(target: "js", "the handler for {topic} failed (attempt {}{most}): {why}", entry.failures);
-        if !is_last {
-            return false;
+        error!(target: "js", "the handler for {topic} failed (attempt {attempt}{most}): {why}");
+        if is_last {
+            match self.give_up(topic) {
+                Ok(()) => self.finish(topic, now),
+                Err(error) => self.postpone(topic, "store a dead letter", &error, now),
+            }
         }
-        let Some(dead) = &self.settings.dead_letter_topic else {
-            let bytes = entry.message.payload.len();
-            error!(target: "js", "discarded a message of {bytes} bytes from {topic}; SAMPAN_MQTT_DEAD_LETTER_TOPIC would keep it");
-            return true;
+    }
+
+    fn give_up(&mut self, topic: &str) -> io::Result<()> {
+        let Some(dead) = self.settings.dead_letter_topic.as_ref().map(|dead| format!("{dead}/{topic}"))
+        else {
+            error!(target: "js", "discarded a message from {topic}; SAMPAN_MQTT_DEAD_LETTER_TOPIC would keep it");
+            return Ok(());
         };
-        let mut letter = Message::new(format!("{dead}/{topic}"), entry.message.payload.clone());
-        letter.properties = entry.message.properties.clone();
+        let Some(Message { payload, properties, .. }) = self.first(topic)? else { return Ok(()) };
+        let mut letter = Message { properties, ..Message::new(&dead, payload) };
         letter.properties.expiry = None;
-        match self.publish(std::slice::from_ref(&letter)) {
-            Ok(()) => warn!(target: "js", "moved a message from {topic} to {}", letter.topic),
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                error!(target: "js", "discarded a message from {topic}: its dead letter is invalid: {error}");
-            }
-            Err(error) => {
-                error!(target: "js", "failed to store the dead letter for {topic}: {error}");
-                self.inbox.postpone(topic, now + OUTBOX_PAUSE);
-                return false;
-            }
+        self.publish(&[letter])?;
+        warn!(target: "js", "moved a message from {topic} to {dead}");
+        Ok(())
+    }
+
+    /// Moves the messages that hold up others to the volume, and acknowledges them.
+    fn set_aside(&mut self) {
+        let now = Instant::now();
+        if self.spool_failed.is_some_and(|at| now - at < DISK_PAUSE) {
+            return;
         }
-        true
+        while let Some(messages) =
+            self.inbox.blocking(GROUP_BYTES, now).filter(|_| now.elapsed() < SPOOL_TIME)
+        {
+            let Some(topic) = messages.first().map(|message| message.topic.clone()) else { return };
+            let (count, no_volume) = (messages.len(), || Err(io::Error::other("/data has no volume")));
+            if let Err(error) =
+                self.spool.as_mut().map_or_else(no_volume, |spool| spool.push(&topic, &messages))
+            {
+                if self.spool_failed.replace(now).is_none() {
+                    warn!(target: "js", "the messages of {topic} may hold up other topics: they cannot be set aside: {error}");
+                }
+                return;
+            }
+            self.spool_failed = None;
+            self.inbox
+                .set_aside(&topic, count)
+                .into_iter()
+                .for_each(|delivery| self.client.acknowledge(delivery));
+        }
     }
 
     /// Talks to the broker until something happens, one of `others` is ready, or the time has passed.
-    pub fn wait(&mut self, mut time: Duration, others: &[&Pollable]) {
-        if self.inbox.is_full() {
-            // Calls end without the broker, since they wait only for the outbox.
-            return node::wait(time, others);
+    pub fn wait(&mut self, time: Duration, others: &[&Pollable]) {
+        if self.has_skipped && self.inbox.has_room() && self.finished.is_empty() {
+            self.client.reconnect();
+            self.has_skipped = false;
         }
+        self.full_since = self.inbox.is_full().then(|| self.full_since.unwrap_or_else(Instant::now));
+        match self.full_since.and_then(|since| MAX_STALL.checked_sub(since.elapsed())) {
+            // Calls end without the broker, since they wait only for the outbox.
+            Some(left) => node::wait(time.min(left), others),
+            None => self.poll(time, others),
+        }
+        self.set_aside();
+    }
+
+    fn poll(&mut self, mut time: Duration, others: &[&Pollable]) {
         for _ in 0..BATCH {
             self.acknowledge();
             let Some(event) = self.client.poll_with(mem::take(&mut time), others) else { break };
@@ -254,6 +351,7 @@ impl Broker {
             }
             Event::Disconnected(error) => {
                 self.finished.clear();
+                self.has_skipped = false;
                 if self.trouble.replace(error.to_string()) != self.trouble {
                     warn!(target: "js", "no connection to {address}: {error}");
                 }
@@ -261,8 +359,15 @@ impl Broker {
             Event::Subscribed(filter) => {
                 self.subscriptions.iter_mut().for_each(|(other, is_granted)| *is_granted |= *other == filter);
             }
+            Event::Message(message)
+                if message.qos != Qos::AtMostOnce && (self.has_skipped || self.inbox.is_full()) =>
+            {
+                if !mem::replace(&mut self.has_skipped, true) {
+                    warn!(target: "js", "too many messages wait for their handlers; further ones stay at the broker");
+                }
+            }
             Event::Message(message) => {
-                if !self.inbox.push(message, self.client.delivery(), Instant::now()) {
+                if self.inbox.is_full() || !self.inbox.push(message, self.client.delivery(), Instant::now()) {
                     self.shed += 1;
                     if self.shed.is_power_of_two() {
                         warn!(target: "js", "discarded {} messages of QoS 0 so far: the handlers are too slow", self.shed);
@@ -295,23 +400,4 @@ fn save(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(path.with_extension("new"), path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_filter_that_another_covers_is_not_subscribed() {
-        for (filters, expected) in [
-            ("a/b a/+ a/# a", "a/#"),
-            ("a/+ a/b/c +/b", "a/+ a/b/c +/b"),
-            ("a/+/# a/#", "a/#"),
-            ("+/+ a/#", "+/+ a/#"),
-            ("# $SYS/load a/#", "# $SYS/load"),
-        ] {
-            let filters: Vec<_> = filters.split(' ').map(str::to_owned).collect();
-            assert_eq!(widest(&filters).cloned().collect::<Vec<_>>().join(" "), expected);
-        }
-    }
 }

@@ -1,0 +1,94 @@
+//! The choice of filters, and a session with a mock of a broker.
+
+use std::io::Read as _;
+use std::net::TcpListener;
+
+use sampan_guest::mqtt::wire::{Packet, kind};
+
+use super::*;
+
+const COUNT: u8 = 6;
+
+/// Sends the unacknowledged messages on each connection, until there is none.
+fn serve(listener: &TcpListener) {
+    let mut next = 1;
+    while next <= COUNT {
+        let (mut stream, mut input, mut bytes) = (listener.accept().unwrap().0, Vec::new(), [0; 256]);
+        while let Ok(length @ 1..) = stream.read(&mut bytes) {
+            input.extend(&bytes[..length]);
+            while let Some(packet) = Packet::take(&mut input, 1024).unwrap() {
+                if packet.kind == kind::CONNECT {
+                    let publish =
+                        |id: u8| Packet::publish(Version::V5, &Message::new("a", [id]), id.into()).unwrap();
+                    let packets = [Packet::new(kind::CONNACK, &[1, 0, 0])]
+                        .into_iter()
+                        .chain((next..=COUNT).map(publish));
+                    stream
+                        .write_all(&packets.flat_map(|packet| packet.encode()).collect::<Vec<_>>())
+                        .unwrap();
+                } else if packet.kind == kind::PUBACK {
+                    assert_eq!(packet.acknowledgement(Version::V5), Some((next.into(), 0)));
+                    next += 1;
+                } else if packet.kind == kind::DISCONNECT {
+                    let _ = stream.shutdown(std::net::Shutdown::Write);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn messages_that_find_no_room_come_again_in_order() {
+    let (listener, data) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let mut broker = Broker::open(Settings {
+        options: Options::new(
+            listener.local_addr().unwrap().to_string(),
+            "rules",
+            data.path().join("outbox"),
+        ),
+        has_session: true,
+        filters_file: data.path().join("filters"),
+        spool_directory: None,
+        qos: Qos::AtLeastOnce,
+        group: None,
+        dead_letter_topic: None,
+        policy: Policy { max_attempts: None, concurrency: 1, max_bytes: 1024 },
+    })
+    .unwrap();
+    let mock = std::thread::spawn(move || serve(&listener));
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let turn = |broker: &mut Broker| {
+        assert!(Instant::now() < deadline);
+        // As if the inbox had been full for long.
+        broker.full_since = Some(Instant::now() - 2 * MAX_STALL);
+        broker.wait(Duration::from_millis(10), &[]);
+    };
+    while !broker.has_skipped {
+        turn(&mut broker);
+    }
+    let mut handled = Vec::new();
+    while handled.last() != Some(&COUNT) {
+        if let Some(message) = broker.start(Instant::now()) {
+            handled.extend(message.payload);
+            broker.end("a", Outcome::Handled, Instant::now());
+        }
+        turn(&mut broker);
+    }
+    broker.close(Duration::from_secs(5));
+    mock.join().unwrap();
+    assert_eq!(handled, [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn a_filter_that_another_covers_is_not_subscribed() {
+    for (filters, expected) in [
+        ("a/b a/+ a/# a", "a/#"),
+        ("a/+ a/b/c +/b", "a/+ a/b/c +/b"),
+        ("a/+/# a/#", "a/#"),
+        ("+/+ a/#", "+/+ a/#"),
+        ("# $SYS/load a/#", "# $SYS/load"),
+    ] {
+        let filters: Vec<_> = filters.split(' ').map(str::to_owned).collect();
+        assert_eq!(widest(&filters).cloned().collect::<Vec<_>>().join(" "), expected);
+    }
+}
