@@ -96,8 +96,6 @@ spec:
           env:
             - {name: SAMPAN_MQTT_BROKER, value: "mqtt://collector:1883"}
             - {name: SAMPAN_MQTT_TOPICS, value: meter/energy}
-            # The collector grants no more. With a real broker, remove this line.
-            - {name: SAMPAN_MQTT_QOS, value: "0"}
             - {name: budget, value: "20"}
           resources: {requests: {memory: 4Mi}, limits: {memory: 32Mi}}
 ---
