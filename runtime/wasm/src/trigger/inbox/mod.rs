@@ -229,7 +229,9 @@ impl Inbox {
             Disposition::Ignore if self.policy.has_dead_letters => {
                 Entry { failures: self.policy.max_attempts, ..Entry::new(summary, body, now) }
             }
-            Disposition::Ignore | Disposition::Hold => Entry::held(summary, Some(body), now),
+            // It has not failed, so no limit of attempts discards it.
+            Disposition::Ignore => Entry { failures: 0, ..Entry::held(summary, Some(body), now) },
+            Disposition::Hold => Entry::held(summary, Some(body), now),
         };
         self.entries.insert(key, entry);
     }
@@ -369,7 +371,7 @@ impl Inbox {
         let is_congested = self.blocked_at.is_some() || failed.count() >= CONGESTION_THRESHOLD;
         let must_go = |entry: &Entry| match entry.state {
             // With dead letters the user wants to keep what can be kept.
-            State::Held => !policy.has_dead_letters || self.is_blocked(now),
+            State::Held => entry.failures > 0 && (!policy.has_dead_letters || self.is_blocked(now)),
             State::Due(_) => entry.failures >= policy.max_attempts && !policy.has_dead_letters,
             State::Calling | State::Moving => false,
         };

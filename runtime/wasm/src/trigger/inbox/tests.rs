@@ -124,6 +124,16 @@ fn a_crowd_of_failed_messages_loses_those_without_attempts_left() {
 }
 
 #[test]
+fn stored_messages_that_no_filter_selects_are_kept_whatever_the_limit_of_attempts() {
+    let mut run = Run::new(Policy { max_attempts: 1, ..POLICY }, &[]);
+    for number in 1..=20 {
+        run.0.restore(FileId(number), Summary::of(&Message::new("old", "")), Disposition::Ignore, run.1);
+    }
+    run.0.store_failed(run.1);
+    assert_eq!((run.actions() + &run.after(MINUTE), run.0.stored_count()), (String::new(), 20));
+}
+
+#[test]
 fn a_dead_letter_is_forgotten_only_after_the_broker_has_it() {
     let mut run = Run::new(Policy { has_dead_letters: true, max_attempts: 2, ..POLICY }, &["a", "b"]);
     run.actions();
