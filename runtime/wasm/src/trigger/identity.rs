@@ -70,7 +70,7 @@ pub(super) struct Identity {
 pub(super) struct Neighbours {
     /// One waits for the same session.
     pub has_waiter: bool,
-    /// One has the same shared subscriptions in another session.
+    /// One has the same shared subscriptions in another session, and would take all its messages.
     pub has_member: bool,
     /// One of the same workload has another session.
     pub has_sibling: bool,

@@ -11,7 +11,7 @@ use sampan_util::file;
 use tokio_util::sync::CancellationToken;
 
 use super::record::{NODE_LIMIT, SESSION_LIMIT};
-use super::{RECORD_FILE, Record, Sessions, Slot, Usage};
+use super::{RECORD_FILE, Record, Sessions, Slot, Usage, stored_in};
 use crate::mqtt::Broker;
 use crate::trigger::identity::Neighbours;
 
@@ -41,7 +41,7 @@ impl Claim {
         }
     }
 
-    /// `None` after [`Self::remove`].
+    /// A slot that has a holder is never removed, so this is always `Some`.
     fn with<T>(&self, access: impl FnOnce(&mut Slot) -> T) -> Option<T> {
         self.sessions.state.lock().slots.get_mut(&self.name).map(access)
     }
@@ -65,7 +65,11 @@ impl Claim {
     /// Writes the record unless the disk has it. Blocks.
     pub(in crate::trigger) fn save(&self) -> io::Result<()> {
         let _alone = self.saving.lock();
-        let Some(record) = self.with(|slot| (!slot.is_saved).then(|| slot.record.clone())).flatten() else {
+        // The user may have deleted the directory.
+        let exists = self.directory.exists();
+        let Some(record) =
+            self.with(|slot| (!slot.is_saved || !exists).then(|| slot.record.clone())).flatten()
+        else {
             return Ok(());
         };
         file::make_private_dir(&self.directory)?;
@@ -79,14 +83,17 @@ impl Claim {
     pub(in crate::trigger) fn end(&self) -> io::Result<()> {
         // Its filters tell which group the messages are for.
         self.update(|record| record.is_established = false);
-        if self.with(|slot| slot.usage.messages == 0) == Some(true) { self.remove() } else { self.save() }
+        // The count in memory misses files that could not be listed at the node's start.
+        let usage = stored_in(&self.directory)?;
+        self.set_usage(usage);
+        if usage.messages == 0 { self.remove() } else { self.save() }
     }
 
-    /// Removes the directory with all messages. What a failure leaves is found again at the node's next start. Blocks.
-    pub(super) fn remove(&self) -> io::Result<()> {
+    /// Removes a directory without messages. What a failure leaves is found again at the node's next start. Blocks.
+    fn remove(&self) -> io::Result<()> {
         let _alone = self.saving.lock();
         self.with(|slot| {
-            (slot.usage, slot.is_saved, slot.record.expiry) = (Usage::default(), false, 0);
+            (slot.is_saved, slot.record.expiry) = (false, 0);
             slot.record.filters.clear();
         });
         match std::fs::remove_dir_all(&self.directory) {
@@ -97,8 +104,9 @@ impl Claim {
 
     /// Takes room for a message. Blocks.
     pub(in crate::trigger) fn reserve(&self, more: Usage) -> io::Result<()> {
-        let full = |whose: &str, Usage { messages, bytes }| {
-            let why = format!("{whose} has reached its limit of {messages} messages or {}", ByteSize(bytes));
+        let full = |whose: &str, Usage { messages, bytes }, hint: &str| {
+            let why =
+                format!("{whose} has reached its limit of {messages} messages or {}{hint}", ByteSize(bytes));
             Err(io::Error::new(ErrorKind::QuotaExceeded, why))
         };
         if DiskUsage::of(&self.sessions.root).is_ok_and(|disk| disk.lacks(more.bytes + DISK_RESERVE_BYTES)) {
@@ -106,11 +114,15 @@ impl Claim {
         }
         let mut state = self.sessions.state.lock();
         if !(state.usage() + more).fits(NODE_LIMIT) {
-            return full("the node's store", NODE_LIMIT);
+            state.forget_deleted(&self.sessions.root);
+        }
+        if !(state.usage() + more).fits(NODE_LIMIT) {
+            let hint = " (the node's events MessagesLeft name those without a pod)";
+            return full("the node's store", NODE_LIMIT, hint);
         }
         match state.slots.get_mut(&self.name).filter(|slot| (slot.usage + more).fits(SESSION_LIMIT)) {
             Some(slot) => slot.usage = slot.usage + more,
-            None => return full("the session's store", SESSION_LIMIT),
+            None => return full("the session's store", SESSION_LIMIT, ""),
         }
         Ok(())
     }
@@ -147,7 +159,8 @@ impl Claim {
         let others = || state.slots.values().filter(is_subscribed).map(|slot| &slot.record);
         Neighbours {
             has_waiter: own.tickets > 1,
-            has_member: others().any(|other| other.covers_groups_of(&own.record)),
+            has_member: others()
+                .any(|other| other.covers_groups_of(&own.record) && other.inherits_from(&own.record)),
             has_sibling: others().any(|other| other.family == own.record.family),
         }
     }

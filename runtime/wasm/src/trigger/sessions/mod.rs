@@ -2,7 +2,7 @@
 //!
 //! Each has a directory with its [`Record`] and [its messages](super::spool). One subscriber at a time holds its
 //! [`Claim`]. A session whose pod is gone is an orphan: a successor continues it, another pod of its workload or group
-//! adopts it, or [it expires](sweep).
+//! adopts it, or, if it has no stored messages, [it expires](sweep).
 
 mod claim;
 mod record;
@@ -92,7 +92,7 @@ impl Slot {
     fn load(directory: &Path) -> Self {
         let bytes = bounded::read_small(directory.join(RECORD_FILE));
         let record = bytes.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let usage = spool::list(directory).into_iter().flatten().map(|(_, size)| Usage::of_file(size)).sum();
+        let usage = stored_in(directory).unwrap_or_default();
         let unknown = || Record {
             family: String::new(),
             pod: String::new(),
@@ -119,6 +119,18 @@ impl State {
 
     fn usage(&self) -> Usage {
         self.slots.values().map(|slot| slot.usage).sum()
+    }
+
+    /// Returns the room of the sessions without a holder whose directories the user has deleted. Blocks.
+    fn forget_deleted(&mut self, root: &Path) {
+        for (name, slot) in &mut self.slots {
+            if slot.holder.is_none()
+                && slot.usage.messages > 0
+                && matches!(root.join(name).try_exists(), Ok(false))
+            {
+                slot.usage = Usage::default();
+            }
+        }
     }
 
     /// The generated client ID that a pod has had here, or else that of a predecessor.
@@ -198,7 +210,10 @@ impl Sessions {
             let oldest = unused.max_by_key(|(_, slot)| slot.record.idle_hours).map(|(name, _)| name.clone());
             let oldest = oldest.ok_or(SubscriptionError::TooManySessions)?;
             state.slots.remove(&oldest);
-            drop(std::fs::remove_dir_all(self.root.join(oldest)));
+            let directory = self.root.join(oldest);
+            if stored_in(&directory).is_ok_and(|usage| usage.messages == 0) {
+                drop(std::fs::remove_dir_all(directory));
+            }
         }
         state.slots.entry(name.clone()).or_insert_with(|| Slot::new(record.clone())).tickets += 1;
         Ok(Ticket { sessions: self.clone(), name, record, is_demanding: false })
@@ -262,6 +277,11 @@ impl Drop for Ticket {
         }
         self.sessions.changes.send_replace(());
     }
+}
+
+/// What a session's directory has stored. Blocks.
+fn stored_in(directory: &Path) -> std::io::Result<Usage> {
+    Ok(spool::list(directory)?.into_iter().map(|(_, size)| Usage::of_file(size)).sum())
 }
 
 /// Version 0.4 did not have the directory, so the pods of the run before its creation are that version's.

@@ -14,9 +14,8 @@ pub(super) const NODE_LIMIT: Usage = Usage { messages: 16_384, bytes: 128 << 20 
 const MAX_FILTERS: usize = 1024;
 /// What a file takes at least.
 const BLOCK_BYTES: u64 = 4096;
-/// The hours for which stored messages wait for a pod, and those while the node's store is nearly full.
-const RETENTION_HOURS: u32 = 30 * 24;
-const CROWDED_RETENTION_HOURS: u32 = 24;
+/// The most hours for which the node remembers a session without a pod and without stored messages.
+const MAX_IDLE_HOURS: u32 = 30 * 24;
 
 /// An amount of stored messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,11 +53,6 @@ impl Usage {
 
     pub(super) fn fits(self, limit: Self) -> bool {
         self.messages <= limit.messages && self.bytes <= limit.bytes
-    }
-
-    /// Whether it is more than three quarters of the node's limit.
-    fn is_crowded(self) -> bool {
-        !self.fits(Self { messages: NODE_LIMIT.messages / 4 * 3, bytes: NODE_LIMIT.bytes / 4 * 3 })
     }
 }
 
@@ -118,13 +112,8 @@ impl Record {
             || (self.covers_groups_of(other) && other.filters.iter().all(|filter| is_shared(filter)))
     }
 
-    /// Whether a session without a pod is forgotten. `own`: what it has stored; `node`: what all have.
-    pub(super) fn has_expired(&self, own: Usage, node: Usage) -> bool {
-        self.idle_hours
-            >= match own.messages {
-                0 => self.expiry.div_ceil(3600).min(RETENTION_HOURS) + 1,
-                _ if node.is_crowded() => CROWDED_RETENTION_HOURS,
-                _ => RETENTION_HOURS,
-            }
+    /// Whether a session without a pod has outlived its expiry at the broker.
+    pub(super) fn has_expired(&self) -> bool {
+        self.idle_hours > self.expiry.div_ceil(3600).min(MAX_IDLE_HOURS)
     }
 }

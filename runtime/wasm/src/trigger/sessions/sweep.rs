@@ -1,11 +1,13 @@
-//! Ages the sessions whose pods are gone, and removes those that no pod has taken in time.
+//! Ages the sessions whose pods are gone, and forgets the empty ones that have expired. Stored messages never expire:
+//! the broker has no copy, and a workload without a pod may only be scaled to zero.
 
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use sampan_cri::ContainerEvent;
 
-use super::{Claim, Sessions};
+use super::Sessions;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Every so many hours, an orphan's age is written to the disk.
@@ -25,48 +27,35 @@ impl Sessions {
 
     /// Counts an hour for each orphan. Blocks.
     pub(super) fn sweep(self: &Arc<Self>) {
+        self.state.lock().forget_deleted(&self.root);
         let names: Vec<_> = self.state.lock().slots.keys().cloned().collect();
         for name in names {
             let mut state = self.state.lock();
-            let (node, is_orphan) =
-                (state.usage(), state.slots.get(&name).is_some_and(|slot| state.is_orphan(slot)));
+            let is_orphan = state.slots.get(&name).is_some_and(|slot| state.is_orphan(slot));
             let Some(slot) = state.slots.get_mut(&name).filter(|_| is_orphan) else { continue };
             slot.record.idle_hours = slot.record.idle_hours.saturating_add(1);
             let (record, count) = (slot.record.clone(), slot.usage.messages);
-            let has_expired = record.has_expired(slot.usage, node);
             // A node that never runs for long must count too.
             slot.is_saved &= count == 0 && record.idle_hours % SAVE_INTERVAL != 1;
-            let claim: Arc<Claim> = self.hold(&name, slot);
+            let claim = self.hold(&name, slot);
             drop(state);
-            let what = format!("{count} stored MQTT messages of {:?}", record.family);
-            let result = if has_expired { claim.remove() } else { claim.save() };
-            match result {
-                Err(error) => {
-                    tracing::warn!(session = name, %error, "failed to update an MQTT session without a pod")
-                }
-                Ok(()) if count == 0 => {}
-                Ok(()) if has_expired => {
-                    let hours = record.idle_hours;
-                    self.warn(
-                        "MessageDiscarded",
-                        format!("{what} are discarded: it has had no pod here for {hours} hours"),
-                    );
-                }
-                Ok(()) if record.idle_hours % REMINDER_INTERVAL == 1 => {
-                    let path = claim.directory.display();
-                    self.warn(
-                        "MessagesLeft",
-                        format!("{what} wait in {path} until it has a pod on this node again"),
-                    );
-                }
-                Ok(()) => {}
+            if let Err(error) = if count == 0 && record.has_expired() { claim.end() } else { claim.save() } {
+                tracing::warn!(session = name, %error, "failed to update an MQTT session without a pod");
+            }
+            if count > 0 && record.idle_hours % REMINDER_INTERVAL == 1 {
+                self.remind(&record.family, count, &claim.directory);
             }
         }
     }
 
-    fn warn(&self, reason: &'static str, message: String) {
-        tracing::warn!(reason, "{message}");
+    fn remind(&self, family: &str, count: u64, directory: &Path) {
+        let message = format!(
+            "the stored MQTT messages of {family:?} ({count}) wait until it has a pod on this node again; to discard \
+             them, delete {}",
+            directory.display()
+        );
+        tracing::warn!("{message}");
         // This fails if no receiver exists.
-        let _ = self.events.send(ContainerEvent::NodeWarning { reason, message });
+        let _ = self.events.send(ContainerEvent::NodeWarning { reason: "MessagesLeft", message });
     }
 }

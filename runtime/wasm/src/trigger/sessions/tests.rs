@@ -160,23 +160,60 @@ fn a_session_and_the_node_store_no_more_than_their_limits() {
 }
 
 #[test]
-fn the_messages_of_a_workload_that_is_gone_are_announced_and_later_discarded_with_an_event() {
+fn the_messages_of_a_workload_without_a_pod_are_announced_daily_and_never_discarded() {
     let mut node = Node::new();
     store(&node.claim(record("gone", "gone", "a")), "left");
     drop(node.claim(record("empty", "empty", "a")));
     let running = node.claim(record("running", "running", "a"));
-    store(&running, "kept");
+    running.set_usage(NODE_LIMIT);
     node.sessions.sweep();
     assert_eq!(node.reasons(), ["MessagesLeft"]);
     node.sessions.sweep();
     assert_eq!(node.sessions.state.lock().slots.len(), 2);
 
-    drop(running);
-    let mut node = Node::at(node.directory, &["running"]);
-    for slot in node.sessions.state.lock().slots.values_mut().filter(|slot| slot.record.pod == "gone") {
-        assert_eq!(std::mem::replace(&mut slot.record.idle_hours, 30 * 24 - 1), 2);
+    for slot in node.sessions.state.lock().slots.values_mut() {
+        slot.record.idle_hours = 365 * 24;
     }
     node.sessions.sweep();
-    assert_eq!(node.reasons(), ["MessageDiscarded"]);
-    assert_eq!(std::fs::read_dir(&node.sessions.root).unwrap().count(), 1);
+    assert_eq!(node.reasons(), ["MessagesLeft"]);
+    drop(running);
+    let node = Node::at(node.directory, &[]);
+    let (spool, files) = Spool::open(node.claim(record("gone", "successor", "a")), 1000).unwrap();
+    assert_eq!(spool.load(files[0]).unwrap().unwrap().payload, b"left");
+}
+
+#[test]
+fn an_expired_session_keeps_messages_that_the_node_has_not_counted() {
+    let node = Node::new();
+    let claim = node.claim(Record { expiry: 0, ..record("gone", "gone", "a") });
+    store(&claim, "left");
+    claim.set_usage(Usage::default());
+    let directory = claim.directory.clone();
+    drop(claim);
+    node.sessions.sweep();
+    assert_eq!(stored_in(&directory).unwrap().messages, 1);
+}
+
+#[test]
+fn deleting_the_directory_of_a_session_makes_room_at_once() {
+    let node = Node::new();
+    let (gone, running) = (node.claim(record("gone", "gone", "a")), node.claim(record("on", "on", "a")));
+    gone.set_usage(NODE_LIMIT);
+    let directory = gone.directory.clone();
+    drop(gone);
+    assert!(running.reserve(Usage::of_file(1)).is_err());
+    std::fs::remove_dir_all(directory).unwrap();
+    std::fs::remove_dir_all(&running.directory).unwrap();
+    store(&running, "new");
+    assert!(running.directory.join(RECORD_FILE).exists());
+}
+
+#[test]
+fn another_workload_of_the_group_does_not_replace_a_session_that_has_filters_of_its_own() {
+    let node = Node::new();
+    let member = node.claim(record("green", "member", "$share/g/a"));
+    member.set_subscribed(Broker::parse("broker").as_ref());
+    let filters = vec!["$share/g/a".into(), "b".into()];
+    assert!(!node.claim(Record { filters, ..record("mixed", "mixed", "") }).withdraw().has_member);
+    assert!(node.claim(record("blue", "plain", "$share/g/a")).withdraw().has_member);
 }

@@ -36,8 +36,8 @@ impl Drop for Farewell {
     fn drop(&mut self) {
         if let Some(count) = self.stored.filter(|count| *count > 0) {
             let message = format!(
-                "{count} messages that were not handled stay on this node for 30 days; only a pod of the same workload \
-                 on this node gets them"
+                "the messages that were not handled ({count}) stay on this node; only a pod of the same workload on \
+                 this node gets them"
             );
             self.shared.callee.status.announce("MessagesLeft", &message);
         }

@@ -149,9 +149,7 @@ async fn a_message_that_cannot_be_stored_is_not_acknowledged_and_the_container_i
     peer.acknowledged(1..=2).await;
     site.ready(&id).await;
     site.delete(&id, Succession::Unknown, TEST_TIMEOUT).await;
-    assert!(
-        site.warning("MessagesLeft").await.starts_with("1 messages that were not handled stay on this node")
-    );
+    assert!(site.warning("MessagesLeft").await.starts_with("the messages that were not handled (1) stay"));
 }
 
 #[tokio::test]
