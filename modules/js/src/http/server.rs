@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use sampan_guest::net::Streams;
 use wasip2::io::poll::Pollable;
-use wasip2::io::streams::{InputStream, OutputStream};
 use wasip2::sockets::instance_network::instance_network;
 use wasip2::sockets::network::{
     ErrorCode, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress, Ipv6SocketAddress,
@@ -32,12 +32,9 @@ pub struct Server {
     max_body_bytes: usize,
 }
 
-/// The streams must be dropped before their socket.
 struct Connection {
     id: ConnectionId,
-    input: InputStream,
-    output: OutputStream,
-    socket: TcpSocket,
+    streams: Streams,
     parser: Parser,
     unsent: Vec<u8>,
     phase: Phase,
@@ -144,8 +141,8 @@ impl Server {
             self.connections.len() < self.max_connections || self.replaceable(Instant::now()).is_some();
         let listeners = self.listeners.iter().filter(|_| has_place).map(TcpSocket::subscribe);
         let connections = self.connections.iter().filter_map(|connection| match connection.phase {
-            Phase::Next | Phase::Reading | Phase::Closing => Some(connection.input.subscribe()),
-            Phase::Writing => Some(connection.output.subscribe()),
+            Phase::Next | Phase::Reading | Phase::Closing => Some(connection.streams.input.subscribe()),
+            Phase::Writing => Some(connection.streams.output.subscribe()),
             Phase::Calling | Phase::Closed => None,
         });
         listeners.chain(connections).collect()
@@ -185,9 +182,7 @@ impl Server {
             let (id, parser, unsent) = (ConnectionId(self.accepted), Parser::default(), Vec::new());
             self.connections.push(Connection {
                 id,
-                input,
-                output,
-                socket,
+                streams: Streams::new(socket, input, output),
                 parser,
                 unsent,
                 phase: Phase::Reading,
@@ -202,7 +197,7 @@ impl Connection {
     fn read(&mut self, max_body_bytes: usize, room: usize) -> Result<Option<Request>, u16> {
         match self.phase {
             Phase::Next => self.phase = Phase::Reading,
-            Phase::Reading | Phase::Closing => match self.input.read(READ_BYTES) {
+            Phase::Reading | Phase::Closing => match self.streams.input.read(READ_BYTES) {
                 Ok(bytes) if self.phase == Phase::Reading && !bytes.is_empty() => {
                     self.parser.input.extend(bytes)
                 }
@@ -234,13 +229,15 @@ impl Connection {
         if self.phase != Phase::Writing && self.unsent.is_empty() {
             return;
         }
-        match write(&self.output, &mut self.unsent) {
+        match write(&self.streams.output, &mut self.unsent) {
             Ok(true) if self.phase == Phase::Writing => {
                 self.since = now;
                 self.phase = match (self.parser.is_last, self.parser.input.is_empty()) {
-                    (true, _) => {
-                        self.socket.shutdown(ShutdownType::Send).map_or(Phase::Closed, |()| Phase::Closing)
-                    }
+                    (true, _) => self
+                        .streams
+                        .socket
+                        .shutdown(ShutdownType::Send)
+                        .map_or(Phase::Closed, |()| Phase::Closing),
                     (false, true) => Phase::Reading,
                     (false, false) => Phase::Next,
                 };

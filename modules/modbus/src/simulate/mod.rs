@@ -5,10 +5,10 @@ mod model;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
+use sampan_guest::net::Streams;
 use sampan_guest::{readiness, shutdown};
 use wasip2::clocks::monotonic_clock::subscribe_duration;
 use wasip2::io::poll::poll;
-use wasip2::io::streams::{InputStream, OutputStream};
 use wasip2::sockets::instance_network::instance_network;
 use wasip2::sockets::network::{ErrorCode, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress};
 use wasip2::sockets::tcp::TcpSocket;
@@ -29,12 +29,9 @@ struct Port {
     model: Model,
 }
 
-/// The streams must be dropped before their socket.
 struct Client {
     received: Vec<u8>,
-    input: InputStream,
-    output: OutputStream,
-    _socket: TcpSocket,
+    streams: Streams,
 }
 
 pub fn run() -> Result<(), String> {
@@ -101,7 +98,7 @@ fn wait(ports: &BTreeMap<u16, Port>) {
     events.extend(shutdown::subscribe());
     for port in ports.values() {
         events.push(port.listener.subscribe());
-        events.extend(port.clients.iter().map(|client| client.input.subscribe()));
+        events.extend(port.clients.iter().map(|client| client.streams.input.subscribe()));
     }
     poll(&events.iter().collect::<Vec<_>>());
 }
@@ -112,7 +109,8 @@ impl Port {
             if self.clients.len() == MAX_CLIENTS {
                 self.clients.pop_front();
             }
-            self.clients.push_back(Client { received: Vec::new(), input, output, _socket: socket });
+            self.clients
+                .push_back(Client { received: Vec::new(), streams: Streams::new(socket, input, output) });
         }
         self.clients.retain_mut(|client| client.serve(&mut self.model, seconds).is_some());
     }
@@ -121,15 +119,15 @@ impl Port {
 impl Client {
     /// `None` if the connection has ended, does not speak Modbus, or does not take its responses.
     fn serve(&mut self, model: &mut Model, seconds: f64) -> Option<()> {
-        let bytes = self.input.read(READ_BYTES).ok()?;
+        let bytes = self.streams.input.read(READ_BYTES).ok()?;
         if bytes.is_empty() {
             return Some(());
         }
         self.received.extend(bytes);
         let responses = model.answer(&mut self.received, seconds).ok()?;
-        if self.output.check_write().ok()? < responses.len() as u64 {
+        if self.streams.output.check_write().ok()? < responses.len() as u64 {
             return None;
         }
-        self.output.write(&responses).ok()
+        self.streams.output.write(&responses).ok()
     }
 }

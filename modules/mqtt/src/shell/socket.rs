@@ -1,15 +1,13 @@
 //! TCP over `wasi:sockets`, with or without TLS. No call waits: each type has a pollable for the loop.
 //!
-//! WASI's resources must be dropped before their parents, which the order of the fields ensures. Dropping an output
-//! stream waits until the kernel has taken all that was written, so a peer that reads nothing could stop the broker.
-//! The kernel's buffer is therefore small, and is enlarged at the end, when it takes the rest.
+//! WASI's resources must be dropped before their parents, which the order of the fields ensures.
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use sampan_guest::net::{Pollable, TlsSession};
+use sampan_guest::net::{Pollable, Streams, TlsSession};
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 use wasip2::sockets::instance_network::instance_network;
 use wasip2::sockets::ip_name_lookup::{ResolveAddressStream, resolve_addresses};
@@ -21,9 +19,7 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
 const READ_BYTES: u64 = 16 << 10;
 const BACKLOG: u64 = 512;
-/// The kernel's send buffer while a connection is open, and at its end. Linux doubles both, and by default allows 208 KiB.
-const SEND_BUFFER_BYTES: (u64, u64) = (32 << 10, 1 << 20);
-/// The most bytes of one write, which the enlarged buffer must hold.
+/// The most bytes of one write, which the kernel must be able to take when the connection ends.
 pub const MAX_WRITE_BYTES: usize = 48 << 10;
 /// The time for each address of a host but the last.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
@@ -36,9 +32,7 @@ pub struct Listener {
 pub struct Socket {
     pub readable: Pollable,
     pub writable: Pollable,
-    input: InputStream,
-    output: OutputStream,
-    socket: TcpSocket,
+    streams: Streams,
     pub tls: Option<TlsSession>,
     encrypted: Vec<u8>,
     /// Whether the kernel has not taken all that was written.
@@ -128,14 +122,11 @@ impl Listener {
 
 impl Socket {
     fn new(socket: TcpSocket, input: InputStream, output: OutputStream) -> Self {
-        _ = socket.set_send_buffer_size(SEND_BUFFER_BYTES.0);
         let (readable, writable) = (input.subscribe(), output.subscribe());
         Self {
             readable,
             writable,
-            input,
-            output,
-            socket,
+            streams: Streams::new(socket, input, output),
             tls: None,
             encrypted: Vec::new(),
             is_stalled: false,
@@ -145,7 +136,7 @@ impl Socket {
 
     /// The bytes that have arrived. The error is `None` if the peer has closed the connection.
     pub fn read(&mut self) -> Result<Vec<u8>, Option<io::Error>> {
-        let bytes = self.input.read(READ_BYTES).map_err(stream_failure)?;
+        let bytes = self.streams.input.read(READ_BYTES).map_err(stream_failure)?;
         let Some(tls) = &mut self.tls else { return Ok(bytes) };
         Ok(tls.receive(&bytes)?)
     }
@@ -172,38 +163,32 @@ impl Socket {
         if bytes.is_empty() || self.is_stalled {
             return Ok(0);
         }
-        let room = self.output.check_write().map_err(stream_failure)?;
+        let room = self.streams.output.check_write().map_err(stream_failure)?;
         let part = usize::try_from(room).ok().and_then(|room| bytes.get(..room)).unwrap_or(bytes);
         if !part.is_empty() {
-            self.output.write(part).map_err(stream_failure)?;
+            self.streams.output.write(part).map_err(stream_failure)?;
         }
         // A small write that the node must keep shows at the next one.
-        let is_kept = part.len() > 1024 && self.output.check_write().map_err(stream_failure)? == 0;
+        let is_kept = part.len() > 1024 && self.streams.output.check_write().map_err(stream_failure)? == 0;
         self.is_stalled = part.len() < bytes.len() || is_kept;
         Ok(part.len())
     }
 
     /// Sends the last bytes if the socket takes them at once.
     pub fn close(&mut self, bytes: &[u8]) {
-        _ = self.socket.set_send_buffer_size(SEND_BUFFER_BYTES.1);
+        self.streams.prepare_to_close();
         _ = self.write(bytes, MAX_WRITE_BYTES);
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.is_established()) {
             tls.close();
             _ = self.write(&[], 0);
         }
         (self.tls, self.encrypted) = (None, Vec::new());
-        _ = self.socket.shutdown(ShutdownType::Send);
+        _ = self.streams.socket.shutdown(ShutdownType::Send);
     }
 
     /// Discards what has arrived, and returns whether more may come.
     pub fn discard(&self) -> bool {
-        self.input.skip(READ_BYTES).is_ok()
-    }
-}
-
-impl Drop for Socket {
-    fn drop(&mut self) {
-        _ = self.socket.set_send_buffer_size(SEND_BUFFER_BYTES.1);
+        self.streams.input.skip(READ_BYTES).is_ok()
     }
 }
 

@@ -5,6 +5,7 @@
 mod acceptor;
 mod native;
 mod session;
+mod streams;
 mod tls;
 mod wasi;
 
@@ -15,6 +16,7 @@ pub use wasip2::io::poll::Pollable;
 
 pub use self::acceptor::{ClientCertificates, ServerTls, TlsAcceptor};
 pub use self::session::TlsSession;
+pub use self::streams::Streams;
 pub use self::tls::Tls;
 use crate::host;
 

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use wasip2::io::streams::{InputStream, OutputStream};
 use wasip2::sockets::instance_network::instance_network;
 use wasip2::sockets::ip_name_lookup::{ResolveAddressStream, resolve_addresses};
 use wasip2::sockets::network::{
@@ -13,15 +12,8 @@ use wasip2::sockets::network::{
 use wasip2::sockets::tcp::TcpSocket;
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
-use super::{Dial, Link, Pollable};
+use super::{Dial, Link, Pollable, Streams};
 use crate::host::{self, Deadline};
-
-/// The streams must be dropped before their socket.
-struct Connection {
-    input: InputStream,
-    output: OutputStream,
-    _socket: TcpSocket,
-}
 
 struct Connecting {
     lookup: Option<ResolveAddressStream>,
@@ -69,7 +61,7 @@ impl Connecting {
             host::wait_with(&socket.subscribe(), deadline.left().min(limit.left()), others);
             match socket.finish_connect() {
                 Ok((input, output)) => {
-                    return Ok(Some(Box::new(Connection { input, output, _socket: socket })));
+                    return Ok(Some(Box::new(Streams::new(socket, input, output))));
                 }
                 Err(ErrorCode::WouldBlock) if limit.passed() => {}
                 Err(ErrorCode::WouldBlock) => self.attempt = Some((socket, limit)),
@@ -106,7 +98,7 @@ fn error(code: ErrorCode) -> io::Error {
     }
 }
 
-impl Link for Connection {
+impl Link for Streams {
     fn send(&mut self, bytes: &[u8], timeout: Duration) -> io::Result<()> {
         host::send(&self.output, bytes, timeout)
     }
