@@ -1,7 +1,7 @@
 //! Connects bridges, paces them, and recovers from what remote brokers do.
 //!
 //! A bridge is a persistent session whose connection the broker opens itself. A message leaves its queue only when the
-//! remote broker has acknowledged it, or has said that the message itself is invalid.
+//! remote broker has acknowledged it, or has said that its payload is invalid.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -414,7 +414,10 @@ impl Broker {
             earliest(&mut self.retry, link.next_send);
             return false;
         }
-        qos == Qos::AtMostOnce || link.overtaker.is_none()
+        // The overtaken message may have left a full log, and its acknowledgement then clears nothing.
+        let is_waiting =
+            |id| self.connections.get(&id).is_some_and(|connection| !connection.in_flight.is_empty());
+        qos == Qos::AtMostOnce || link.overtaker.is_none() || !link.connection.is_some_and(is_waiting)
     }
 
     pub(super) fn bridge_sends(&mut self, index: usize, packet: &Publish<'_>) {
@@ -464,14 +467,14 @@ impl Broker {
         let session = link.session;
         match (reason, queue.taken.get_mut(position)) {
             (..code::UNSPECIFIED_ERROR, _) | (_, None) => true,
-            (code::TOPIC_NAME_INVALID | code::PAYLOAD_FORMAT_INVALID, _) => {
+            (code::PAYLOAD_FORMAT_INVALID, _) => {
                 self.count_loss(Loss::Invalid, session, 1);
                 true
             }
             (_, Some(taken)) => {
                 (taken.holder, taken.not_before) = (None, now + REFUSAL_PAUSE);
-                // A missing permission concerns one topic. After anything else, all messages wait, and keep their order.
-                if reason != code::NOT_AUTHORIZED {
+                // These concern one topic, and a wrong prefix may be the cause. After anything else, all messages wait.
+                if !matches!(reason, code::NOT_AUTHORIZED | code::TOPIC_NAME_INVALID) {
                     link.next_send = taken.not_before;
                 }
                 self.counters.refused_remotely(now, &bridge.name, reason);

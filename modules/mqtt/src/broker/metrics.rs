@@ -35,7 +35,7 @@ pub enum Loss {
 const LOSSES: [(Loss, &str, &str); 10] = [
     (Loss::Denied, "denied", "the topic is not allowed"),
     (Loss::Expired, "expired", "their expiry interval has passed"),
-    (Loss::Invalid, "invalid", "the remote broker calls their topic or payload invalid"),
+    (Loss::Invalid, "invalid", "the remote broker calls their payload invalid"),
     (Loss::LogFull, "log_full", "the log is full"),
     (Loss::NoRule, "no_rule", "no line `topic` selects them"),
     (Loss::QueueLimit, "queue_limit", "the queue is at max_queued_messages or max_queued_bytes"),

@@ -1,6 +1,7 @@
 //! Builds the broker from its log, takes up changed passwords and ACLs, and stops it.
 
 use std::io;
+use std::time::Duration;
 
 use sampan_mqtt_wire::server::{Options, RetainHandling, code};
 
@@ -53,7 +54,7 @@ impl Broker {
             blocked: Default::default(),
             has_progress: false,
             output_bytes: 0,
-            timer: Some(std::time::Duration::ZERO),
+            timer: Some(Duration::ZERO),
             retry: None,
             system_topics_at: None,
             unix_time: 0,
@@ -110,6 +111,12 @@ impl Broker {
         self.state.filters(id).iter().for_each(|filter| _ = self.state.unsubscribe(id, filter));
         let Some(Bridge { outgoing, .. }) = self.config.bridges.iter().find(|bridge| bridge.name == name)
         else {
+            // An outage before its removal must not make it an abandoned session.
+            self.state
+                .sessions
+                .get_mut(&id)
+                .into_iter()
+                .for_each(|session| session.away_before = Duration::ZERO);
             match self.log.backlog(id).messages {
                 0 => self.end_session(id),
                 count => log::warn!(

@@ -242,11 +242,16 @@ impl Broker {
         members.into_iter().chain([id]).for_each(|session| self.end_abandoned(session, "the log is full"));
     }
 
-    /// Ends the session, other than `spared`, that was abandoned first; returns whether there is one.
+    /// Ends the client's session, other than `spared`, that was abandoned first, and returns whether there is one. Those
+    /// without messages come before the others.
     pub(super) fn end_longest_abandoned(&mut self, spared: QueueId) -> bool {
-        let abandoned =
-            self.state.sessions.iter().filter(|(id, session)| **id != spared && self.is_abandoned(session));
-        let oldest = abandoned.max_by_key(|(_, session)| session.away(self.state.now)).map(|(id, _)| *id);
+        let clients = self.state.sessions.iter().filter(|(_, session)| session.bridge_name().is_none());
+        let abandoned = clients.filter(|(id, session)| **id != spared && self.is_abandoned(session));
+        let rank = |(id, session): &(&QueueId, &Session)| {
+            let is_empty = session.groups().chain([**id]).all(|queue| self.log.backlog(queue).messages == 0);
+            (is_empty, session.away(self.state.now))
+        };
+        let oldest = abandoned.max_by_key(rank).map(|(id, _)| *id);
         oldest.inspect(|id| self.end_abandoned(*id, "the memory for sessions is full")).is_some()
     }
 

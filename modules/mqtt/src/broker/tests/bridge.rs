@@ -84,7 +84,7 @@ fn a_broker_that_accepts_and_drops_each_connection_costs_no_message() {
 
 #[test]
 fn a_refused_message_is_kept_and_a_missing_permission_holds_up_no_other() {
-    for (reason, at_once) in [(0x87, vec![1, 2]), (0x97, vec![])] {
+    for (reason, at_once) in [(0x87, vec![1, 2]), (0x90, vec![1, 2]), (0x97, vec![])] {
         let mut lab = bridged(V5, 3);
         let mut remote = accept(&mut lab, &[0x21, 0, 1]);
         let (_, id) = lab.message(&mut remote).unwrap();
@@ -133,4 +133,62 @@ fn a_bridge_that_is_removed_for_a_while_keeps_its_backlog() {
     lab.crash();
     let mut remote = accept(&mut lab, &[]);
     assert_eq!(lab.numbers(&mut remote), up_to(5));
+}
+
+#[test]
+fn a_bridge_that_is_renamed_after_a_long_outage_keeps_its_backlog() {
+    let mut lab = bridged("sampan_log_size 256Ki\nsampan_abandoned_after 2h", 0);
+    let mut writer = lab.connect(&clean("writer"));
+    let count = lab.fill(&mut writer, "t/a");
+    lab.wait(Duration::from_hours(3));
+    lab.broker.stop();
+    let config = lab.config.clone();
+    lab.config = config.replace("connection cloud", "connection clod");
+    lab.crash();
+    writer = lab.connect(&clean("writer"));
+    lab.fill(&mut writer, "t/a");
+    lab.wait(60 * SECOND);
+    lab.config = config;
+    lab.crash();
+    let mut remote = accept(&mut lab, &[]);
+    assert_eq!(lab.numbers(&mut remote), up_to(count));
+}
+
+#[test]
+fn new_sessions_replace_empty_ones_first_and_never_a_removed_bridge() {
+    let mut lab = bridged("", 5);
+    lab.register("reader", "u");
+    let mut writer = lab.connect(&clean("writer"));
+    lab.publish(&mut writer, &numbered("u", 0, 1));
+    let config = std::mem::replace(&mut lab.config, OPEN.to_owned());
+    lab.crash();
+    lab.wait(SECOND);
+    let crowd = |lab: &mut Lab, prefix: &str, count: usize| {
+        for number in 0..count {
+            let (peer, _) = lab.try_connect(&login(&format!("{prefix}{number}")));
+            lab.leave(peer);
+        }
+    };
+    crowd(&mut lab, "a", 400);
+    lab.wait(Duration::from_hours(25));
+    crowd(&mut lab, "b", 10);
+    assert_eq!(lab.numbers_of("reader"), [0]);
+    crowd(&mut lab, "c", 400);
+    assert!(lab.metric("abandoned_sessions_total") > 200);
+    lab.config = config;
+    lab.crash();
+    let mut remote = accept(&mut lab, &[]);
+    assert_eq!(lab.numbers(&mut remote), up_to(5));
+}
+
+#[test]
+fn a_bridge_goes_on_after_an_overtaken_message_has_left_a_full_log() {
+    let mut lab = bridged("sampan_log_size 256Ki\nsampan_log_full drop_oldest", 2);
+    let mut remote = accept(&mut lab, &[]);
+    let [first, second] = [(); 2].map(|()| lab.message(&mut remote).unwrap().1);
+    lab.acknowledge(&remote, kind::PUBACK, second);
+    let mut writer = lab.connect(&clean("writer"));
+    (2..400).for_each(|number| _ = lab.publish(&mut writer, &numbered("t/a", number, 1000)));
+    lab.acknowledge(&remote, kind::PUBACK, first);
+    assert_eq!(lab.numbers(&mut remote).last(), Some(&399));
 }
