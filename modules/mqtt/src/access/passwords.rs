@@ -29,6 +29,10 @@ impl Passwords {
         for (number, line) in text::lines(content) {
             match line.split_once(':').and_then(|(user, hash)| Some((user.trim(), Hash::parse(hash.trim())?))) {
                 Some((user, hash)) => _ = all.entry(user.to_owned()).or_insert(hash),
+                None if line.contains("$argon2") => skipped.push(format!(
+                    "{number}: this user cannot log in: Argon2 is not supported: set the password again with \
+                     `mosquitto_passwd -H sha512-pbkdf2`"
+                )),
                 None => skipped.push(format!(
                     "{number}: this user cannot log in: expected USER:HASH from `mosquitto_passwd -H sha512-pbkdf2`, \
                      with at most {MAX_ITERATIONS} iterations"
@@ -97,5 +101,11 @@ mod tests {
             assert_eq!(passwords.verify(user, password.as_bytes()), is_valid, "{user} {password}");
         }
         assert_eq!(skipped.len(), 1);
+    }
+
+    #[test]
+    fn argon2_is_refused_by_name() {
+        let (passwords, skipped) = Passwords::parse("ann:$argon2id$v=19$m=15360,t=2,p=1$c2FsdA$aGFzaA");
+        assert!(passwords.version("ann").is_none() && skipped[0].contains("Argon2"));
     }
 }

@@ -13,7 +13,8 @@ const DEFAULT_PORT: u16 = 1883;
 const MIN_LOG_BYTES: u64 = 256 << 10;
 const MAX_INCLUDE_DEPTH: usize = 4;
 /// An unknown option whose name contains one of these restricts access, or is a misspelling of one that does.
-const RESTRICTING: [&str; 23] = [
+const RESTRICTING: [&str; 29] = [
+    "accept",
     "acl",
     "allow",
     "anon",
@@ -23,11 +24,15 @@ const RESTRICTING: [&str; 23] = [
     "capath",
     "cert",
     "cipher",
+    "client_id",
+    "clientid",
     "crl",
     "deny",
     "ident",
+    "includ",
     "keyf",
-    "mount_point",
+    "listen",
+    "mount",
     "ocsp",
     "pas",
     "plugin",
@@ -36,6 +41,7 @@ const RESTRICTING: [&str; 23] = [
     "ssl",
     "subject",
     "tls",
+    "usern",
     "verif",
 ];
 
@@ -317,6 +323,14 @@ impl Parser {
         }
         for bridge in &config.bridges {
             bridge.check().map_err(|why| format!("connection {}: {why}", bridge.name))?;
+            if !bridge.outgoing.is_empty() && config.max_queued_messages.or(config.max_queued_bytes).is_some()
+            {
+                self.warnings.push(format!(
+                    "connection {}: in an outage it loses the messages above max_queued_messages or max_queued_bytes: \
+                     without them, sampan_log_size is its limit",
+                    bridge.name
+                ));
+            }
             for rule in
                 bridge.outgoing.iter().filter(|rule| rule.qos == Qos::AtMostOnce && !config.queue_qos0)
             {

@@ -25,6 +25,12 @@ fn a_restriction_that_would_not_hold_is_refused() {
         ("pasword_file a", "may restrict access"),
         ("listener 1883\ncrlfile a", "may restrict access"),
         ("listener 1883\nmount_point a/", "may restrict access"),
+        ("listener 1883\naccept_protocol_versions 5", "may restrict access"),
+        ("per_listener_setting true", "may restrict access"),
+        ("use_username_as_client_id true", "may restrict access"),
+        ("clientid_prefix a", "may restrict access"),
+        ("include conf.d", "may restrict access"),
+        ("connection a\nlocal_username b", "may restrict access"),
         ("certfile a\nkeyfile b\nlistener 8883", "before the first"),
         ("listener 8883\ncafile a\nrequire_certificate true", "needs both certfile and keyfile"),
         ("listener 1\nallow_anonymous false\nlistener 2\nallow_anonymous true", "per_listener_settings"),
@@ -67,4 +73,10 @@ fn a_bridge_maps_topics_by_their_prefixes() {
     ] {
         assert_eq!(Rule::map(rules, from).as_deref(), to, "{from}");
     }
+}
+
+#[test]
+fn a_limit_of_queues_that_cuts_a_bridges_backlog_warns() {
+    let (_, warnings) = parse("max_queued_messages 1000\nconnection a\naddress b\ntopic # out 1").unwrap();
+    assert!(warnings.iter().any(|warning| warning.contains("above max_queued_messages")), "{warnings:?}");
 }
