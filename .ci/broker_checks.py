@@ -117,10 +117,10 @@ class Site:
         self.far_port, self.far_tls_port = free_port(self.far), free_port(self.far)
         for name, address in [("ca", ""), ("far", self.far), ("device", ""), ("server", "")]:
             certificate(work, name, address)
-        run("mosquitto_passwd", "-c", "-b", work / "passwords", "admin", "first")
+        run("mosquitto_passwd", "-H", "sha512-pbkdf2", "-c", "-b", work / "passwords", "admin", "first")
         run("mosquitto_passwd", "-H", "sha512", "-b", work / "passwords", "meter", "second")
         self.acl, self.more = ACL, ""
-        lab.deploy("site", self.files(), claim="64Mi")
+        lab.deploy("site", self.files(), claim="64Mi", secret="late")
         lab.deploy("bare", {}, env={"MQTT_USERNAME": "user", "MQTT_PASSWORD": "word"})
         lab.deploy("local", {})
         lab.deploy("own", {"mosquitto.conf": "connection own\naddress localhost\ntopic a out 1"})
@@ -277,7 +277,7 @@ def bridges(site: Site) -> None:
 
 def changes(site: Site) -> None:
     lab, meter = site.lab, Peer(site.host, 1883, "meter", 5, "meter", "second")
-    run("mosquitto_passwd", "-b", lab.work / "passwords", "meter", "third")
+    run("mosquitto_passwd", "-H", "sha512-pbkdf2", "-b", lab.work / "passwords", "meter", "third")
     certificate(lab.work, "server")
     site.acl += "user meter\ntopic read kept\n"
     lab.configure("site", site.files())
@@ -292,11 +292,13 @@ def changes(site: Site) -> None:
     lab.configure("site", site.files())
     until("the error", lambda: metrics(site.host) and "former one stays" in lab.logs("site"))
     check("an invalid configuration leaves the old one running", site.publish("a", "1", *ADMIN), "")
-    site.more = "max_packet_size 5000"
+    site.more = "max_packet_size 5000\nlistener 8885\ncertfile /mosquitto/config/server.crt\nkeyfile /mosquitto/late/key"
     lab.configure("site", site.files())
+    until("the missing key", lambda: metrics(site.host) and "/mosquitto/late/key" in lab.logs("site"))
+    lab.configure("site-late", {"key": (lab.work / "server.key").read_text()})
     until("the new configuration", lambda: metrics(site.host)["max_packet_bytes"] == 5000)
     session = [*ADMIN, "-V", "5", "-c", "-i", "mqttv5", "-q", "1"]
-    check("a valid one is taken up, and sessions go on", "waiting" in site.receive("kept", 2, *session))
+    check("a valid one is taken up once its Secret is there, and sessions go on", "waiting" in site.receive("kept", 2, *session))
     check("the container never restarted", lab.status("site")["containerStatuses"][0]["restartCount"], 0)
 
 

@@ -88,15 +88,24 @@ class Lab:
         self.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": files})
 
     def deploy(
-        self, name: str, files: dict[str, str], claim: str = "", memory: str = "16Mi", env: dict[str, str] | None = None
+        self,
+        name: str,
+        files: dict[str, str],
+        claim: str = "",
+        memory: str = "16Mi",
+        env: dict[str, str] | None = None,
+        secret: str = "",
     ) -> None:
-        """Creates a broker's pod and Service, with a claim of a size if one is given."""
+        """Creates a broker's pod and Service, with a claim of a size and the empty Secret NAME-SECRET if those are given."""
         self.brokers.append(name)
         metadata = {"name": name, "labels": {"app": name}}
         volumes: list[Object] = []
         if files:
             self.configure(name, files)
             volumes.append({"name": "config", "secret": {"secretName": name}})
+        if secret:
+            self.configure(f"{name}-{secret}", {})
+            volumes.append({"name": secret, "secret": {"secretName": f"{name}-{secret}"}})
         if claim:
             size = {"requests": {"storage": claim}}
             spec = {"storageClassName": "local-path-sized", "accessModes": ["ReadWriteOnce"], "resources": size}

@@ -117,6 +117,16 @@ impl Default for Config {
     }
 }
 
+impl Config {
+    /// The files that the listeners need.
+    pub fn listener_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let files = self.listeners.iter().flat_map(|Listener { tls, security, .. }| {
+            [&security.password_file, &security.acl_file, &tls.certificate, &tls.key, &tls.ca]
+        });
+        files.flatten()
+    }
+}
+
 impl Listener {
     fn new(port: u16) -> Self {
         Self {

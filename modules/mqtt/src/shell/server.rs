@@ -181,7 +181,10 @@ impl<'a> Server<'a> {
         self.checked_at = self.now;
         if self.config_files.has_changed() {
             let (config, parser) = self.source.parse();
-            self.config_files = Watch::new(parser.sources);
+            // A Secret that a new configuration names may arrive after it.
+            let named =
+                config.iter().filter(|config| **config != self.config).flat_map(Config::listener_files);
+            self.config_files = Watch::new(parser.sources.into_iter().chain(named.cloned()));
             match config.and_then(|config| {
                 (config != self.config).then(|| Settings::of(config, parser.warnings)).transpose()
             }) {
