@@ -27,6 +27,12 @@ const WORLD: &str = "package sampan:spin-v1; world handler {
 const ALLOCATOR: &str = "canonical_abi_realloc";
 /// The instruction that does nothing.
 const NOP: u8 = 0x01;
+/// The most functions that a module imports beside WASI's. With the next two, it bounds the size of the world.
+const MAX_IMPORTS: usize = 256;
+/// The most bytes in the name of an imported function or of its module.
+const MAX_NAME_BYTES: usize = 64;
+/// The canonical ABI passes more parameters than these in memory.
+const MAX_PARAMETERS: usize = 16;
 /// The only import that the host provides.
 const CONFIG: (&str, &str, &str) = (
     "spin-config",
@@ -48,8 +54,7 @@ pub(super) fn is_handler(bytes: &[u8]) -> bool {
 
 /// A copy of such a module with its component type.
 pub(super) fn with_type(module: &[u8]) -> Result<Vec<u8>, ImportError> {
-    let malformed = |error: wasmparser::Error| ImportError::broken(error.to_string());
-    let imports = imports(module).map_err(malformed)?;
+    let imports = imports(module)?;
     let interfaces = imports.iter().map(|(name, items)| format!("import %{name}: interface {{ {items} }}\n"));
     let world = format!("{WORLD}\n{}}}", interfaces.collect::<String>());
     let (mut resolve, mut typed) = (wit_component::metadata::Bindgen::default().resolve, module.to_vec());
@@ -62,13 +67,19 @@ pub(super) fn with_type(module: &[u8]) -> Result<Vec<u8>, ImportError> {
         .and_then(|world| {
             wit_component::embed_component_metadata(&mut typed, &resolve, world, StringEncoding::UTF8)
         });
-    embedded.map(|()| typed).map_err(|_| {
-        let names = imports.into_keys().take(16).collect::<Vec<_>>().join(", ");
-        ImportError::unsupported(format!(
-            "the module exports {SPIN_V1_HANDLER}, but its imports ({names}) are not those of Spin 1; \
-             rebuild it with a current Spin SDK"
-        ))
-    })
+    let names = imports.into_keys().take(16).collect::<Vec<_>>();
+    embedded.map(|()| typed).map_err(|_| foreign_imports(&names.join(", ")))
+}
+
+fn malformed(error: wasmparser::Error) -> ImportError {
+    ImportError::broken(error.to_string())
+}
+
+fn foreign_imports(which: &str) -> ImportError {
+    ImportError::unsupported(format!(
+        "the module exports {SPIN_V1_HANDLER}, but its imports ({which}) are not those of Spin 1; \
+         rebuild it with a current Spin SDK"
+    ))
 }
 
 /// Where the allocator calls the module's constructors and destructors. The linker has wrapped each export of an old Rust
@@ -114,8 +125,31 @@ fn calls_around(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<Range<usize>>
 }
 
 /// The WIT of the imported functions, by their modules.
-fn imports(module: &[u8]) -> wasmparser::Result<BTreeMap<&str, String>> {
-    let (mut types, mut functions) = (Vec::new(), BTreeMap::new());
+fn imports(module: &[u8]) -> Result<BTreeMap<&str, String>, ImportError> {
+    let functions = imported_functions(module).map_err(malformed)?;
+    if functions.len() > MAX_IMPORTS {
+        return Err(foreign_imports(&format!("more than {MAX_IMPORTS} functions")));
+    }
+    let mut interfaces = BTreeMap::<_, String>::new();
+    for ((interface, name), signature) in functions {
+        if !is_name(interface) || !is_name(name) || signature.params().len() > MAX_PARAMETERS {
+            return Err(foreign_imports(&interface.escape_debug().take(MAX_NAME_BYTES).collect::<String>()));
+        }
+        let is_config = (interface, name) == (CONFIG.0, CONFIG.1);
+        let item = if is_config { CONFIG.2.to_owned() } else { placeholder(name, &signature) };
+        interfaces.entry(interface).or_default().push_str(&item);
+    }
+    Ok(interfaces)
+}
+
+/// Whether a text is short, and cannot be more than one name in WIT.
+fn is_name(text: &str) -> bool {
+    text.len() <= MAX_NAME_BYTES && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// The imported functions beside WASI's, by their modules and names; at most one more than [`MAX_IMPORTS`].
+fn imported_functions(module: &[u8]) -> wasmparser::Result<BTreeMap<(&str, &str), FuncType>> {
+    let (mut types, mut functions) = (Vec::<FuncType>::new(), BTreeMap::new());
     for payload in Parser::new(0).parse_all(module) {
         match payload? {
             Payload::TypeSection(section) => {
@@ -124,23 +158,18 @@ fn imports(module: &[u8]) -> wasmparser::Result<BTreeMap<&str, String>> {
             Payload::ImportSection(section) => {
                 for import in section.into_imports() {
                     let import = import?;
-                    if let (TypeRef::Func(index), false) = (import.ty, import.module == PREVIEW_1) {
-                        functions.insert((import.module, import.name), index as usize);
+                    if let (TypeRef::Func(index), false) = (import.ty, import.module == PREVIEW_1)
+                        && let Some(signature) = types.get(index as usize)
+                        && functions.len() <= MAX_IMPORTS
+                    {
+                        functions.insert((import.module, import.name), signature.clone());
                     }
                 }
             }
             _ => {}
         }
     }
-    let mut interfaces = BTreeMap::<_, String>::new();
-    for ((interface, name), index) in functions {
-        let item = match types.get(index) {
-            _ if (interface, name) == (CONFIG.0, CONFIG.1) => CONFIG.2.to_owned(),
-            signature => signature.map(|signature| placeholder(name, signature)).unwrap_or_default(),
-        };
-        interfaces.entry(interface).or_default().push_str(&item);
-    }
-    Ok(interfaces)
+    Ok(functions)
 }
 
 /// A function with a core signature. The host reports it as missing, like any other import that it lacks.
@@ -159,6 +188,21 @@ fn placeholder(name: &str, signature: &FuncType) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn imports_that_would_make_the_world_large_or_change_its_syntax_are_refused() {
+        let is_accepted = |count: usize, name: &str, parameters: usize| {
+            let parameters = " i32".repeat(parameters);
+            let import = |n: usize| format!(r#"(import "a" "{name}{n}" (func (param{parameters})))"#);
+            let imports: String = (0..count).map(import).collect();
+            with_type(&wat::parse_str(format!("(module {imports})")).unwrap()).is_ok()
+        };
+        assert!(is_accepted(MAX_IMPORTS, "f", MAX_PARAMETERS));
+        assert!(!is_accepted(MAX_IMPORTS + 1, "f", 0));
+        assert!(!is_accepted(1, "f", MAX_PARAMETERS + 1));
+        assert!(!is_accepted(1, &"f".repeat(MAX_NAME_BYTES), 0));
+        assert!(!is_accepted(1, "f: func(); g", 0));
+    }
 
     #[test]
     fn only_an_allocator_that_the_linker_has_wrapped_is_changed() {
