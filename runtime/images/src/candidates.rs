@@ -14,8 +14,10 @@ pub const RC_2023_11_10: &str = "0.2.0-rc-2023-11-10";
 /// The candidate of WASI 0.3 that Spin 4.0 uses.
 const RC_2026_03_15: &str = "0.3.0-rc-2026-03-15";
 
-/// Whether a name is that of a candidate's interface whose functions have the types of the final version.
-pub(crate) fn is_like_final(name: &str) -> bool {
+/// Whether a name is that of a candidate's interface whose functions have the types of the final version, so that
+/// [`rename_candidates`] changes it.
+#[must_use]
+pub fn is_like_final(name: &str) -> bool {
     let parts = name.strip_prefix("wasi:").and_then(|name| name.split_once('@'));
     let Some((path, version)) = parts else { return false };
     let Some((package, interface)) = path.split_once('/') else { return false };

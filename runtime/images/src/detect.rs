@@ -19,7 +19,8 @@ pub const SPIN_V1_INTERFACE: &str = "fermyon:spin/inbound-http";
 /// How many names an error message lists.
 const MAX_LISTED: usize = 5;
 
-const OLD_SPIN: &str = "import or pull the image again, or rebuild it with a current Spin SDK";
+const OLD_SPIN: &str = "rebuild it with a current Spin SDK, or if sampan 0.4 has stored the image, remove \
+                        that, restart the node, and import or pull it again";
 const REDIS: &str = "sampan has no Redis trigger; use the MQTT trigger";
 const CANDIDATE: &str = "rebuild it for a final version of WASI 0.2 or 0.3";
 /// Exports that show a module's purpose, by the beginnings of their names, each with its cure.
@@ -419,7 +420,7 @@ mod tests {
             ),
             (
                 "(func (export \"handle-http-request\"))".to_owned(),
-                Err("exports handle-http-request, which sampan does not call; import or pull"),
+                Err("exports handle-http-request, which sampan does not call; rebuild it"),
             ),
             (
                 "(tag) (type (struct)) (table 1 externref) (func (export \"_start\"))".to_owned(),

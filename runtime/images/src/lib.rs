@@ -31,7 +31,7 @@ mod tar_reader;
 mod volume_store;
 mod volumes;
 
-pub use candidates::{RC_2023_10_18, RC_2023_11_10, rename_candidates};
+pub use candidates::{RC_2023_10_18, RC_2023_11_10, is_like_final, rename_candidates};
 pub use cluster::{Cluster, ImageRequest, PullOrder, Scope};
 pub use detect::{
     SPIN_V1_HANDLER, SPIN_V1_INTERFACE, TRIGGERS, Unrunnable, allows_reuse, detect, flavor,

@@ -2,7 +2,7 @@
 //!
 //! A missing import is defined as a function that traps, because SDKs import many interfaces that a program never calls.
 
-use sampan_images::{SPIN_V1_INTERFACE, TRIGGERS, foreign_handler_cure as cure};
+use sampan_images::{Flavor, SPIN_V1_INTERFACE, TRIGGERS, foreign_handler_cure as cure};
 use wasmtime::component::types::{ComponentFunc, ComponentItem};
 use wasmtime::component::{Component, Linker, LinkerInstance, ResourceType};
 use wasmtime::{Engine, ExternType, Module};
@@ -66,7 +66,11 @@ impl InterfaceMismatch {
     ///
     /// # Errors
     /// As above.
-    pub(crate) fn of_component(linker: &mut Linker<Guest>, component: &Component) -> wasmtime::Result<Self> {
+    pub(crate) fn of_component(
+        linker: &mut Linker<Guest>,
+        component: &Component,
+        flavor: Flavor,
+    ) -> wasmtime::Result<Self> {
         let (engine, signature) = (component.engine(), component.component_type());
         let (mut stubs, mut can_listen) =
             (Stubs { engine, resources: Vec::new(), missing: Vec::new() }, false);
@@ -75,7 +79,8 @@ impl InterfaceMismatch {
             stubs.define(&mut linker.root(), (&linked_name(name), name), &import.ty)?;
         }
         let exports = signature.exports(engine).filter(|(name, export)| {
-            matches!(export.ty, ComponentItem::ComponentInstance(_)) && name.contains('/') && !is_served(name)
+            let is_ignored = !is_served(name) || is_overlooked(name, flavor);
+            matches!(export.ty, ComponentItem::ComponentInstance(_)) && name.contains('/') && is_ignored
         });
         let exports = exports.map(|(name, _)| name.to_owned()).collect();
         Ok(Self { imports: stubs.missing, exports, can_listen })
@@ -195,6 +200,13 @@ fn is_served(export: &str) -> bool {
     SERVED.iter().any(|series| export.strip_prefix(*series).is_some_and(is_final))
         || export == SPIN_V1_INTERFACE
         || export.split('@').next().is_some_and(|name| TRIGGERS.contains(&name))
+}
+
+/// Whether an export is a handler with earlier interfaces in an image that version 0.4 has stored as something else.
+fn is_overlooked(export: &str, flavor: Flavor) -> bool {
+    let is_earlier =
+        export == SPIN_V1_INTERFACE || (export.starts_with("wasi:http/") && export.contains('+'));
+    is_earlier && !matches!(flavor, Flavor::HttpP2 | Flavor::HttpP3)
 }
 
 fn listed(names: &[String]) -> String {

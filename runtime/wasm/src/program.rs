@@ -197,7 +197,7 @@ fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Re
             };
             let imports = host::define(&mut linker, component)?;
             candidates::define(&mut linker, component)?;
-            let mismatch = InterfaceMismatch::of_component(&mut linker, component)?;
+            let mismatch = InterfaceMismatch::of_component(&mut linker, component, artifact.flavor)?;
             let pre = linker.instantiate_pre(component)?;
             (entry_point(artifact.flavor, pre.clone())?, imports, Some(pre), mismatch)
         }

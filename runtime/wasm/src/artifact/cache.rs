@@ -335,6 +335,10 @@ impl Inner {
         code.load(self.engines.get(EngineClass::from(flavor)), flavor).or_else(|error| match flavor {
             // The compiler may have found asynchronous functions in it.
             Flavor::HttpP2 => code.load(self.engines.get(EngineClass::AsyncHandler), flavor),
+            // Version 0.4 has stored the flavor, and has overlooked a handler with earlier interfaces.
+            Flavor::CommandP2 | Flavor::Reactor => {
+                code.load(self.engines.get(EngineClass::Handler), flavor).map_err(|_| error)
+            }
             _ => Err(error),
         })
     }

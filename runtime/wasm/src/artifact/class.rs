@@ -29,7 +29,22 @@ mod tests {
     use sampan_images::{Digest, ModuleBytes, ModuleSource, Unrunnable, detect};
 
     use super::*;
-    use crate::artifact::{ArtifactCache, ArtifactKind, Compiler};
+    use crate::artifact::{Artifact, ArtifactCache, ArtifactKind, Compiler};
+
+    #[tokio::test]
+    async fn a_handler_that_an_earlier_version_stored_as_a_reactor_still_loads_and_warns() {
+        let text = r#"(component (instance $i)
+            (export "wasmcloud:messaging/handler@0.2.0" (instance $i))
+            (export "wasi:http/incoming-handler@0.2.0-rc-2023-11-10" (instance $i)))"#;
+        let (directory, bytes) = (tempfile::tempdir().unwrap(), wat::parse_str(text).unwrap());
+        let engines = crate::engine::Engines::new().unwrap();
+        let cache = ArtifactCache::open(directory.path(), engines, Compiler::InProcess).unwrap();
+        let (digest, flavor) = (Digest::of(&bytes), Flavor::Reactor);
+        let source = ModuleSource { digest, flavor, bytes: ModuleBytes::Memory(bytes.into()) };
+        let artifact = Artifact::new(cache.load(&source).await.unwrap(), flavor, Default::default());
+        let warnings = crate::program::image_warnings(&artifact).join("\n");
+        assert!(warnings.contains("exports wasi:http/incoming-handler"), "{warnings}");
+    }
 
     /// Modules with one feature each; with the feature's name if it is refused.
     const FEATURED: [(&str, &str, Option<&str>); 16] = [

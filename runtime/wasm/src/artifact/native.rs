@@ -30,9 +30,13 @@ impl VerifiedCode {
     /// Loads the code from the descriptor that was checked, even if the file in the cache has been replaced since.
     ///
     /// # Errors
-    /// When it was not compiled for this engine.
+    /// When it was not compiled for this engine, or by a version that did not rename WASI's release candidates.
     pub(super) fn load(&self, engine: &Engine, flavor: Flavor) -> wasmtime::Result<ArtifactKind> {
-        self.load_through(system::descriptor_path(&self.0), engine, flavor)
+        let kind = self.load_through(system::descriptor_path(&self.0), engine, flavor)?;
+        if matches!(&kind, ArtifactKind::Component(component) if has_candidates(component)) {
+            wasmtime::bail!("an earlier version of sampan has compiled it");
+        }
+        Ok(kind)
     }
 
     /// Maps the code if the descriptor has a path, which wasmtime needs to map a component; else copies it into memory.
@@ -71,6 +75,14 @@ impl VerifiedCode {
         self.0.read_exact_at(&mut code, 0)?;
         Ok(code)
     }
+}
+
+/// Whether a component has names that the compiler changes. Its imports would not fit the adapters' resources.
+fn has_candidates(component: &Component) -> bool {
+    let (engine, signature) = (component.engine(), component.component_type());
+    let imports = signature.imports(engine).map(|(name, _)| name);
+    let mut names = imports.chain(signature.exports(engine).map(|(name, _)| name));
+    names.any(sampan_images::is_like_final)
 }
 
 #[cfg(test)]
@@ -128,6 +140,21 @@ pub(crate) mod tests {
     pub(crate) fn result_of(code: File) -> i32 {
         let engine = engine();
         call(&engine, VerifiedCode::assume_verified(code).load(&engine, Flavor::CoreP1).unwrap())
+    }
+
+    #[test]
+    fn code_whose_release_candidates_were_not_renamed_is_refused() {
+        let (directory, engine) = (tempfile::tempdir().unwrap(), engine());
+        for (sign, is_loaded) in [('-', false), ('+', true)] {
+            let text = format!(
+                r#"(component (import "wasi:io/poll@0.2.0{sign}rc-2023-11-10" (instance (export "f" (func)))))"#
+            );
+            let path = directory.path().join(is_loaded.to_string());
+            std::fs::write(&path, engine.precompile_component(&wat::parse_str(text).unwrap()).unwrap())
+                .unwrap();
+            let code = VerifiedCode::assume_verified(File::open(path).unwrap());
+            assert_eq!(code.load(&engine, Flavor::HttpP2).is_ok(), is_loaded, "{sign}");
+        }
     }
 
     #[test]
