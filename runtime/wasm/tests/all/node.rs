@@ -12,8 +12,8 @@ use sampan_images::{Digest, Flavor, ImageConfig, allows_reuse, detect};
 use sampan_wasm::artifact::{Artifact, ArtifactKind, engine_class};
 use sampan_wasm::engine::Engines;
 use sampan_wasm::{ArtifactSource, ArtifactSourceError, RuntimeConfig, WasmRuntime};
-use wasmtime::Module;
 use wasmtime::component::Component;
+use wasmtime::{Engine, Module};
 
 /// Far longer than any test takes, so that a hanging test fails.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,6 +63,18 @@ pub(crate) struct Node {
 pub(crate) struct Pod<'a> {
     pub(crate) node: &'a Node,
     pub(crate) sandbox: SandboxId,
+}
+
+/// Shares a component's machine code among all tests, because compiling takes longer than most of them.
+fn compile_once(engine: &Engine, bytes: &[u8]) -> Component {
+    type Code = Arc<OnceLock<Vec<u8>>>;
+    static COMPILED: Mutex<BTreeMap<Vec<u8>, Code>> = Mutex::new(BTreeMap::new());
+    let code = COMPILED.lock().unwrap().entry(bytes.to_vec()).or_default().clone();
+    let code = code.get_or_init(|| engine.precompile_component(bytes).unwrap());
+    #[allow(unsafe_code, reason = "wasmtime cannot check machine code")]
+    // SAFETY: wasmtime has produced these bytes in this process, and refuses those of an engine with other settings.
+    let component = unsafe { Component::deserialize(engine, code) };
+    component.unwrap()
 }
 
 impl Node {
@@ -137,7 +149,7 @@ impl Node {
 
     /// An image of a component, with this configuration.
     pub(crate) fn configured_component(&self, bytes: &[u8], config: ImageConfig) -> String {
-        let component = Component::new(self.runtime.engines().get(engine_class(bytes)), bytes).unwrap();
+        let component = compile_once(self.runtime.engines().get(engine_class(bytes)), bytes);
         let artifact = Artifact::new(ArtifactKind::Component(component), detect(bytes).unwrap(), config);
         let id = format!("sha256:{}", self.serial.fetch_add(1, Relaxed));
         self.images.0.lock().unwrap().insert(id.clone(), Arc::new(artifact));

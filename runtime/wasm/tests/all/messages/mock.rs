@@ -1,6 +1,6 @@
 //! Handlers against a scripted broker: the order of acknowledgements, the node's store, and brokers of the cloud.
 
-use sampan_mqtt_wire::{DUPLICATE, MAX_PACKET_BYTES, Message, Packet, Version, kind};
+use sampan_mqtt_wire::{DUPLICATE, MAX_PACKET_BYTES, Message, Packet, Qos, Version, kind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::LazyConfigAcceptor;
@@ -194,6 +194,9 @@ async fn what_a_broker_lacks_gives_an_event_or_a_refusal() {
     peer.grant(0).await;
     assert!(site.warning("BrokerLimited").await.contains("grants only QoS 0"));
     site.ready(&id).await;
+    let reading = Message { qos: Qos::AtMostOnce, ..Message::new("in/a", "reading") };
+    peer.send(&Packet::publish(Version::V5, &reading, 0).unwrap()).await;
+    site.logs(&id, "handled in/a reading", 1).await;
     site.stop(&id, Duration::ZERO).await;
 
     site.set("SAMPAN_MQTT_GROUP", "all");
