@@ -407,6 +407,17 @@ impl Broker {
         Rule::map(&bridge.outgoing, packet.topic)
     }
 
+    /// Whether a message without a remote topic stays in the queue, which is then reported.
+    pub(super) fn keeps_unselected(&mut self, index: usize, topic: &str) -> bool {
+        let Some(bridge) = self.config.bridges.get(index) else { return false };
+        let is_kept = !bridge.drop_unselected
+            && !bridge.outgoing.iter().any(|rule| wire::topic::matches(&rule.filter, topic));
+        if is_kept {
+            self.counters.keep_unselected(self.state.now, &bridge.name, topic);
+        }
+        is_kept
+    }
+
     /// A bridge keeps its rate, and sends nothing new after a message that the remote broker seems to have dropped.
     pub(super) fn bridge_may_send(&mut self, index: usize, qos: Qos) -> bool {
         let Some(link) = self.bridges.get(index) else { return false };

@@ -25,6 +25,8 @@ const SMALL_BYTES: usize = 1 << 10;
 const SURE_WINDOW: usize = 20;
 const MAX_ALIAS_BYTES: usize = 128;
 const READ_RETRY: Duration = Duration::from_secs(1);
+/// How often a message that a bridge cannot send is looked at, and so reported, again.
+const KEPT_RETRY: Duration = Duration::from_hours(1);
 
 /// What became of a message that was offered to the receivers of its queue.
 enum Offer {
@@ -32,6 +34,8 @@ enum Offer {
     /// It was sent with QoS 0, or dropped.
     Done,
     Sent(ConnectionId, u16),
+    /// No line `topic` of its bridge selects it. It waits with this identifier, and later messages pass it.
+    Kept(u16),
 }
 
 /// The queue cannot go on now.
@@ -112,6 +116,7 @@ impl Broker {
                 (Offer::Sent(holder, packet), Some(taken)) => {
                     (taken.holder, taken.flight.id) = (Some(holder), packet)
                 }
+                (Offer::Kept(_), Some(taken)) => taken.not_before = now + KEPT_RETRY,
                 (Offer::Done, _) => {
                     index -= 1;
                     self.finish(id, index);
@@ -158,7 +163,8 @@ impl Broker {
             };
             self.send_from_memory(id, message.sequence)?;
             let offer = self.offer(id, &message, &target, None);
-            let (Offer::Sent(..) | Offer::Done, Some(queue)) = (&offer, self.state.queues.get_mut(&id))
+            let (Offer::Sent(..) | Offer::Kept(_) | Offer::Done, Some(queue)) =
+                (&offer, self.state.queues.get_mut(&id))
             else {
                 break Err(Blocked);
             };
@@ -250,9 +256,14 @@ impl Broker {
     }
 
     fn note_sent(&mut self, id: QueueId, offer: &Offer, sequence: Sequence, source: Source) {
-        if let (&Offer::Sent(holder, packet), Some(queue)) = (offer, self.state.queues.get_mut(&id)) {
+        let (holder, packet, not_before) = match *offer {
+            Offer::Sent(holder, packet) => (Some(holder), packet, Duration::ZERO),
+            Offer::Kept(packet) => (None, packet, self.state.now + KEPT_RETRY),
+            Offer::Blocked | Offer::Done => return,
+        };
+        if let Some(queue) = self.state.queues.get_mut(&id) {
             let flight = InFlight { sequence, id: packet, stage: Stage::Published };
-            queue.taken.push_back(Taken { holder: Some(holder), ..Taken::new(flight, source) });
+            queue.taken.push_back(Taken { flight, source, holder, not_before });
         }
     }
 
@@ -280,6 +291,9 @@ impl Broker {
                 return Offer::Blocked;
             }
             let Some(name) = self.outgoing_topic(index, &mut packet) else {
+                if self.keeps_unselected(index, &message.topic) {
+                    return Offer::Kept(former.unwrap_or_else(|| self.next_packet_id(holder, session)));
+                }
                 self.count_loss(Loss::NoRule, id, 1);
                 return Offer::Done;
             };

@@ -91,6 +91,17 @@ impl Counters {
         );
     }
 
+    pub fn keep_unselected(&mut self, now: Duration, bridge: &str, topic: &str) {
+        let cure = "restore that line, or set sampan_bridge_drop_unselected true";
+        self.report(
+            now,
+            "unselected",
+            format_args!(
+                "bridge {bridge} keeps messages of {topic:?}, which no line `topic` selects any more: {cure}"
+            ),
+        );
+    }
+
     pub fn report_disk(&mut self, now: Duration, text: &str) {
         if self.may_report(now, "disk") {
             log::error!("{text}");

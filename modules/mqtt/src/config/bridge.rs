@@ -33,6 +33,8 @@ pub struct Bridge {
     pub rate: Option<u32>,
     /// How long the oldest message may stay unacknowledged.
     pub ack_timeout: Duration,
+    /// Whether queued messages are dropped that only former lines `topic` have selected.
+    pub drop_unselected: bool,
     pub tls: BridgeTls,
 }
 
@@ -108,6 +110,7 @@ impl Bridge {
             max_packet_bytes: None,
             rate: None,
             ack_timeout: Duration::from_secs(20),
+            drop_unselected: false,
             tls: BridgeTls::default(),
         }
     }
@@ -158,6 +161,7 @@ impl Bridge {
             }
             "bridge_outgoing_retain" => self.outgoing_retain = flag(value)?,
             "bridge_max_packet_size" => self.max_packet_bytes = limit(value)?,
+            "sampan_bridge_drop_unselected" => self.drop_unselected = flag(value)?,
             "sampan_bridge_rate" => self.rate = limit(value)?,
             "sampan_bridge_ack_timeout" => self.ack_timeout = seconds(value)?.max(Duration::from_secs(1)),
             "start_type" if value == "automatic" => {}

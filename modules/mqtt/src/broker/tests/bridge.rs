@@ -192,3 +192,23 @@ fn a_bridge_goes_on_after_an_overtaken_message_has_left_a_full_log() {
     lab.acknowledge(&remote, kind::PUBACK, first);
     assert_eq!(lab.numbers(&mut remote).last(), Some(&399));
 }
+
+#[test]
+fn a_mistyped_pattern_costs_the_backlog_only_if_that_is_configured() {
+    for (option, kept) in [("", 50), ("sampan_bridge_drop_unselected true", 0)] {
+        let mut lab = bridged(option, 50);
+        let config = lab.config.clone();
+        lab.config = config.replace(" t/ ", " u/ ");
+        for number in [100, 101] {
+            lab.crash();
+            let (mut remote, mut writer) = (accept(&mut lab, &[]), lab.connect(&clean("writer")));
+            lab.publish(&mut writer, &numbered("u/a", number, 1));
+            assert_eq!(lab.numbers(&mut remote), [number]);
+            lab.wait(60 * SECOND);
+        }
+        lab.config = config;
+        lab.crash();
+        let mut remote = accept(&mut lab, &[]);
+        assert_eq!(lab.numbers(&mut remote), up_to(kept));
+    }
+}
