@@ -41,9 +41,26 @@ pub fn first_word(line: &str) -> (&str, &str) {
     line.split_once([' ', '\t']).map_or((line, ""), |(word, rest)| (word, rest.trim_start()))
 }
 
+/// Turns the name of an error, such as `ConnectionReset`, into words. Any other text stays as it is.
+pub fn in_words(error: &str) -> String {
+    if !error.chars().all(|letter| letter.is_ascii_alphabetic()) {
+        return error.to_owned();
+    }
+    let spaced = error.chars().flat_map(|letter| {
+        letter.is_ascii_uppercase().then_some(' ').into_iter().chain([letter.to_ascii_lowercase()])
+    });
+    spaced.skip_while(|letter| *letter == ' ').collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_name_of_an_error_becomes_words() {
+        assert_eq!(in_words("ConnectionReset"), "connection reset");
+        assert_eq!(in_words("TLS has failed"), "TLS has failed");
+    }
 
     #[test]
     fn files_from_windows_give_the_same_lines() {

@@ -75,6 +75,8 @@ pub struct Link {
     throttle: Option<(u32, Duration)>,
     /// The hashes of sent messages that the remote broker will send back, with their times.
     echoes: VecDeque<(u64, Duration)>,
+    /// It is set if a subscription has asked for retained messages.
+    pub replays: Option<super::replay::Replays>,
     last_error: String,
 }
 
@@ -239,6 +241,7 @@ impl Broker {
         connection.max_qos = if link.avoids_qos_2 { limits.qos.min(Qos::AtLeastOnce) } else { limits.qos };
         if !(is_present && link.is_subscribed) {
             link.is_subscribed = bridge.incoming.is_empty();
+            link.replays = (!is_present || bridge.version == Version::V311).then(Default::default);
             for (rule, packet_id) in bridge.incoming.iter().zip(1..) {
                 let (qos, no_local) = (rule.qos.min(connection.max_qos), !super::is_shared(&rule.filter));
                 let options = Options {

@@ -10,6 +10,7 @@ mod deliver;
 mod metrics;
 mod publish;
 mod queue;
+mod replay;
 mod routes;
 mod start;
 mod state;

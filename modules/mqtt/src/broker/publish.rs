@@ -58,7 +58,10 @@ impl Broker {
     fn local_topic(&mut self, id: ConnectionId, publish: &Publish<'_>) -> Result<Option<String>, Ending> {
         let connection = self.connections.get_mut(&id).ok_or_else(Ending::gone)?;
         let listener = match connection.role {
-            Role::Bridge(index) => return Ok(self.incoming_topic(index, publish)),
+            Role::Bridge(index) => {
+                let topic = self.incoming_topic(index, publish);
+                return Ok(topic.filter(|topic| !self.is_replay(index, topic, publish)));
+            }
             Role::Client(listener) => self.config.listeners.get(listener).ok_or_else(Ending::gone)?,
         };
         if !publish.subscription_ids.is_empty() {

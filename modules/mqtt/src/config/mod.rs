@@ -6,6 +6,7 @@ mod bridge;
 mod parse;
 #[cfg(test)]
 mod tests;
+mod unknown;
 mod values;
 
 use std::net::IpAddr;

@@ -10,40 +10,9 @@ use super::{Bridge, Config, Listener, Security, WhenFull};
 use crate::text;
 
 const DEFAULT_PORT: u16 = 1883;
+const TLS_PORTS: [u16; 2] = [8883, 443];
 const MIN_LOG_BYTES: u64 = 256 << 10;
 const MAX_INCLUDE_DEPTH: usize = 4;
-/// An unknown option whose name contains one of these restricts access, or is a misspelling of one that does.
-const RESTRICTING: [&str; 29] = [
-    "accept",
-    "acl",
-    "allow",
-    "anon",
-    "auth",
-    "bind",
-    "cafile",
-    "capath",
-    "cert",
-    "cipher",
-    "client_id",
-    "clientid",
-    "crl",
-    "deny",
-    "ident",
-    "includ",
-    "keyf",
-    "listen",
-    "mount",
-    "ocsp",
-    "pas",
-    "plugin",
-    "psk",
-    "require",
-    "ssl",
-    "subject",
-    "tls",
-    "usern",
-    "verif",
-];
 
 /// Builds a [`Config`] from one or more files.
 pub struct Parser {
@@ -97,11 +66,9 @@ impl Parser {
                 Outcome::Ignored(why) => {
                     self.warnings.push(located(&format!("the option is ignored: {why}")))
                 }
-                Outcome::Unknown
-                    if RESTRICTING.iter().any(|part| name.to_ascii_lowercase().contains(part)) =>
-                {
+                Outcome::Unknown if super::unknown::may_protect(name) => {
                     return Err(located(
-                        "the option is not supported, and is refused because it may restrict access",
+                        "the option is not supported, and is refused because it may restrict access or concern TLS",
                     ));
                 }
                 Outcome::Unknown => {
@@ -323,6 +290,15 @@ impl Parser {
         }
         for bridge in &config.bridges {
             bridge.check().map_err(|why| format!("connection {}: {why}", bridge.name))?;
+            for (host, port) in
+                bridge.addresses.iter().filter(|(_, port)| !bridge.tls.is_on() && TLS_PORTS.contains(port))
+            {
+                self.warnings.push(format!(
+                    "connection {}: port {port} of {host} is usually for TLS, but the login and the messages are sent in \
+                     plain text: set bridge_cafile, or bridge_tls_use_os_certs true",
+                    bridge.name
+                ));
+            }
             if !bridge.outgoing.is_empty() && config.max_queued_messages.or(config.max_queued_bytes).is_some()
             {
                 self.warnings.push(format!(

@@ -80,3 +80,31 @@ fn a_limit_of_queues_that_cuts_a_bridges_backlog_warns() {
     let (_, warnings) = parse("max_queued_messages 1000\nconnection a\naddress b\ntopic # out 1").unwrap();
     assert!(warnings.iter().any(|warning| warning.contains("above max_queued_messages")), "{warnings:?}");
 }
+
+#[test]
+fn a_misspelt_option_of_tls_is_refused() {
+    for name in [
+        "bridge_ca_file",
+        "bridge_ca",
+        "brigde_cafle",
+        "bridge-alpn",
+        "ca_file",
+        "key_file",
+        "cetrfile",
+        "kyefile",
+    ] {
+        let error =
+            parse(&format!("listener 1\nconnection a\naddress b\ntopic # out 1\n{name} x")).unwrap_err();
+        assert!(error.contains(&format!(":5: {name}: ")) && error.contains("TLS"), "{error}");
+    }
+    assert!(parse("connection a\naddress b\ntopic # out 1\nbridge_attempt_unsubscribe false").is_ok());
+}
+
+#[test]
+fn a_bridge_to_a_port_for_tls_warns_if_it_has_none() {
+    for (rest, warns) in [("8883", true), ("443", true), ("1883", false), ("8883\nbridge_cafile c", false)] {
+        let (_, warnings) = parse(&format!("connection a\ntopic # out 1\naddress b:{rest}")).unwrap();
+        let is_it = |warning: &String| warning.starts_with("connection a:") && warning.contains("plain text");
+        assert_eq!(warnings.iter().any(is_it), warns, "{rest}");
+    }
+}

@@ -84,6 +84,11 @@ fn resources(config: &Config) -> Result<Resources, String> {
             "sessions and messages end with the container: mount a volume at {}",
             location.display()
         ),
+        // The node tells no other emptyDir from a claim.
+        (None | Some(true), true) if mount_of(location).is_some_and(|mount| mount.in_memory) => log::warn!(
+            "{} is an emptyDir in memory, so acknowledged messages end with the pod: use a PersistentVolumeClaim",
+            location.display()
+        ),
         _ => {}
     }
     // The rest of a volume is for the snapshot, the reserve and compaction.

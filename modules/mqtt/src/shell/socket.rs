@@ -64,7 +64,9 @@ fn failure(code: ErrorCode) -> io::Error {
 fn stream_failure(error: StreamError) -> Option<io::Error> {
     match error {
         StreamError::Closed => None,
-        StreamError::LastOperationFailed(error) => Some(io::Error::other(error.to_debug_string())),
+        StreamError::LastOperationFailed(error) => {
+            Some(io::Error::other(crate::text::in_words(&error.to_debug_string())))
+        }
     }
 }
 

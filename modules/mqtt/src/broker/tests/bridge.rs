@@ -212,3 +212,37 @@ fn a_mistyped_pattern_costs_the_backlog_only_if_that_is_configured() {
         assert_eq!(lab.numbers(&mut remote), up_to(kept));
     }
 }
+
+#[test]
+fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
+    let retained = |number| Message { retain: true, ..numbered("site/set", number, 1) };
+    for version in ["", V5] {
+        let mut lab = bridged(version, 0);
+        lab.register("device", "t/#");
+        let rounds = [
+            (vec![retained(41)], vec![41]),
+            (vec![numbered("site/set", 5, 1), retained(41)], vec![5]),
+            (vec![retained(41), retained(41)], vec![41]),
+            (vec![retained(42), retained(42)], vec![42]),
+        ];
+        for (sent, forwarded) in rounds {
+            let mut remote = accept(&mut lab, &[]);
+            assert_eq!(lab.next(&mut remote).unwrap().kind, kind::SUBSCRIBE);
+            sent.iter().for_each(|message| assert_eq!(lab.publish(&mut remote, message), Some(0)));
+            assert_eq!(lab.numbers_of("device"), forwarded);
+            lab.wait(15 * SECOND);
+            lab.crash();
+        }
+    }
+}
+
+#[test]
+fn a_bridge_whose_remote_session_is_present_does_not_subscribe_again() {
+    let mut lab = bridged("", 0);
+    let remote = accept(&mut lab, &[]);
+    lab.send(&remote, &Packet::new(kind::SUBACK, &[0, 1, 1]));
+    lab.leave(remote);
+    let (mut remote, _) = answer(&mut lab);
+    lab.send(&remote, &Packet::new(kind::CONNACK, &[1, 0]));
+    assert!(lab.next(&mut remote).is_none());
+}

@@ -1,0 +1,80 @@
+//! Decides which unknown options must not be ignored.
+
+/// An unknown option whose name contains one of these restricts access, or is a misspelling of one that does.
+const RESTRICTING: [&str; 29] = [
+    "accept",
+    "acl",
+    "allow",
+    "anon",
+    "auth",
+    "bind",
+    "cafile",
+    "capath",
+    "cert",
+    "cipher",
+    "client_id",
+    "clientid",
+    "crl",
+    "deny",
+    "ident",
+    "includ",
+    "keyf",
+    "listen",
+    "mount",
+    "ocsp",
+    "pas",
+    "plugin",
+    "psk",
+    "require",
+    "ssl",
+    "subject",
+    "tls",
+    "usern",
+    "verif",
+];
+
+/// The names of these options are also recognised with two wrong letters.
+const TLS: [&str; 11] = [
+    "cafile",
+    "capath",
+    "certfile",
+    "keyfile",
+    "dhparamfile",
+    "tls_version",
+    "bridge_cafile",
+    "bridge_capath",
+    "bridge_certfile",
+    "bridge_keyfile",
+    "bridge_alpn",
+];
+/// Mosquitto's options that begin with `bridge`, are not supported, and have nothing to do with TLS.
+const HARMLESS: [&str; 8] = [
+    "bridge_attempt_unsubscribe",
+    "bridge_fatal_sub_errors",
+    "bridge_max_topic_alias",
+    "bridge_receive_maximum",
+    "bridge_reload_type",
+    "bridge_session_expiry_interval",
+    "bridge_tcp_keepalive",
+    "bridge_tcp_user_timeout",
+];
+
+/// Whether an unknown option may be meant to restrict access, or to set up TLS.
+pub fn may_protect(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    RESTRICTING.iter().any(|part| name.contains(part))
+        || (name.starts_with("bridge") && !HARMLESS.contains(&name.as_str()))
+        || TLS.iter().any(|option| is_near(name.as_bytes(), option.as_bytes(), 2))
+}
+
+/// Whether at most `edits` insertions, deletions, swaps and replacements turn one name into the other.
+fn is_near(one: &[u8], other: &[u8], edits: usize) -> bool {
+    match (one, other) {
+        ([a, one @ ..], [b, other @ ..]) if a == b => is_near(one, other, edits),
+        ([a, b, x @ ..], [c, d, y @ ..]) if edits > 0 && (a, b) == (d, c) && is_near(x, y, edits - 1) => true,
+        ([_, a @ ..], [_, b @ ..]) => {
+            edits > 0 && [(a, b), (one, b), (a, other)].iter().any(|(a, b)| is_near(a, b, edits - 1))
+        }
+        _ => one.len() + other.len() <= edits,
+    }
+}
