@@ -304,6 +304,9 @@ impl App {
         let (filters, schedules) = (exports.filters.len(), exports.schedules.len());
         let http = if exports.has_http { format!("port {}", self.port) } else { "none".to_owned() };
         info!(target: "js", "loaded {}: topic filters: {filters}, schedules: {schedules}, HTTP: {http}", self.versions.file);
+        for name in &exports.unknown {
+            warn!(target: "js", "the export {name:?} is not a handler, and is ignored: expected messages, schedules or http");
+        }
         if filters + schedules == 0 && !exports.has_http {
             warn!(target: "js", "the script exports no handler: expected messages, schedules or http");
         }
@@ -327,13 +330,7 @@ impl App {
     }
 
     fn report_readiness(&mut self) {
-        let serves = |broker: &Broker| {
-            if broker.is_unreachable() {
-                self.exports.has_http || self.exports.filters.is_empty()
-            } else {
-                broker.is_subscribed()
-            }
-        };
+        let serves = |broker: &Broker| broker.is_ready(self.exports.has_http);
         let is_ready = self.broker.as_ref().is_none_or(serves) && self.versions.current.is_some();
         if std::mem::replace(&mut self.is_ready, is_ready) != is_ready {
             readiness::set(is_ready);

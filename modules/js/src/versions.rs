@@ -24,6 +24,8 @@ pub struct Exports {
     pub filters: Vec<String>,
     pub schedules: Vec<(String, Schedule)>,
     pub has_http: bool,
+    /// The names of the exports that are not handlers.
+    pub unknown: Vec<String>,
 }
 
 pub struct Version {
@@ -65,7 +67,7 @@ impl Exports {
             schedule.next(unix_seconds).ok_or_else(|| invalid("no date matches it"))?;
             schedules.push((expression, schedule));
         }
-        Ok(Self { filters, schedules, has_http: values.integer()? != 0 })
+        Ok(Self { filters, schedules, has_http: values.integer()? != 0, unknown: values.texts()? })
     }
 }
 

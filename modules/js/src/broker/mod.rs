@@ -61,6 +61,14 @@ pub enum Outcome {
     Unsafe,
 }
 
+/// The broker's last response to a subscription.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Grant {
+    Awaited,
+    Granted,
+    Refused,
+}
+
 pub struct Broker {
     client: Client,
     pub settings: Settings,
@@ -72,7 +80,7 @@ pub struct Broker {
     /// Whether a message of this connection has found no room, and was left unacknowledged. All later ones are too.
     has_skipped: bool,
     /// The filters as they are subscribed, and whether the broker has granted each.
-    subscriptions: Vec<(String, bool)>,
+    subscriptions: Vec<(String, Grant)>,
     /// Filters of earlier versions. The client does not report when the broker has dropped one, so each start asks again.
     dropped: Vec<String>,
     /// Of the last publication.
@@ -81,6 +89,8 @@ pub struct Broker {
     finished: VecDeque<(Option<Receipt>, Delivery)>,
     /// Why the last connection has ended; `None` before the first has, and while one is open.
     trouble: Option<String>,
+    /// Whether a login or TLS has failed since the last connection.
+    is_refused: bool,
     /// How many messages of QoS 0 found no room.
     shed: u64,
 }
@@ -127,6 +137,7 @@ impl Broker {
             receipt: None,
             finished: VecDeque::new(),
             trouble: None,
+            is_refused: false,
             shed: 0,
         })
     }
@@ -146,7 +157,7 @@ impl Broker {
             if kept.is_none() {
                 self.client.subscribe(&filter, self.settings.qos)?;
             }
-            self.subscriptions.push(kept.unwrap_or((filter, false)));
+            self.subscriptions.push(kept.unwrap_or((filter, Grant::Awaited)));
         }
         self.dropped.extend(old.into_iter().map(|(filter, _)| filter));
         self.dropped.drain(..self.dropped.len().saturating_sub(MAX_DROPPED));
@@ -159,12 +170,13 @@ impl Broker {
         Ok(())
     }
 
-    pub fn is_subscribed(&self) -> bool {
-        self.subscriptions.iter().all(|(_, is_granted)| *is_granted)
-    }
-
-    pub fn is_unreachable(&self) -> bool {
-        self.trouble.is_some()
+    /// Whether the subscriptions let the container be ready. A script that serves HTTP may wait out an outage, but not
+    /// a refusal.
+    pub fn is_ready(&self, has_http: bool) -> bool {
+        self.subscriptions.iter().all(|(_, grant)| match self.trouble {
+            None => *grant == Grant::Granted,
+            Some(_) => has_http && !self.is_refused && *grant != Grant::Refused,
+        })
     }
 
     /// Stores messages in the outbox, all or none.
@@ -343,6 +355,7 @@ impl Broker {
             Event::Connected => {
                 info!(target: "js", "connected to {address}");
                 self.trouble = None;
+                self.is_refused = false;
                 self.inbox.window =
                     if self.client.version() == Version::V5 { WINDOW.get().into() } else { ASSUMED_WINDOW };
                 if self.client.is_resumed() {
@@ -350,15 +363,14 @@ impl Broker {
                 }
             }
             Event::Disconnected(error) => {
+                self.is_refused |= is_refusal(&error);
                 self.finished.clear();
                 self.has_skipped = false;
                 if self.trouble.replace(error.to_string()) != self.trouble {
                     warn!(target: "js", "no connection to {address}: {error}");
                 }
             }
-            Event::Subscribed(filter) => {
-                self.subscriptions.iter_mut().for_each(|(other, is_granted)| *is_granted |= *other == filter);
-            }
+            Event::Subscribed(filter) => self.set_grant(Grant::Granted, |other| other == filter),
             Event::Message(message)
                 if message.qos != Qos::AtMostOnce && (self.has_skipped || self.inbox.is_full()) =>
             {
@@ -374,9 +386,29 @@ impl Broker {
                     }
                 }
             }
-            Event::Discarded(what) => error!(target: "js", "gave up {what}"),
+            Event::Discarded(what) => {
+                error!(target: "js", "gave up {what}");
+                self.set_grant(Grant::Refused, |filter| {
+                    what.starts_with(&format!("the request for the filter {filter}: "))
+                });
+            }
         }
     }
+
+    fn set_grant(&mut self, grant: Grant, selects: impl Fn(&str) -> bool) {
+        self.subscriptions.iter_mut().filter(|(filter, _)| selects(filter)).for_each(|(_, old)| *old = grant);
+    }
+}
+
+/// Whether a connection has failed for its login, for TLS, or for a missing file of TLS, and not for an outage. The
+/// client tells most of these apart only by their text.
+fn is_refusal(error: &io::Error) -> bool {
+    let text = error.to_string();
+    error.kind() == io::ErrorKind::NotFound
+        || text.starts_with("TLS: ")
+        || text
+            .strip_prefix("the broker refuses the connection: ")
+            .is_some_and(|why| why != "server unavailable")
 }
 
 /// The filters that no other one covers. A broker may send a message once for each subscription that matches.

@@ -37,24 +37,71 @@ fn serve(listener: &TcpListener) {
     }
 }
 
-#[test]
-fn messages_that_find_no_room_come_again_in_order() {
-    let (listener, data) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
-    let mut broker = Broker::open(Settings {
-        options: Options::new(
-            listener.local_addr().unwrap().to_string(),
-            "rules",
-            data.path().join("outbox"),
-        ),
+fn open(listener: &TcpListener, data: &Path) -> Broker {
+    Broker::open(Settings {
+        options: Options::new(listener.local_addr().unwrap().to_string(), "rules", data.join("outbox")),
         has_session: true,
-        filters_file: data.path().join("filters"),
+        filters_file: data.join("filters"),
         spool_directory: None,
         qos: Qos::AtLeastOnce,
         group: None,
         dead_letter_topic: None,
         policy: Policy { max_attempts: None, concurrency: 1, max_bytes: 1024 },
     })
-    .unwrap();
+    .unwrap()
+}
+
+/// Responds to each CONNECT and SUBSCRIBE with these codes.
+fn respond(listener: &TcpListener, login: u8, subscription: u8) {
+    for mut stream in listener.incoming().flatten() {
+        let (mut input, mut bytes) = (Vec::new(), [0; 256]);
+        while let Ok(length @ 1..) = stream.read(&mut bytes) {
+            input.extend(&bytes[..length]);
+            while let Some(packet) = Packet::take(&mut input, 1024).unwrap() {
+                let response = match packet.kind {
+                    kind::CONNECT => Packet::new(kind::CONNACK, &[0, login, 0]),
+                    kind::SUBSCRIBE => {
+                        let [high, low] = packet.filters(Version::V5).unwrap().0.to_be_bytes();
+                        Packet::new(kind::SUBACK, &[high, low, 0, subscription])
+                    }
+                    _ => continue,
+                };
+                stream.write_all(&response.encode()).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_script_with_http_is_ready_in_an_outage_but_not_after_a_refusal() {
+    for (login, subscription, expected) in [(0, 1, true), (0x88, 1, true), (0x86, 1, false), (0, 0x87, false)]
+    {
+        let (listener, data) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+        let mut broker = open(&listener, data.path());
+        std::thread::spawn(move || respond(&listener, login, subscription));
+        broker.subscribe(&["a".into()]).unwrap();
+        assert!(!broker.is_ready(true));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while broker.trouble.is_none() && broker.subscriptions[0].1 == Grant::Awaited {
+            assert!(Instant::now() < deadline);
+            broker.wait(Duration::from_millis(10), &[]);
+        }
+        assert_eq!(broker.is_ready(true), expected, "{login} {subscription}");
+        broker.handle(Event::Disconnected(io::ErrorKind::TimedOut.into()));
+        assert_eq!((broker.is_ready(true), broker.is_ready(false)), (expected, false));
+        broker.handle(Event::Connected);
+        broker.handle(Event::Subscribed("a".into()));
+        broker.handle(Event::Disconnected(io::ErrorKind::ConnectionRefused.into()));
+        assert!(broker.is_ready(true));
+        broker.handle(Event::Disconnected(io::Error::other("TLS: invalid peer certificate")));
+        assert!(!broker.is_ready(true));
+    }
+}
+
+#[test]
+fn messages_that_find_no_room_come_again_in_order() {
+    let (listener, data) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let mut broker = open(&listener, data.path());
     let mock = std::thread::spawn(move || serve(&listener));
     let deadline = Instant::now() + Duration::from_secs(120);
     let turn = |broker: &mut Broker| {

@@ -47,6 +47,15 @@ fn evaluate(script: &mut Script, code: &str) -> Result<String, String> {
 }
 
 #[test]
+fn exports_that_are_not_handlers_are_named() {
+    let main = "export const message = {}, messages = {}, schedule = {}, schedules = {}, http = () => {}; export default 1;";
+    let mut script = load(&[("main.js", main)], LIMITS).unwrap();
+    script.call(CALL, "load", vec![Plain::Text("main.js".into())]);
+    let exports = crate::versions::Exports::read(result(&mut script).unwrap(), 0).unwrap();
+    assert_eq!(exports.unknown, ["default", "message", "schedule"]);
+}
+
+#[test]
 fn files_import_each_other() {
     let main = "import { a } from './a.js'; import b from './b.json'; import c from './c.html';\n\
                 export const messages = { [`${a}/${b.level}/${await c}`]() {} };";

@@ -142,7 +142,8 @@ const calls = {
   async load(file) {
     script = await import(`./${file}`);
     if (!["function", "undefined"].includes(typeof script.http)) throw new TypeError('the export "http" must be a function');
-    return [keysOf("messages"), keysOf("schedules"), Number(!!script.http)];
+    const unknown = Object.keys(script).filter((name) => !["messages", "schedules", "http"].includes(name));
+    return [keysOf("messages"), keysOf("schedules"), Number(!!script.http), unknown];
   },
   async message(filters, ...fields) {
     for (const filter of filters) await script.messages[filter](new Message(...fields));
