@@ -130,7 +130,8 @@ impl Outbound {
                 flight.finish(Ok(()));
             }
             // A session keeps an identifier of QoS 2 until it is released.
-            if !flight.is_wanted() && !(flight.is_received && link.is_resumed && flight.sends < MAX_SENDS) {
+            let needs_release = flight.is_received && link.is_resumed && flight.sends < MAX_SENDS;
+            if !flight.is_wanted() && !needs_release {
                 continue;
             }
             if flight.is_received {
