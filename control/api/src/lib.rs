@@ -30,6 +30,7 @@ pub mod rules;
 pub mod schema;
 pub mod scheme;
 pub mod selector;
+pub mod sites;
 pub mod status;
 pub mod strict;
 pub mod structural;
