@@ -28,6 +28,48 @@ pub struct Table {
     pub ca_bundles: BTreeMap<String, String>,
 }
 
+impl Table {
+    /// The part that the nodes of a site get.
+    #[must_use]
+    pub fn at_site(&self, site: &str) -> Self {
+        let rules: Vec<Rule> =
+            self.rules.iter().filter(|rule| rule.audience.includes(site)).cloned().collect();
+        let certificates = self.certificates.iter().filter(|one| one.audience.includes(site));
+        let backends =
+            rules.iter().flat_map(|rule| &rule.backends).filter_map(|backend| backend.tls.as_ref());
+        let used = backends.flat_map(|tls| &tls.validation.ca_bundles);
+        let ca_bundles = used.filter_map(|key| Some((key.clone(), self.ca_bundles.get(key)?.clone())));
+        Self { certificates: certificates.cloned().collect(), ca_bundles: ca_bundles.collect(), rules }
+    }
+}
+
+/// The sites whose nodes get a rule or a certificate. Central nodes get all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Audience {
+    /// No site.
+    #[default]
+    Central,
+    /// One site.
+    Site(String),
+    /// Every site.
+    All,
+}
+
+impl Audience {
+    /// Whether the nodes of this site are part of it.
+    pub fn includes(&self, site: &str) -> bool {
+        match self {
+            Self::Central => false,
+            Self::Site(own) => own == site,
+            Self::All => true,
+        }
+    }
+
+    fn is_central(&self) -> bool {
+        *self == Self::Central
+    }
+}
+
 /// The certificate of a host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
@@ -37,6 +79,9 @@ pub struct Certificate {
     pub namespace: String,
     /// The name of the secret with the certificate.
     pub secret: String,
+    /// The sites whose nodes may read it.
+    #[serde(default, skip_serializing_if = "Audience::is_central")]
+    pub audience: Audience,
 }
 
 /// A routing rule: which requests it matches, and what happens to them.
@@ -73,6 +118,9 @@ pub struct Rule {
     /// The timeout for a response, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<u64>,
+    /// The sites whose nodes serve it.
+    #[serde(default, skip_serializing_if = "Audience::is_central")]
+    pub audience: Audience,
 }
 
 /// How a request's path is compared with the rule's.

@@ -20,6 +20,7 @@ mod definitions;
 mod discovery;
 mod encryption;
 mod endpoints;
+mod enrolled;
 mod errors;
 mod filters;
 mod flow;
@@ -43,12 +44,13 @@ pub mod views;
 mod warnings;
 mod webhook;
 
-pub use admission::{ASSIGNED_LABELS, IsWasm};
+pub use admission::IsWasm;
 pub use auth::{
     Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, UserInfo, revoked,
 };
 pub use body::Body;
 pub use encryption::{EncryptionError, EncryptionSettings};
+pub use enrolled::ASSIGNED_LABELS;
 pub use filters::take_websocket_token;
 pub use nodes::{NodeConnector, NodeError};
 pub use oidc::OidcSettings;

@@ -9,6 +9,7 @@ use sampan_api::status::Status;
 use sampan_store::{RangeRequest, Storage};
 use serde_json::Value;
 
+use crate::cacher::sites::Access;
 use crate::cacher::{Cacher, Caches, Page, Selection};
 use crate::errors::storage_status;
 use crate::stored::{self, ROOT, relative_key};
@@ -46,6 +47,11 @@ impl ObjectReader {
     /// Waits until every write acknowledged before this call is in the cache.
     pub(crate) async fn wait_current(&self) -> Result<(), Status> {
         self.caches.wait_current().await
+    }
+
+    /// What a node may see.
+    pub(crate) async fn access(&self, node: &str) -> Result<Access, Status> {
+        self.caches.access(node).await
     }
 
     /// A core object, if it exists.

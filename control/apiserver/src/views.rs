@@ -10,11 +10,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use sampan_api::meta;
 use sampan_api::scheme::Resource;
 use sampan_api::selector::SelectorError;
 use sampan_api::selector::labels::LabelSelector;
 use sampan_api::status::Status;
+use sampan_api::{meta, sites};
 use sampan_kinds::pod;
 use sampan_kinds::strategy::Strategy;
 use serde_json::Value;
@@ -58,7 +58,7 @@ type PodSelector = (String, LabelSelector);
 /// See the module's description.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum View {
-    /// `overlay`, of Nodes: their address ranges, and how to connect to them.
+    /// `overlay`, of Nodes: their sites and address ranges, and how to connect to them.
     Overlay,
     /// `policy`, of pod addresses: pods that have a node and have not ended. With `sampanNode`, pods of other nodes need an
     /// address, and must match one of `sampanPods` if that is given.
@@ -131,6 +131,9 @@ impl View {
             Self::Overlay => {
                 let metadata = ["annotations", "creationTimestamp", "name", "resourceVersion"];
                 retain(&mut value, "/metadata", |name| metadata.contains(&name));
+                if let Some(site) = object.label(sites::LABEL) {
+                    meta::set_label(&mut value, sites::LABEL, site);
+                }
                 let annotations = ["sampan.dev/machine", "sampan.dev/routed"];
                 retain(&mut value, "/metadata/annotations", |name| annotations.contains(&name));
                 retain(&mut value, "/spec", |name| name == "podCIDRs");

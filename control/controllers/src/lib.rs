@@ -35,6 +35,7 @@ mod resource_quota;
 pub mod root_ca;
 pub mod service_account;
 mod share;
+mod site_rules;
 mod slow_start;
 mod stateful_set;
 mod volumes;
@@ -129,6 +130,8 @@ pub fn run(
         tasks.spawn(certificate_signing::run(client.clone(), signer, informers, shutdown.clone()).boxed());
     }
     tasks.spawn(cluster_role_aggregation::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(site_rules::namespaces::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(site_rules::evictions::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(pod_gc::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(replicas::run::<ReplicaSet>(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(replicas::run::<ReplicationController>(client.clone(), informers, shutdown.clone()).boxed());

@@ -8,7 +8,7 @@
 //!
 //! In the store, below `/sampan/`: `tokens/<id>` (a salted hash), `restricted-tokens/<id>` (the same with
 //! [`TokenOptions`]), `join-requests/<id>/<key>`, `identities/<role>/<name>` (a key), `node-labels/<name>`,
-//! `label-enforcers/<key>`, `removed/<key>`, `revoked/<name>`, `revocation-continuity`, `client-certificates/<key>-<serial>`,
+//! `label-enforcers/<key>`, `site-enforcers/<key>`, `removed/<key>`, `revoked/<name>`, `revocation-continuity`, `client-certificates/<key>-<serial>`,
 //! and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 

@@ -180,12 +180,28 @@ pub struct TokenOptions {
     pub node_id: bool,
     /// Labels that the nodes get, and cannot change.
     pub labels: BTreeMap<String, String>,
+    /// The pattern by which a node's name gives its site, such as `{site}-gw*`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_from_name: Option<String>,
+    /// Whether each machine waits for an approval that names its site.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub site_at_approval: bool,
 }
 
 impl TokenOptions {
     /// Whether no option is set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether each machine needs a site that the token does not name.
+    pub(crate) fn needs_site(&self) -> bool {
+        self.site_from_name.is_some() || self.site_at_approval
+    }
+
+    /// Whether machines may have to wait for approval.
+    pub fn may_wait(&self) -> bool {
+        self.approval || self.needs_site()
     }
 }
 
@@ -208,6 +224,13 @@ pub enum Decision {
     Denied,
 }
 
+/// `PUT /sampan/v1/site-approvals/MACHINE`. It has a route of its own because older servers would not assign the site.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SiteApproval {
+    /// The machine's site.
+    pub site: String,
+}
+
 /// `GET /sampan/v1/join-requests`: a machine that needs approval to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
@@ -223,6 +246,9 @@ pub struct JoinRequest {
     pub since: i64,
     /// `None` while it waits.
     pub decision: Option<Decision>,
+    /// The site that it will have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 impl JoinRequest {

@@ -33,11 +33,13 @@ pub struct NodeInfo {
     pub name: Arc<str>,
     /// Its index in [`Cache::nodes`]; it changes when another node is removed.
     pub position: usize,
-    /// Whether it is cordoned. This and the next two fields repeat what every decision reads of hundreds of nodes,
+    /// Whether it is cordoned. This and the next three fields repeat what every decision reads of hundreds of nodes,
     /// whose objects are scattered over memory.
     pub is_cordoned: bool,
     /// Its taints.
     pub taints: Box<[Taint]>,
+    /// Its site.
+    pub site: Option<Arc<str>>,
     /// How many pods it takes.
     pub max_pods: i64,
     /// What it offers.
@@ -62,6 +64,7 @@ impl NodeInfo {
             position: 0,
             is_cordoned: spec.and_then(|spec| spec.unschedulable) == Some(true),
             taints: spec.and_then(|spec| spec.taints.as_deref()).unwrap_or_default().into(),
+            site: sampan_api::sites::site_of(node.metadata.labels.as_ref()).map(Arc::from),
             max_pods: allocatable.get("pods"),
             allocatable,
             name: node.metadata.name.as_deref().unwrap_or_default().into(),
@@ -232,6 +235,11 @@ impl Cache {
             moved.position = at;
             self.positions.insert(Arc::clone(&moved.name), at);
         }
+    }
+
+    /// The site to which a namespace is bound.
+    pub fn site_of_namespace(&self, name: &str) -> Option<&str> {
+        sampan_api::sites::site_of(self.namespaces.get(name))
     }
 
     /// Adds or replaces a namespace.

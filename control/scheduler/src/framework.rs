@@ -50,6 +50,8 @@ pub enum ClusterEvent {
     PodUpdated,
     /// A volume, a claim or a storage class came or changed.
     VolumesChanged,
+    /// A namespace was bound to a site, or unbound.
+    NamespaceSiteChanged,
 }
 
 /// Decides about one node, for one pod.

@@ -21,7 +21,7 @@ use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Framework};
 use crate::look_up::{LookUp, PendingLookUps};
 use crate::platforms::Platform;
-use crate::plugins::{VolumeBinding, image_platform};
+use crate::plugins::{Site, VolumeBinding, image_platform};
 use crate::pod::{PodInfo, priority};
 use crate::preemption::{Preemption, preempt};
 use crate::profile::{DEFAULT_SCHEDULER, Profiles};
@@ -116,6 +116,7 @@ impl Scheduler {
         });
         let volumes = Arc::new(VolumeBinding::new(client.clone(), storage.clone()));
         for framework in profiles.frameworks() {
+            framework.filters.insert(0, Arc::new(Site));
             framework.filters.push(volumes.clone());
             framework.pre_binds.push(volumes.clone());
         }
@@ -204,7 +205,7 @@ impl Scheduler {
             Message::Namespace(Change::Deleted(namespace)) => {
                 self.cache.remove_namespace(namespace.metadata.name.as_deref().unwrap_or_default());
             }
-            Message::Namespace(change) => self.cache.set_namespace(change.object()),
+            Message::Namespace(change) => self.observe_namespace(change.object()),
             Message::Event(event) => self.on_event(event),
             Message::BindFailed(queued) => {
                 self.cache.forget(queued.uid());
@@ -221,6 +222,15 @@ impl Scheduler {
 
     fn on_event(&mut self, event: ClusterEvent) {
         self.queue.on_event(event, &self.profiles, Instant::now());
+    }
+
+    fn observe_namespace(&mut self, namespace: &Namespace) {
+        let former = self.cache.site_of_namespace(namespace.metadata.name.as_deref().unwrap_or_default());
+        let has_moved = former != sampan_api::sites::site_of(namespace.metadata.labels.as_ref());
+        self.cache.set_namespace(namespace);
+        if has_moved {
+            self.on_event(ClusterEvent::NamespaceSiteChanged);
+        }
     }
 
     fn observe_pod(&mut self, change: &Change<CachedPod>) {

@@ -198,7 +198,7 @@ impl Routes {
 
     /// Adds the rules and certificates of gateways.
     pub(super) fn with_gateways(mut self, table: Table) -> Self {
-        for Certificate { host, namespace, secret } in &table.certificates {
+        for Certificate { host, namespace, secret, .. } in &table.certificates {
             let secret = ObjectKey::new(namespace.as_str(), secret.as_str());
             if host.is_empty() {
                 self.rest.get_or_insert(secret);

@@ -1,43 +1,36 @@
 //! Puts the labels of a machine's join token on its Node, and keeps the node from changing or removing them.
 //! Administrators may change them.
+//!
+//! A site's node sets only the labels that describe its machine, and stays at its site if its Node is deleted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use sampan_api::images::LINUX_LABEL;
 use sampan_api::meta::{self, ObjectMeta};
+use sampan_api::sites;
 use sampan_api::status::Status;
-use sampan_store::{RangeRequest, Storage};
-use serde::Deserialize;
+use sampan_store::Storage;
 use serde_json::Value;
 
-use super::{Plugin, Review};
-use crate::errors::storage_status;
+use super::node_restriction::withhold_labels;
+use super::{Operation, Plugin, Review};
+use crate::enrolled::{self, Record};
 
-/// The prefix in the store below which enrolment records, for a node's name, a machine's `key` and its `labels`.
-pub const ASSIGNED_LABELS: &str = "/sampan/node-labels/";
-/// The prefix of the records with the `key` that owns a node's name.
-const OWNERS: &str = "/sampan/identities/node/";
 /// The annotation with the key of the machine whose labels were applied: a Node may outlive its machine.
 const APPLIED: &str = "sampan.dev/token-labels-applied";
-
-#[derive(Deserialize)]
-struct Record {
-    key: String,
-    #[serde(default)]
-    labels: BTreeMap<String, String>,
-}
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// What a site's node may say about itself, besides its name.
+const MACHINE_LABELS: [&str; 6] = [
+    "kubernetes.io/os",
+    "kubernetes.io/arch",
+    "beta.kubernetes.io/os",
+    "beta.kubernetes.io/arch",
+    "sampan.dev/link",
+    LINUX_LABEL,
+];
 
 pub(super) struct AssignedLabels(pub(super) Arc<dyn Storage>);
-
-impl AssignedLabels {
-    async fn read(&self, key: String) -> Result<Option<Record>, Status> {
-        let found = self.0.range(RangeRequest::key(key)).await.map_err(|error| storage_status(&error))?;
-        let record = found.kvs.first().map(|kv| serde_json::from_slice(&kv.value)).transpose();
-        record
-            .map_err(|error| Status::internal(format!("failed to read the node's assigned labels: {error}")))
-    }
-}
 
 #[async_trait]
 impl Plugin for AssignedLabels {
@@ -45,11 +38,31 @@ impl Plugin for AssignedLabels {
         let Some(node) = review.user.node_name().filter(|_| review.resource.is_core("nodes")) else {
             return Ok(());
         };
-        let Some(assigned) = self.read(format!("{ASSIGNED_LABELS}{node}")).await? else { return Ok(()) };
-        // An older server may have given the name to another machine, and left the record.
-        let owner = self.read(format!("{OWNERS}{node}")).await?;
-        if owner.is_some_and(|owner| owner.key == assigned.key) {
-            enforce(&assigned, object, review.old);
+        let assigned = enrolled::assigned(&*self.0, node).await?;
+        let mut result = object.clone();
+        if let Some(assigned) = &assigned {
+            enforce(assigned, &mut result, review.old);
+        }
+        if ObjectMeta::of(&result).label(sites::LABEL).is_none() {
+            *object = result;
+            return Ok(());
+        }
+        let is_own_name = ObjectMeta::of(object).label(HOSTNAME) == Some(node);
+        let may_set = |label: &str| MACHINE_LABELS.contains(&label) || (label == HOSTNAME && is_own_name);
+        withhold_labels(review, object, &may_set);
+        if let Some(assigned) = &assigned {
+            enforce(assigned, object, review.old);
+        }
+        Ok(())
+    }
+
+    async fn validate(&self, review: &Review<'_>, _: Option<&Value>) -> Result<(), Status> {
+        let is_deleted = review.is_core("nodes") && review.operation == Operation::Delete && !review.dry_run;
+        let Some(old) = review.old.map(ObjectMeta::of).filter(|_| is_deleted) else { return Ok(()) };
+        let site = old.label(sites::LABEL);
+        // Without the annotation, no administrator has removed the label: it was never applied.
+        if site.is_some() || old.annotation(APPLIED).is_some() {
+            enrolled::record_site(&*self.0, review.name, site).await?;
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ mod runtime_class;
 mod service_account;
 mod service_ranges;
 mod shared_processes;
+mod sites;
 mod storage_protection;
 mod webhooks;
 mod write;
@@ -49,7 +50,6 @@ use policies::{ParamRights, Policies};
 use sampan_kinds::service_range::ServiceRanges;
 use webhooks::Webhooks;
 
-pub use assigned_labels::ASSIGNED_LABELS;
 pub use shared_processes::IsWasm;
 pub(crate) use write::{Author, Manager, Write};
 
@@ -187,6 +187,7 @@ impl Admission {
                 Box::new(claim_resize::ClaimResize::new(objects.clone())),
                 Box::new(node_restriction::NodeRestriction::new(objects.clone())),
                 Box::new(assigned_labels::AssignedLabels(Arc::clone(storage))),
+                Box::new(sites::Sites(objects.clone())),
                 Box::new(certificate_request::CertificateRequest::new(Arc::clone(roles))),
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
                 Box::new(shared_processes::SharedProcesses(is_wasm)),

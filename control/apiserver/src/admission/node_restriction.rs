@@ -7,14 +7,14 @@
 use async_trait::async_trait;
 use sampan_api::field::go_quote;
 use sampan_api::meta::{self, ObjectMeta};
-use sampan_api::refs;
 use sampan_api::status::Status;
+use sampan_api::{refs, sites};
 use serde_json::{Map, Value};
 
 use super::{Operation, Plugin, Review};
+use crate::cacher::sites::MIRROR_ANNOTATION;
 use crate::objects::ObjectReader;
 
-const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Nodes may not set labels below this domain.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
@@ -80,12 +80,7 @@ impl NodeRestriction {
 impl Plugin for NodeRestriction {
     async fn admit(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
         if review.user.node_name().is_some() && is_resource(review, "", "nodes") {
-            for label in withhold_labels(object, review.old) {
-                tracing::warn!(node = review.name, label, "a node may not set this label on itself");
-                review.warnings.add(format!(
-                    "metadata.labels[{label}]: nodes may not set this label on themselves; it is left unchanged"
-                ));
-            }
+            withhold_labels(review, object, &may_set);
         }
         Ok(())
     }
@@ -163,6 +158,10 @@ fn check(review: &Review<'_>, node: &str, object: &Value) -> Result<(), Violatio
         if name != node {
             return Err(Violation::OtherNode(name.to_owned()));
         }
+        // The garbage collector deletes a Node whose owner is missing; the node could then register without its labels.
+        if ObjectMeta::of(object).owner_references() != ObjectMeta::of(old).owner_references() {
+            return Err(Violation::NodeField("ownerReferences"));
+        }
         return if review.operation == Operation::Update { check_node(object, old) } else { Ok(()) };
     }
     if is_resource(review, "coordination.k8s.io", "leases") && name != node {
@@ -228,11 +227,22 @@ fn may_set(label: &str) -> bool {
         |root: &str| domain.strip_suffix(root).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     let reserved = below("kubernetes.io") || below("k8s.io");
     !below(RESTRICTED)
+        && label != sites::LABEL
         && (!reserved || KUBELET_LABELS.contains(&label) || OWN_DOMAINS.iter().any(|own| below(own)))
 }
 
+/// Undoes a node's changes of labels that it may not set, and warns about each.
+pub(super) fn withhold_labels(review: &Review<'_>, object: &mut Value, may_set: &dyn Fn(&str) -> bool) {
+    for label in restore_labels(object, review.old, may_set) {
+        tracing::warn!(node = review.name, label, "a node may not set this label on itself");
+        review.warnings.add(format!(
+            "metadata.labels[{label}]: nodes may not set this label on themselves; it is left unchanged"
+        ));
+    }
+}
+
 /// Leaves labels that a node may not set as they were; their names.
-fn withhold_labels(object: &mut Value, old: Option<&Value>) -> Vec<String> {
+fn restore_labels(object: &mut Value, old: Option<&Value>, may_set: &dyn Fn(&str) -> bool) -> Vec<String> {
     let held = old.and_then(labels).cloned().unwrap_or_default();
     let wanted = labels(object).cloned().unwrap_or_default();
     let changed = held.keys().chain(wanted.keys()).filter(|label| held.get(*label) != wanted.get(*label));
@@ -270,6 +280,7 @@ mod tests {
             ("node-restriction.kubernetes.io/fips", false),
             ("a.node-restriction.kubernetes.io/fips", false),
             ("k8s.io/x", false),
+            ("sampan.dev/site", false),
             ("notk8s.io/x", true),
         ] {
             assert_eq!(may_set(label), allowed, "{label}");
@@ -277,13 +288,13 @@ mod tests {
         let old =
             json!({"metadata": {"labels": {"node-role.kubernetes.io/a": "1", "k8s.io/b": "1", "c": "1"}}});
         let mut new = json!({"metadata": {"labels": {"k8s.io/b": "2", "c": "2", "k8s.io/d": ""}}});
-        let withheld = withhold_labels(&mut new, Some(&old));
+        let withheld = restore_labels(&mut new, Some(&old), &may_set);
         assert_eq!(withheld, ["k8s.io/b", "k8s.io/d", "node-role.kubernetes.io/a"]);
         assert_eq!(
             new["metadata"]["labels"],
             json!({"node-role.kubernetes.io/a": "1", "k8s.io/b": "1", "c": "2"})
         );
-        assert!(withhold_labels(&mut new.clone(), Some(&new)).is_empty());
+        assert!(restore_labels(&mut new.clone(), Some(&new), &may_set).is_empty());
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! What a node's agent may do: what the node's own pods need, and nothing else.
 //!
-//! A node may read what its pods name (secrets, config maps, the service account), and every node the
-//! certificates of the ingresses that nodes serve. For writes only the kinds are checked here; the
+//! A node may read what its pods name (secrets, config maps, the service account), and the
+//! certificates of the ingresses that it serves. Of the kinds that all nodes may list, a site's node gets only a part
+//! (`cacher::sites`). For writes only the kinds are checked here; the
 //! admission plugin `NodeRestriction`, which sees the objects, checks that they are the node's own.
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use sampan_api::selector::fields::FieldSelector;
 use serde_json::{Value, json};
 
 use super::{Attributes, Authorizer, Decision, UserInfo};
+use crate::cacher::sites::Scope;
 use crate::cacher::{Cacher, Caches, Page, Selection};
 
 const READ: &[&str] = &["get", "list", "watch"];
@@ -152,20 +154,59 @@ impl NodeAuthorizer {
         text("/spec/claimRef/namespace").zip(text("/spec/claimRef/name"))
     }
 
-    /// Whether a gateway that the nodes serve uses the certificate in this secret.
-    fn is_of_gateway(&self, namespace: &str, secret: &str) -> bool {
+    /// The scope of a node's site; `None` for a central node.
+    async fn scope(&self, node: &str) -> Result<Option<Arc<Scope>>, &'static str> {
+        let access = self.caches.access(node).await;
+        access.map(|access| access.scope).map_err(|_| "its site cannot be determined at the moment")
+    }
+
+    /// Refuses a site's node a write to another Node or to another node's pod. Admission would refuse it too, but a patch
+    /// is applied before that, and whether it fails tells what the object contains.
+    async fn check_write(&self, node: &str, attributes: &Attributes<'_>) -> Result<(), &'static str> {
+        let Attributes::Resource {
+            verb: "update" | "patch" | "delete",
+            group: "",
+            resource,
+            namespace,
+            name,
+            ..
+        } = *attributes
+        else {
+            return Ok(());
+        };
+        let key = format!("{namespace}/{name}");
+        let is_not_elsewhere = |pods: &Cacher| {
+            pods.get(&key).is_none_or(|pod| pod.field(pods.strategy(), "spec.nodeName") == Some(node))
+        };
+        let is_foreign = match resource {
+            "nodes" => name != node,
+            "pods" => !self.holds(is_not_elsewhere).await,
+            _ => false,
+        };
+        if is_foreign && self.scope(node).await?.is_some() {
+            return Err("can only change its own Node and pods");
+        }
+        Ok(())
+    }
+
+    /// Whether a gateway that the node serves uses the certificate in this secret.
+    fn is_of_gateway(&self, scope: Option<&Scope>, namespace: &str, secret: &str) -> bool {
         let (of, name) = gateway::TABLE;
         let table = self.caches.cacher("core/configmaps").and_then(|maps| maps.get(&format!("{of}/{name}")));
         let table = table.map(|table| table.to_value(None, table.revision()));
         let text = table.as_ref().and_then(|table| table.get("data")?.get(gateway::ENTRY)?.as_str());
         let table = text.and_then(|text| serde_json::from_str::<gateway::Table>(text).ok());
         table.is_some_and(|table| {
-            table.certificates.iter().any(|known| known.namespace == namespace && known.secret == secret)
+            let mut served = table
+                .certificates
+                .iter()
+                .filter(|known| scope.is_none_or(|scope| known.audience.includes(&scope.site)));
+            served.any(|known| known.namespace == namespace && known.secret == secret)
         })
     }
 
-    /// Whether an ingress that the nodes serve names this secret. Asked after the caches were waited for.
-    fn is_certificate(&self, namespace: &str, secret: &str) -> bool {
+    /// Whether an ingress that the node serves names this secret. Asked after the caches were waited for.
+    fn is_certificate(&self, scope: Option<&Scope>, namespace: &str, secret: &str) -> bool {
         let Some(ingresses) = self.caches.cacher("networking.k8s.io/ingresses") else { return false };
         let classes = self.caches.cacher(CLASSES).map(|classes| {
             let all = classes.list(&Selection::default(), Page::default()).objects;
@@ -173,7 +214,7 @@ impl NodeAuthorizer {
         });
         let classes: Vec<Class> = classes.unwrap_or_default();
         ingresses.any_in(namespace, |ingress| {
-            ingress.refers_to("secrets", secret) && {
+            ingress.refers_to("secrets", secret) && scope.is_none_or(|scope| scope.sees_ingress(ingress)) && {
                 let class = ingress.field(ingresses.strategy(), CLASS_FIELD).filter(|name| !name.is_empty());
                 is_served(class, &classes)
             }
@@ -192,9 +233,14 @@ impl NodeAuthorizer {
                 let found = |pods: &Cacher| {
                     pods.any_in(namespace, |pod| pod.refers_to(plural, name) && on_node(pods, pod))
                 };
-                let holds = self.holds(found).await
+                let is_named = self.holds(found).await;
+                let scope = self.scope(node).await?;
+                let scope = scope.as_deref();
+                // A node that has moved to another site may still have pods of the former one.
+                let holds = (is_named && scope.is_none_or(|scope| scope.runs_pods_of(namespace)))
                     || (plural == "secrets"
-                        && (self.is_certificate(namespace, name) || self.is_of_gateway(namespace, name)));
+                        && (self.is_certificate(scope, namespace, name)
+                            || self.is_of_gateway(scope, namespace, name)));
                 (holds, "no pod of this node refers to this object")
             }
             Rule::Volume(name) => {
@@ -227,7 +273,7 @@ impl Authorizer for NodeAuthorizer {
         if rule == Rule::Strange {
             return self.others.authorize(user, attributes).await;
         }
-        match self.is_allowed(node, rule).await {
+        match self.is_allowed(node, rule).await.and(self.check_write(node, attributes).await) {
             Ok(()) => Decision::Allow("a node's own business".into()),
             Err(why) => Decision::Deny(format!("node {node:?}: {why}")),
         }

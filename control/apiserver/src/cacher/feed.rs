@@ -1,6 +1,5 @@
 //! The one watch that feeds all caches.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::object::Object;
+use super::sites::Outdated;
 use super::state::{Cacher, Change};
 use super::{CachersByPrefix, Caches, NewCacher};
 use crate::stored::ROOT;
@@ -144,9 +144,11 @@ async fn open(caches: &Caches) -> Result<WatchStream, StorageError> {
 }
 
 async fn load(caches: &Caches, revision: Revision) -> Result<(), StorageError> {
+    caches.sites.write().suspend();
     for (storage_prefix, cacher) in &*caches.cachers() {
         fill(caches, storage_prefix, cacher, revision).await?;
     }
+    caches.sites.write().load(caches, revision.0);
     Ok(())
 }
 
@@ -211,28 +213,44 @@ fn object(cacher: &Cacher, key: &str, value: &[u8], revision: u64) -> Option<Obj
 
 fn apply(caches: &Caches, batch: WatchBatch) {
     let by_prefix = caches.cachers();
-    let mut changes: HashMap<&str, Vec<Change>> = HashMap::new();
+    let mut changes: Vec<(&Cacher, Change)> = Vec::new();
     for event in &batch.events {
         let (WatchEvent::Put { kv: sampan_store::KeyValue { key, .. }, .. } | WatchEvent::Delete { key, .. }) =
             event;
-        let Some((storage_prefix, cacher, key)) = locate(&by_prefix, key) else { continue };
+        let Some((_, cacher, key)) = locate(&by_prefix, key) else { continue };
         let change = match event {
             WatchEvent::Put { kv, .. } => object(cacher, key, &kv.value, kv.mod_revision.0).map(Change::Put),
             WatchEvent::Delete { revision, .. } => Some(Change::Delete(key.to_owned(), revision.0)),
         };
-        changes.entry(storage_prefix).or_default().extend(change);
-    }
-    for (storage_prefix, changes) in changes {
-        if let Some(cacher) = by_prefix.get(storage_prefix) {
-            cacher.apply(changes);
+        let Some(change) = change else { continue };
+        if changes.last().is_some_and(|(_, last)| last.revision() != change.revision()) {
+            apply_revision(caches, &mut changes);
         }
+        changes.push((cacher, change));
     }
+    apply_revision(caches, &mut changes);
     caches.log_quota();
     caches.progress.send_if_modified(|progress| {
         let newer = batch.revision.0 > *progress;
         *progress = batch.revision.0.max(*progress);
         newer
     });
+}
+
+/// Takes the changes of one revision. What sites see is brought up to date before the next, which they may no longer get.
+fn apply_revision(caches: &Caches, changes: &mut Vec<(&Cacher, Change)>) {
+    let Some(revision) = changes.first().map(|(_, change)| change.revision()) else { return };
+    let mut outdated = Outdated::default();
+    for (cacher, change) in &*changes {
+        caches.sites.read().observe(cacher, change, &mut outdated);
+    }
+    let directory = (!outdated.is_empty()).then(|| caches.sites.write());
+    for (cacher, change) in changes.drain(..) {
+        cacher.apply([change]);
+    }
+    if let Some(mut directory) = directory {
+        directory.update(caches, outdated, revision);
+    }
 }
 
 /// The storage prefix that a key lies in, the cache of it, and the key within it.

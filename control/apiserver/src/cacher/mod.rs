@@ -17,6 +17,7 @@ mod pending;
 pub(crate) mod queue;
 mod replay;
 mod selection;
+pub(crate) mod sites;
 mod state;
 mod texts;
 mod usage;
@@ -57,6 +58,8 @@ pub(crate) struct Caches {
     joining: mpsc::UnboundedSender<NewCacher>,
     /// All events up to this revision have been applied and handed out.
     progress: watch::Sender<u64>,
+    /// The feed holds this lock while it applies a change that alters what a site sees.
+    sites: RwLock<sites::Directory>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) quota: Arc<Quota>,
 }
@@ -78,6 +81,7 @@ impl Caches {
             cachers_by_prefix: RwLock::default(),
             joining,
             progress,
+            sites: RwLock::default(),
             limits,
             quota,
         });

@@ -173,9 +173,29 @@ impl Object {
         }
     }
 
+    /// Its labels.
+    pub(super) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        (self.labels..).step_by(2).map_while(|at| self.texts.get(at).zip(self.texts.get(at + 1)))
+    }
+
+    /// The names of the objects of a resource that it refers to.
+    pub(super) fn references(&self, plural: &str) -> impl Iterator<Item = &str> {
+        self.text(REFERENCES).lines().filter_map(move |line| line.strip_prefix(plural)?.strip_prefix('/'))
+    }
+
+    /// Whether two objects differ at most in their revisions. Not for stubs.
+    pub(super) fn has_same_content(&self, other: &Self) -> bool {
+        let text = |object: &Self| {
+            let mut text = Vec::new();
+            object.write(&mut text, None, 0);
+            text
+        };
+        self.tail.len() == other.tail.len() && text(self) == text(other)
+    }
+
     /// Whether it refers to this object of its namespace.
     pub(crate) fn refers_to(&self, plural: &str, name: &str) -> bool {
-        self.text(REFERENCES).lines().any(|line| line.split_once('/') == Some((plural, name)))
+        self.references(plural).any(|known| known == name)
     }
 
     /// Roughly how many bytes it takes in a response.

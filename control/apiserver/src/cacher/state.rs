@@ -1,6 +1,6 @@
 //! The cache of one resource. Written by the feed alone; read by all requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use super::limits::{Limits, Residence};
 use super::object::Object;
 use super::pending::Pending;
 use super::selection::Selection;
+use super::sites::{Parsed, Scope};
 use super::watcher::{Delivery, Start, Subscription, Watchers};
 use crate::quota::{Class, Quota};
 use sampan_kinds::strategy::Strategy;
@@ -226,8 +227,8 @@ impl Cacher {
                 let wanted = range
                     .map(|(_, object)| object)
                     .take_while(|o| o.key().starts_with(&prefix))
-                    .filter(|o| selection.matches(&*self.strategy, o));
-                (wanted.map(|o| Delivery::added(Arc::clone(o))).collect(), now)
+                    .filter_map(|o| selection.show(&*self.strategy, o, &Parsed::default()));
+                (wanted.map(Delivery::added).collect(), now)
             }
             Start::Latest => (Vec::new(), now),
             Start::After(revision) => {
@@ -247,6 +248,23 @@ impl Cacher {
     /// Ends a subscription.
     pub(super) fn unsubscribe(&self, id: u64) {
         self.state.lock().watchers.remove(id);
+    }
+
+    /// Records the node whose subscription this is.
+    pub(super) fn set_watching_node(&self, id: u64, node: &str) {
+        self.state.lock().watchers.set_node(id, node);
+    }
+
+    /// Tells the watchers that nodes have moved to other sites, and that sites have new scopes, at a revision.
+    pub(super) fn rescope(
+        &self,
+        has_moved: &dyn Fn(&str) -> bool,
+        scopes: &HashMap<String, Arc<Scope>>,
+        revision: u64,
+    ) {
+        let State { objects, watchers, .. } = &mut *self.state.lock();
+        watchers.end_of_nodes(has_moved);
+        watchers.rescope(&*self.strategy, objects, scopes, revision);
     }
 
     /// Takes a whole new state; watchers end and history is dropped.
@@ -274,7 +292,7 @@ impl Cacher {
     }
 
     /// Applies changes in order, and hands them to the watchers that want them.
-    pub(super) fn apply(&self, changes: Vec<Change>) {
+    pub(super) fn apply(&self, changes: impl IntoIterator<Item = Change>) {
         let mut state = self.state.lock();
         let before = state.charged;
         for change in changes {
@@ -293,7 +311,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    fn revision(&self) -> u64 {
+    pub(super) fn revision(&self) -> u64 {
         match self {
             Self::Put(object) => object.revision(),
             Self::Delete(_, revision) => *revision,
@@ -365,7 +383,7 @@ mod tests {
         let cacher = Arc::new(Cacher::new("core/configmaps", Class::Data, strategy, common));
         let object =
             || Object::new(cacher.strategy(), "default/a", &serde_json::json!({"metadata": {"name": "a"}}));
-        cacher.apply((1..=100).map(|revision| Change::Put(object().at(revision))).collect());
+        cacher.apply((1..=100).map(|revision| Change::Put(object().at(revision))));
         let resumes = |revision| cacher.subscribe(Selection::default(), Start::After(revision)).is_ok();
         for (forgotten, oldest) in [(50, 50), (100, 84)] {
             assert!(resumes(oldest - 1));

@@ -1,5 +1,7 @@
 //! Watchers, and the events that each of them gets.
 
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Instant;
 
@@ -9,6 +11,7 @@ use sampan_resources::{Budget, Lease, Pool, Share};
 use super::object::Object;
 use super::queue::{self, Receiver, Sender};
 use super::selection::Selection;
+use super::sites::{Parsed, Scope};
 use super::state::{Cacher, Event};
 use sampan_kinds::strategy::Strategy;
 
@@ -82,23 +85,36 @@ impl Delivery {
 
     /// The event as a selection sees it, if it concerns the selection.
     pub(super) fn of(selection: &Selection, strategy: &dyn Strategy, event: &Event) -> Option<Self> {
-        let wanted = |object: &Option<Arc<Object>>| {
-            object.as_ref().filter(|o| selection.matches(strategy, o)).map(Arc::clone)
-        };
-        let (kind, object) = match (wanted(&event.before), wanted(&event.now)) {
-            (None, Some(now)) => (DeliveryKind::Added, now),
-            (Some(before), Some(now)) => {
-                if selection.view.as_ref().is_some_and(|view| !view.differs(&before, &now)) {
-                    return None;
-                }
-                (DeliveryKind::Modified, now)
+        Self::of_parsed(selection, strategy, event, &Default::default())
+    }
+
+    /// The same with what has been decoded of the event's two states for other selections.
+    fn of_parsed(
+        selection: &Selection,
+        strategy: &dyn Strategy,
+        event: &Event,
+        [before, now]: &[Parsed; 2],
+    ) -> Option<Self> {
+        let show = |object: &Option<Arc<Object>>, parsed| selection.show(strategy, object.as_ref()?, parsed);
+        Self::between(selection, show(&event.before, before), show(&event.now, now), event.revision)
+    }
+
+    /// The event that leads from one state that a watcher sees to the next.
+    fn between(
+        selection: &Selection,
+        before: Option<Arc<Object>>,
+        now: Option<Arc<Object>>,
+        revision: u64,
+    ) -> Option<Self> {
+        match (before, now) {
+            (None, Some(now)) => Some(Self::new(DeliveryKind::Added, revision, now)),
+            (Some(before), Some(now)) if selection.differs(&before, &now) => {
+                let before = Some(before).filter(|_| !selection.converted_fields.is_everything());
+                Some(Self { before, ..Self::new(DeliveryKind::Modified, revision, now) })
             }
-            (Some(before), None) => (DeliveryKind::Deleted, before),
-            (None, None) => return None,
-        };
-        let needed = kind == DeliveryKind::Modified && !selection.converted_fields.is_everything();
-        let before = event.before.as_ref().filter(|_| needed).cloned();
-        Some(Self { before, ..Self::new(kind, event.revision, object) })
+            (Some(before), None) => Some(Self::new(DeliveryKind::Deleted, revision, before)),
+            _ => None,
+        }
     }
 
     /// The event as a selection sees it once its objects are converted.
@@ -126,6 +142,8 @@ struct Slot {
     /// Events up to this revision are not for it.
     after: u64,
     queue: Sender<Arc<Delivery>>,
+    /// The node that watches, if the selection depends on its site.
+    node: Option<Box<str>>,
 }
 
 impl Watchers {
@@ -138,7 +156,7 @@ impl Watchers {
     ) -> (u64, Receiver<Arc<Delivery>>) {
         let (id, (queue, receiver)) = (self.next_id, queue::new(bytes));
         self.next_id += 1;
-        let slot = Slot { id, after, queue };
+        let slot = Slot { id, after, queue, node: None };
         match self.groups.iter_mut().find(|(known, _)| *known == selection) {
             Some((_, slots)) => slots.push(slot),
             None => self.groups.push((selection, vec![slot])),
@@ -153,6 +171,12 @@ impl Watchers {
         });
     }
 
+    pub(super) fn set_node(&mut self, id: u64, node: &str) {
+        if let Some(slot) = self.groups.iter_mut().flat_map(|(_, slots)| slots).find(|slot| slot.id == id) {
+            slot.node = Some(node.into());
+        }
+    }
+
     pub(super) fn clear(&mut self) {
         self.groups.clear();
     }
@@ -163,27 +187,74 @@ impl Watchers {
 
     /// Delivers an event to those that want it, and removes those that cannot keep up.
     pub(super) fn offer(&mut self, strategy: &dyn Strategy, event: &Event) {
+        let parsed = Default::default();
         for (selection, slots) in &mut self.groups {
-            let Some(delivery) = Delivery::of(selection, strategy, event) else { continue };
-            let (queued, most) = &*QUEUED;
-            if queued.held() > *most {
-                let (now, most) = (Instant::now(), usize::try_from(*most).unwrap_or(usize::MAX));
-                slots.retain(|slot| slot.queue.shed(now, most));
+            if let Some(delivery) = Delivery::of_parsed(selection, strategy, event, &parsed) {
+                send(slots, delivery, event.revision);
             }
-            let mut lease = queued.empty_lease();
-            let bytes = delivery.object.memory();
-            lease.set(bytes as u64);
-            let delivery = Arc::new(Delivery { _queued: Some(Arc::new(lease)), ..delivery });
-            slots.retain(|slot| {
-                let is_served = event.revision <= slot.after || slot.queue.send(Arc::clone(&delivery), bytes);
-                // Nothing would shed the queue of a watcher that has been removed.
-                if !is_served && queued.held() > *most {
-                    slot.queue.shed(Instant::now(), 0);
-                }
-                is_served
-            });
         }
     }
+
+    /// Ends the watches of the nodes whose site has changed.
+    pub(super) fn end_of_nodes(&mut self, has_moved: &dyn Fn(&str) -> bool) {
+        for (_, slots) in &mut self.groups {
+            slots.retain(|slot| !slot.node.as_deref().is_some_and(has_moved));
+        }
+    }
+
+    /// Gives the watchers of sites their new scopes, and the events that lead from the old ones to these. The events have
+    /// earlier revisions than the change, so a client that gets only some of them cannot resume its watch.
+    pub(super) fn rescope(
+        &mut self,
+        strategy: &dyn Strategy,
+        objects: &BTreeMap<Box<str>, Arc<Object>>,
+        scopes: &HashMap<String, Arc<Scope>>,
+        revision: u64,
+    ) {
+        for (selection, slots) in &mut self.groups {
+            let Some(scope) = selection.site.as_ref().and_then(|site| scopes.get(&site.scope.site)) else {
+                continue;
+            };
+            let old = selection.clone();
+            let Some(site) = &mut selection.site else { continue };
+            let prefixes = site.affected_keys(scope);
+            site.scope = Arc::clone(scope);
+            for prefix in prefixes {
+                let range = objects.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+                for (_, object) in range.take_while(|(key, _)| key.starts_with(&prefix)) {
+                    let parsed = Parsed::default();
+                    let (before, now) =
+                        (old.show(strategy, object, &parsed), selection.show(strategy, object, &parsed));
+                    let earlier = revision.saturating_sub(1);
+                    let at = if before.is_none() { object.revision().min(earlier) } else { earlier };
+                    if let Some(delivery) = Delivery::between(selection, before, now, at) {
+                        send(slots, delivery, revision);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Queues what a change at `revision` means for the watchers of a selection, and removes those that cannot keep up.
+fn send(slots: &mut Vec<Slot>, delivery: Delivery, revision: u64) {
+    let (queued, most) = &*QUEUED;
+    if queued.held() > *most {
+        let (now, most) = (Instant::now(), usize::try_from(*most).unwrap_or(usize::MAX));
+        slots.retain(|slot| slot.queue.shed(now, most));
+    }
+    let mut lease = queued.empty_lease();
+    let bytes = delivery.object.memory();
+    lease.set(bytes as u64);
+    let delivery = Arc::new(Delivery { _queued: Some(Arc::new(lease)), ..delivery });
+    slots.retain(|slot| {
+        let is_served = revision <= slot.after || slot.queue.send(Arc::clone(&delivery), bytes);
+        // Nothing would shed the queue of a watcher that has been removed.
+        if !is_served && queued.held() > *most {
+            slot.queue.shed(Instant::now(), 0);
+        }
+        is_served
+    });
 }
 
 /// A watch that is under way; dropping it ends it.
@@ -207,6 +278,11 @@ impl Subscription {
         queue: Receiver<Arc<Delivery>>,
     ) -> Self {
         Self { cacher, id, initial, revision, queue }
+    }
+
+    /// Makes it end when the site of this node changes.
+    pub(crate) fn set_node(&self, node: &str) {
+        self.cacher.set_watching_node(self.id, node);
     }
 
     /// A revision up to which everything has been queued (though perhaps not yet taken out); `None` once the

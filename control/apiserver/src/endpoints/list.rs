@@ -7,8 +7,9 @@ use http::{Response, StatusCode};
 use sampan_api::selector::fields::FieldSelector;
 use sampan_api::status::Status;
 
+use super::site::NodeRead;
 use crate::body::Body;
-use crate::cacher::{Object, Page, Selection};
+use crate::cacher::{Listing, Object, Page, Selection};
 use crate::call::{Call, Target};
 use crate::conversion;
 use crate::memory::{Reader, Urgency, cost};
@@ -23,9 +24,9 @@ use crate::views::{self, Abridger, View};
 pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Response<Body>, Status> {
     let renderer = call.renderer(target)?;
     let options = ListOptions::parse(&call.query)?;
-    let request = options.list_request(selection(call, target, &options)?, call.now)?;
+    let mut request = options.list_request(selection(call, target, &options)?, call.now)?;
     let copies = lease_copies(call, target, &request).await?;
-    let mut listing = target.registry.list(&request).await.map_err(|status| match request.from {
+    let mut listing = read(call, target, &mut request).await.map_err(|status| match request.from.take() {
         Some(from) if status.reason == "Expired" => ContinueToken::expired(from, call.now),
         _ => status,
     })?;
@@ -46,6 +47,29 @@ pub(super) async fn list(call: &Arc<Call>, target: Target<'_>) -> Result<Respons
     let bytes = copies + writer.cost(&renderer) + 2 * call.body.len() as u64;
     call.account.work(bytes, Urgency::Ordinary).await?;
     respond(call, target, &renderer, writer, bytes).await
+}
+
+/// Lists the objects; for a node, as its site sees them.
+async fn read(call: &Call, target: Target<'_>, request: &mut ListRequest) -> Result<Listing, Status> {
+    loop {
+        let Some(read) = NodeRead::of(call, target).await? else {
+            return target.registry.list(request).await;
+        };
+        if let Consistency::Exact(revision) = request.consistency {
+            read.check_revision(revision)?;
+        }
+        request.selection.site = read.filter();
+        let mut listing = target.registry.list(request).await?;
+        if !read.is_current() {
+            continue;
+        }
+        if let Some(site) = &request.selection.site {
+            let shown =
+                listing.objects.iter().filter_map(|object| site.show(target.registry.strategy(), object));
+            listing.objects = shown.collect();
+        }
+        return Ok(listing);
+    }
 }
 
 /// Leases the memory of a list whose objects are not those of the cache, because they come from an older revision or
@@ -131,5 +155,6 @@ pub(super) fn selection(call: &Call, target: Target<'_>, options: &ListOptions) 
         },
         fields,
         view: View::parse(&call.query, target.resource)?,
+        site: None,
     })
 }

@@ -22,6 +22,7 @@ mod proxy_links;
 mod remote_command;
 mod reviews;
 mod scale;
+mod site;
 mod token;
 mod unstored;
 mod update;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::list::selection;
+use super::site::{self, NodeRead};
 use crate::body::Body;
 use crate::cacher::queue::{self, Next};
 use crate::cacher::{Delivery, Selection, Start, Subscription, TypeMeta};
@@ -46,20 +47,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
     let after_conversion = converts.then(|| selection.clone());
     let output = call.renderer(target)?.output;
     let view = selection.view.clone().filter(|_| output.form == Form::Plain);
-    let subscribed = match start {
-        WatchStart::Current { at_least, .. } => {
-            match at_least {
-                Some(revision) => call.state.caches.wait_for(revision).await?,
-                None => call.state.caches.wait_current().await?,
-            }
-            target.registry.cacher().subscribe(selection, Start::Now)
-        }
-        WatchStart::Latest => {
-            call.state.caches.wait_current().await?;
-            target.registry.cacher().subscribe(selection, Start::Latest)
-        }
-        WatchStart::After(revision) => target.registry.resume(selection, revision).await,
-    };
+    let subscribed = subscribe(call, target, selection, start).await?;
     let mut subscription = match subscribed {
         Ok(subscription) => subscription,
         // The request was good; the changes since then were compacted. The error goes into the stream, as in Kubernetes.
@@ -81,6 +69,7 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         shares_lines: output.form == Form::Plain
             && target.resource.custom.is_none()
             && Arc::ptr_eq(target.resource, target.registry.resource()),
+        is_by_need: site::is_by_need(call, target),
         position: subscription.revision,
         initial: Some(std::mem::take(&mut subscription.initial).into_iter()),
         subscription,
@@ -99,6 +88,39 @@ pub(super) async fn watch(call: &Arc<Call>, target: Target<'_>) -> Result<Respon
         done: false,
     };
     Ok(streaming(output, Body::new(stream)))
+}
+
+/// Follows the selected objects; for a node, as its site sees them. The inner error belongs into the stream.
+async fn subscribe(
+    call: &Call,
+    target: Target<'_>,
+    mut selection: Selection,
+    start: WatchStart,
+) -> Result<Result<Subscription, Status>, Status> {
+    match start {
+        WatchStart::Current { at_least: Some(revision), .. } => call.state.caches.wait_for(revision).await?,
+        WatchStart::Current { .. } | WatchStart::Latest => call.state.caches.wait_current().await?,
+        WatchStart::After(_) => {}
+    }
+    loop {
+        let read = NodeRead::of(call, target).await?;
+        selection.site = read.as_ref().and_then(NodeRead::filter);
+        let subscribed = match start {
+            WatchStart::Current { .. } => target.registry.cacher().subscribe(selection.clone(), Start::Now),
+            WatchStart::Latest => target.registry.cacher().subscribe(selection.clone(), Start::Latest),
+            WatchStart::After(revision) => match read.as_ref().map(|read| read.check_revision(revision)) {
+                Some(Err(expired)) => Err(expired),
+                _ => target.registry.resume(selection.clone(), revision).await,
+            },
+        };
+        if let (Some(read), Ok(subscription)) = (&read, &subscribed) {
+            subscription.set_node(read.node);
+            if !read.is_current() {
+                continue;
+            }
+        }
+        return Ok(subscribed);
+    }
 }
 
 /// Has the conversion webhook convert all events of a watch to the requested version. If the webhook fails, the
@@ -182,6 +204,8 @@ struct Watch {
     view: Option<Arc<View>>,
     /// Whether its lines are those of [`Delivery::line`].
     shares_lines: bool,
+    /// Whether each event is authorized before it is written; see [`site::check_need`].
+    is_by_need: bool,
     subscription: Subscription,
     /// The events that come first, until all of them are written.
     initial: Option<std::vec::IntoIter<Delivery>>,
@@ -199,7 +223,7 @@ struct Watch {
     /// For the next bookmark or the deadline. Like `shutdown` it rings the queue's alarm.
     timer: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// The event whose object is a stub and is being read from the store. Nothing is written before it.
+    /// The event that is being authorized, or whose object is being read from the store. Nothing is written before it.
     loading: Option<BoxFuture<'static, Result<Delivery, Status>>>,
     done: bool,
 }
@@ -296,7 +320,7 @@ impl Watch {
 
     /// An event, and as many more as are waiting and fit into a chunk.
     fn deliver(&mut self, first: &Delivery) -> Bytes {
-        if first.object.is_stub() {
+        if first.object.is_stub() || self.is_by_need {
             self.load(first);
             return Bytes::new();
         }
@@ -355,11 +379,18 @@ impl Watch {
         out
     }
 
-    /// Begins to read the object of an event from the store.
+    /// Begins to authorize an event, and to read its object from the store if it is a stub.
     fn load(&mut self, delivery: &Delivery) {
         let (call, resource, delivery) =
             (Arc::clone(&self.call), Arc::clone(&self.resource), delivery.clone());
+        let is_by_need = self.is_by_need;
         let read = async move {
+            if is_by_need {
+                site::check_need(&call).await?;
+            }
+            if !delivery.object.is_stub() {
+                return Ok(delivery);
+            }
             let _turn = call.state.memory.turn_to_load(delivery.object.size()).await;
             let registry = call.catalog.registry(&resource).ok_or_else(Status::no_such_resource)?;
             Ok::<_, Status>(delivery.with(registry.load(&delivery.object).await?))
@@ -375,7 +406,7 @@ impl Watch {
         self.loading = None;
         let mut out = Vec::new();
         match loaded {
-            Ok(delivery) => self.write(&mut out, &delivery),
+            Ok(delivery) => self.write_loaded(&mut out, &delivery),
             Err(status) => {
                 write_error(&mut out, &status);
                 self.done = true;
@@ -385,9 +416,14 @@ impl Watch {
     }
 
     fn write(&mut self, out: &mut Vec<u8>, delivery: &Delivery) {
-        if delivery.object.is_stub() {
-            return self.load(delivery);
+        if delivery.object.is_stub() || self.is_by_need {
+            self.load(delivery);
+        } else {
+            self.write_loaded(out, delivery);
         }
+    }
+
+    fn write_loaded(&mut self, out: &mut Vec<u8>, delivery: &Delivery) {
         let Some(renderer) = self.renderer() else { return };
         out.extend_from_slice(b"{\"type\":\"");
         out.extend_from_slice(delivery.kind.as_str().as_bytes());

@@ -39,6 +39,7 @@ mod port_forward;
 mod quota;
 mod replicas;
 mod services;
+mod sites;
 mod storage;
 mod stored_form;
 mod stubs;

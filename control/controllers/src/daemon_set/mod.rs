@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_client::workqueue::{Next, run_workers};
@@ -27,7 +27,7 @@ use crate::ControllerError;
 use crate::history::{HASH_LABEL, History, Synced, hash_of};
 use crate::ownership::{affected_owners, claim_all, selector};
 use crate::pod_control::{Expectations, Owner, PodControl};
-use crate::pods;
+use crate::{pods, site_rules};
 use placement::{for_node, template_pod};
 use plan::{Failures, Observed, Plan, plan};
 
@@ -44,6 +44,7 @@ struct Controller {
     sets: Reader<DaemonSet>,
     pods: Reader<CachedPod>,
     nodes: Reader<Node>,
+    namespaces: Reader<Namespace>,
     revisions: Reader<ControllerRevision>,
     expectations: Expectations,
     /// By set and node.
@@ -73,12 +74,21 @@ pub(crate) fn run(
             sets.list().iter().for_each(|set| sender.add(ObjectKey::of(set.as_ref())));
         }
     });
+    let (sets, sender) = (informers.reader::<DaemonSet>(), queue.clone());
+    informers.on_change(move |change: &Change<Namespace>| {
+        if site_rules::has_moved(change) {
+            sets.in_namespace(&change.key().name)
+                .iter()
+                .for_each(|set| sender.add(ObjectKey::of(set.as_ref())));
+        }
+    });
     let controller = Arc::new(Controller {
         recorder: Recorder::new(client.clone(), "daemonset-controller", ""),
         client,
         sets: informers.reader(),
         pods: informers.reader(),
         nodes: informers.reader(),
+        namespaces: informers.reader(),
         revisions: informers.reader(),
         expectations: Expectations::default(),
         failures: Mutex::default(),
@@ -87,6 +97,7 @@ pub(crate) fn run(
         let synced = controller.sets.synced().await
             && controller.pods.synced().await
             && controller.nodes.synced().await
+            && controller.namespaces.synced().await
             && controller.revisions.synced().await;
         if !synced {
             return;
@@ -139,7 +150,12 @@ impl Controller {
             set: &set,
             hash: &hash,
             pod: &pod,
-            nodes: self.nodes.list(),
+            nodes: site_rules::allowed_nodes(
+                &self.nodes,
+                &self.namespaces,
+                &key.namespace,
+                pod.spec.as_ref(),
+            ),
             pods,
             failures: &failures,
             now: Timestamp::now(),

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::conditions::Condition;
 use super::plan::Observed;
-use sampan_api::gateway::{Certificate, GROUP};
+use sampan_api::gateway::{Audience, Certificate, GROUP};
 use sampan_api::selector::LabelSelector;
 
 /// A listener of a gateway that nodes serve.
@@ -107,7 +107,8 @@ impl<'a> Listener<'a> {
                 self.resolved = no("InvalidCertificateRef", why);
             } else {
                 let (namespace, secret) = (namespace.to_owned(), name.to_owned());
-                self.certificates.push(Certificate { host: self.host.clone(), namespace, secret });
+                let (host, audience) = (self.host.clone(), Audience::default());
+                self.certificates.push(Certificate { host, namespace, secret, audience });
             }
         }
         if self.certificates.is_empty() && self.resolved.is_true() {

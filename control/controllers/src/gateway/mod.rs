@@ -3,6 +3,7 @@
 //! ([`mod@plan`]).
 
 mod attach;
+mod audience;
 mod backend_tls;
 mod conditions;
 mod hosts;

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::attach::{Listener, list, text};
 use super::backend_tls::Policies;
 use super::conditions::{Condition, write};
-use super::{hosts, rules};
-use sampan_api::gateway::{CONTROLLER, GROUP, Rule, Table};
+use super::{audience, hosts, rules};
+use sampan_api::gateway::{CONTROLLER, Certificate, GROUP, Rule, Table};
 
 /// The state of the cluster. The objects are JSON, as the API returns them.
 pub(super) struct Observed<'a> {
@@ -124,7 +124,11 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     plan.table.rules.sort_by_cached_key(rules::order);
     for gateway in &gateways {
         let served = gateway.listeners.iter().filter(|listener| listener.is_served());
-        plan.table.certificates.extend(served.flat_map(|listener| listener.certificates.iter().cloned()));
+        let audience = audience::of_gateway(gateway.object, observed);
+        let certificates = served.flat_map(|listener| listener.certificates.iter().cloned());
+        plan.table
+            .certificates
+            .extend(certificates.map(|one| Certificate { audience: audience.clone(), ..one }));
         keep(&mut plan.gateways, gateway.object, gateway.status(observed));
     }
     plan
@@ -169,7 +173,8 @@ fn attach<'a>(
                 for backend in joined.iter_mut().flat_map(|rule| &mut rule.backends) {
                     policies.apply(backend, gateway.object, observed);
                 }
-                rules.extend(joined);
+                let audience = audience::of_route(route, gateway.object, observed);
+                rules.extend(joined.into_iter().map(|rule| Rule { audience: audience.clone(), ..rule }));
                 read.understood.clone()
             }
             Err((reason, why)) => Condition::no("Accepted", reason, why),

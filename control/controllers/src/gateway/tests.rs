@@ -47,7 +47,11 @@ fn with_policies(gateways: &[Value], routes: &[Value], grants: &[Value], policie
         port_name: &|_, name, port| (name != "none" && port == 80).then(|| "web".to_owned()),
         ca_bundle: &|_, name| (name == "ca").then(|| CA.to_owned()),
         has_secret: &|_, name| name == "cert",
-        labels: &|namespace| BTreeMap::from([("name".to_owned(), namespace.to_owned())]),
+        labels: &|namespace| {
+            let site =
+                namespace.strip_prefix("site-").map(|site| ("sampan.dev/site".to_owned(), site.to_owned()));
+            site.into_iter().chain([("name".to_owned(), namespace.to_owned())]).collect::<BTreeMap<_, _>>()
+        },
         addresses: &["192.0.2.1".to_owned()],
         now: NOW,
     })
@@ -285,4 +289,30 @@ fn the_names_and_cas_of_a_tls_policy_reach_the_nodes_and_its_status_is_written_o
     assert_eq!(plan.table.ca_bundles["apps/ca"], CA);
     policy["status"] = plan.policies[0].status.clone();
     assert!(plan_for_policies(&[policy]).policies.is_empty());
+}
+
+#[test]
+fn a_site_serves_its_own_gateways_and_shared_ones_but_no_route_of_another_site() {
+    let site = |name: &str| Audience::Site(name.to_owned());
+    for (of_gateway, shared, of_route, certificate, rule) in [
+        ("infra", false, "apps", Audience::Central, Audience::Central),
+        ("infra", false, "site-a", Audience::Central, Audience::Central),
+        ("infra", true, "apps", Audience::All, Audience::All),
+        ("infra", true, "site-a", Audience::All, site("a")),
+        ("site-a", false, "site-a", site("a"), site("a")),
+        ("site-a", true, "site-a", Audience::All, Audience::All),
+        ("site-a", true, "site-b", Audience::All, site("b")),
+    ] {
+        let mut more = all();
+        more["tls"] = json!({"certificateRefs": [{"name": "cert"}]});
+        let mut gateway = gateway(vec![listener("https", "HTTPS", 443, more)]);
+        gateway["metadata"]["namespace"] = of_gateway.into();
+        gateway["metadata"]["labels"] = json!({"sampan.dev/shared": shared.to_string()});
+        let parents = json!([{"name": "gw", "namespace": of_gateway}]);
+        let mut route = route("web", json!({"parentRefs": parents, "rules": [{"backendRefs": to("web")}]}));
+        route["metadata"]["namespace"] = of_route.into();
+        let table = planned(&[gateway], &[route], &[]).table;
+        let audiences = (&table.certificates[0].audience, &table.rules[0].audience);
+        assert_eq!(audiences, (&certificate, &rule), "{of_gateway} {shared} {of_route}");
+    }
 }

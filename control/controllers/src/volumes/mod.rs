@@ -23,7 +23,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{CachedPod, Change, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
@@ -49,6 +49,7 @@ struct Readers {
     classes: Reader<StorageClass>,
     pods: Reader<CachedPod>,
     nodes: Reader<Node>,
+    namespaces: Reader<Namespace>,
     unclaimed: Unclaimed,
 }
 
@@ -73,6 +74,7 @@ pub(crate) fn run(
         classes: informers.reader(),
         pods: informers.reader(),
         nodes: informers.reader(),
+        namespaces: informers.reader(),
         unclaimed: Unclaimed::default(),
     };
     readers.unclaimed.listen(informers);
@@ -85,6 +87,7 @@ pub(crate) fn run(
             && readers.volumes.synced().await
             && readers.classes.synced().await
             && readers.pods.synced().await
+            && readers.namespaces.synced().await
             && readers.nodes.synced().await;
         if !synced {
             return;
@@ -114,7 +117,7 @@ async fn reconcile_claim(actor: &Actor, readers: &Readers, key: &ObjectKey) -> R
         claims_of_pod(&pod.metadata, pod.spec.as_deref()).iter().any(|used| used.name == key.name)
     };
     let (volumes, classes, nodes) = match Binding::of(&claim) {
-        Binding::Free => (readers.volumes.list(), readers.classes.list(), readers.nodes.list()),
+        Binding::Free => (readers.volumes.list(), readers.classes.list(), nodes_for(readers, &claim)),
         Binding::PreBound(name) | Binding::Complete(name) => {
             let named = readers.volumes.get(&ObjectKey::new("", name));
             (named.into_iter().collect(), Vec::new(), Vec::new())
@@ -141,6 +144,16 @@ async fn reconcile_claim(actor: &Actor, readers: &Readers, key: &ObjectKey) -> R
         actor.on_claim(&claim, action).await?;
     }
     Ok(next)
+}
+
+/// The nodes that may get a claim's volume. Unless the scheduler has chosen one, those of its namespace's site, or central ones.
+fn nodes_for(readers: &Readers, claim: &PersistentVolumeClaim) -> Vec<Arc<Node>> {
+    let meta = &claim.metadata;
+    if meta.annotations.as_ref().is_some_and(|all| all.contains_key(sampan_volumes::names::SELECTED_NODE)) {
+        return readers.nodes.list();
+    }
+    let namespace = meta.namespace.as_deref().unwrap_or_default();
+    crate::site_rules::allowed_nodes(&readers.nodes, &readers.namespaces, namespace, None)
 }
 
 async fn work_on_volumes(actor: &Actor, readers: &Readers, queues: &Queues, shutdown: &CancellationToken) {

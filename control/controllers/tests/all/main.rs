@@ -22,5 +22,6 @@ mod nodes;
 mod quotas;
 mod replica_sets;
 mod simulation;
+mod site_rules;
 mod stateful_sets;
 mod volumes;

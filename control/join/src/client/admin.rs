@@ -17,7 +17,7 @@ use tokio_util::io::StreamReader;
 use super::https::{Https, ServerVerification};
 use crate::wire::{
     CertificateList, CreatedToken, Decision, JoinRequest, ListedCertificate, NewRestrictedToken, NewToken,
-    RemovedNode, Revoke, RotationStatus, TokenInfo, TokenOptions,
+    RemovedNode, Revoke, RotationStatus, SiteApproval, TokenInfo, TokenOptions,
 };
 use crate::{JoinError, Member, MemberState};
 
@@ -109,6 +109,12 @@ impl AdminClient {
     pub async fn decide(&self, machine: &str, decision: Decision) -> Result<JoinRequest, JoinError> {
         let path = format!("/sampan/v1/join-requests/{}", segment(machine)?);
         self.https.json(Method::PUT, &path, Some(&decision)).await
+    }
+
+    /// Approves the request of a machine, and gives it a site.
+    pub async fn approve_at_site(&self, machine: &str, site: &str) -> Result<JoinRequest, JoinError> {
+        let path = format!("/sampan/v1/site-approvals/{}", segment(machine)?);
+        self.https.json(Method::PUT, &path, Some(&SiteApproval { site: site.to_owned() })).await
     }
 
     /// The valid tokens.

@@ -10,7 +10,7 @@ use sampan_store::{Compare, Op};
 
 use super::identities::{self, Applicant, Proof};
 use super::tokens::ValidToken;
-use super::{Inner, approvals, labels, records};
+use super::{Inner, approvals, labels, records, sites};
 use crate::wire::{Decision, EnrollRequest, JoinRequest, TokenOptions};
 use crate::{JoinToken, KeyId};
 
@@ -73,7 +73,7 @@ impl Candidate<'_> {
     /// Returns `None` if another machine has just taken the chosen name, and there is another one.
     async fn plan(&self, inner: &Inner, now: Timestamp) -> Result<Option<Plan>, Status> {
         let token = inner.tokens.check(self.token, &self.request.roles, now).await?;
-        let requests = match token.options().approval {
+        let requests = match token.options().may_wait() {
             true => approvals::of_token(inner, &self.token.id).await?,
             false => Vec::new(),
         };
@@ -98,7 +98,12 @@ impl Candidate<'_> {
             return Ok(Some(Plan { compares, changes, outcome: Ok(name.clone()) }));
         }
         token.check_uses()?;
-        if token.options().approval {
+        let mut site = sites::of_token(token.options(), name).map(str::to_owned);
+        // A request that waits or was denied stays so, even if its site has no other machine any more.
+        let has_request = requests.iter().any(|request| request.key == self.key && request.name == *name);
+        let is_denied =
+            requests.iter().any(|one| one.key == self.key && one.decision == Some(Decision::Denied));
+        if has_request || is_denied || sites::needs_approval(inner, token.options(), name).await? {
             let record = inner.records.read_one(&approvals::key(&self.token.id, self.key)).await?;
             compares.push(record.unchanged());
             let own: Option<JoinRequest> = record.get()?;
@@ -109,10 +114,16 @@ impl Candidate<'_> {
                 return Ok(Some(Plan { compares, changes, outcome: Err(refusal) }));
             }
             changes.push(records::delete(&record.key));
+            site = own.and_then(|own| own.site).or(site);
         }
         changes.extend(token.count_use()?);
         if machine.roles.contains(&MachineRole::Node) {
-            changes.push(labels::assign(name, self.key, &token.options().labels)?);
+            let mut assigned = token.options().labels.clone();
+            if let Some(site) = site {
+                sites::check_node(inner, name, &site).await?;
+                assigned.insert(sampan_api::sites::LABEL.to_owned(), site);
+            }
+            changes.push(labels::assign(name, self.key, &assigned)?);
         }
         Ok(Some(Plan { compares, changes, outcome: Ok(name.clone()) }))
     }
@@ -164,6 +175,7 @@ impl Candidate<'_> {
             token: self.token.id.clone(),
             since: inner.now().as_second(),
             decision: None,
+            site: sites::of_token(token.options(), name).map(str::to_owned),
         };
         changes.extend([records::put(&approvals::key(&request.token, self.key), &request)?, token.touch()?]);
         Ok((changes, approvals::refusal(&request)))

@@ -67,7 +67,7 @@ pub(super) async fn list(inner: &Inner) -> Result<Vec<JoinRequest>, Status> {
     inner.records.read_one(PREFIX).await?;
     let mut all = Vec::new();
     for token in inner.tokens.list(inner.now()).await? {
-        if token.options.approval {
+        if token.options.may_wait() {
             all.extend(of_token(inner, &token.id).await?);
         }
     }
@@ -75,21 +75,43 @@ pub(super) async fn list(inner: &Inner) -> Result<Vec<JoinRequest>, Status> {
     Ok(all)
 }
 
-/// Records an administrator's decision about the machine with this name, or this beginning of a key.
-pub(super) async fn decide(inner: &Inner, machine: &str, decision: Decision) -> Result<JoinRequest, Status> {
+/// Records an administrator's decision about the machine with this name, or this beginning of a key. A `site` replaces
+/// the one that its token or name gives.
+pub(super) async fn decide(
+    inner: &Inner,
+    machine: &str,
+    decision: Decision,
+    site: Option<&str>,
+) -> Result<JoinRequest, Status> {
     loop {
         let found = select(&list(inner).await?, machine)?.clone();
         let record = inner.records.read_one(&key(&found.token, found.key)).await?;
         if record.get::<JoinRequest>()?.as_ref() != Some(&found) {
             continue;
         }
-        let decided = JoinRequest { decision: Some(decision), ..found };
+        let site = site.map(str::to_owned).or_else(|| found.site.clone());
+        let decided = JoinRequest { decision: Some(decision), site, ..found };
+        if decision == Decision::Approved && decided.site.is_none() {
+            check_may_be_central(inner, &decided).await?;
+        }
         let change = records::put(&record.key, &decided)?;
         if inner.records.change(vec![record.unchanged()], vec![change]).await? {
             tracing::info!(name = decided.name, key = %decided.key, ?decision, "a request to join was decided");
             return Ok(decided);
         }
     }
+}
+
+/// Refuses an approval without a site if the token is for machines at sites: a central node sees everything.
+async fn check_may_be_central(inner: &Inner, request: &JoinRequest) -> Result<(), Status> {
+    let tokens = inner.tokens.list(inner.now()).await?;
+    if tokens.iter().any(|token| token.id == request.token && token.options.needs_site()) {
+        let name = &request.name;
+        return Err(Status::bad_request(format!(
+            "{name} needs a site: run 'sampan node approve {name} --site SITE'"
+        )));
+    }
+    Ok(())
 }
 
 /// Finds one request. Machines choose their names, so a name never takes precedence over a key.
@@ -126,7 +148,15 @@ mod tests {
 
     fn request(name: &str, key: u8, decision: Option<Decision>) -> JoinRequest {
         let (name, token) = (name.to_owned(), "abcdef".to_owned());
-        JoinRequest { name, key: KeyId([key; 32]), address: None, token, since: key.into(), decision }
+        JoinRequest {
+            name,
+            key: KeyId([key; 32]),
+            address: None,
+            token,
+            since: key.into(),
+            decision,
+            site: None,
+        }
     }
 
     #[test]

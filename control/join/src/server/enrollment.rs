@@ -44,7 +44,7 @@ pub(super) async fn enroll(
     }
     wanted.unique_names.iter().try_for_each(|name| check_name(name))?;
     let candidate = Candidate { request: &wanted, token: &token, key, address };
-    if options.approval && is_usable {
+    if options.may_wait() && is_usable {
         candidate.check_not_waiting(inner, &options).await?;
     }
     let shared = wanted.roles.contains(&MachineRole::Server).then(|| shared(inner)).transpose()?;

@@ -15,7 +15,7 @@ use crate::RefusalCause;
 
 pub(crate) const PREFIX: &str = "/sampan/identities/";
 pub(crate) const REMOVED: &str = "/sampan/removed/";
-const NODES: &str = "/registry/core/nodes/";
+pub(super) const NODES: &str = "/registry/core/nodes/";
 /// A node that has just enrolled has no Node object yet; its name is not free for that.
 const REGISTRATION: SignedDuration = SignedDuration::from_mins(2);
 /// How often a write is tried again after a conflict with another one.

@@ -17,6 +17,7 @@ mod records;
 mod revocations;
 mod revoked;
 mod routes;
+mod sites;
 mod snapshot;
 mod tokens;
 
@@ -267,7 +268,11 @@ impl Inner {
 
     async fn create_token(&self, wanted: &NewToken, options: &TokenOptions) -> Result<CreatedToken, Status> {
         if !options.labels.is_empty() {
-            labels::check_enforced(self).await?;
+            labels::check_enforced(self, labels::LABELS).await?;
+        }
+        if options.needs_site() || options.labels.contains_key(sampan_api::sites::LABEL) {
+            sites::check_options(wanted.role, options)?;
+            labels::check_enforced(self, labels::SITES).await?;
         }
         let authorities = self.config.pki.authorities();
         let authority = authorities
@@ -306,7 +311,7 @@ impl Inner {
     async fn list_tokens(&self) -> Result<Vec<TokenInfo>, Status> {
         let mut tokens = self.tokens.list(self.now()).await?;
         for token in &mut tokens {
-            if token.options.approval {
+            if token.options.may_wait() {
                 let requests = approvals::of_token(self, &token.id).await?;
                 token.waiting = requests.iter().filter(|request| request.decision.is_none()).count();
             }

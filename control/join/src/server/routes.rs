@@ -16,8 +16,8 @@ use sampan_apiserver::{Body, UserInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Inner, approvals, authorities, enrollment, members, records, snapshot};
-use crate::wire::{Decision, NewRestrictedToken, Time, TokenOptions};
+use super::{Inner, approvals, authorities, enrollment, labels, members, records, sites, snapshot};
+use crate::wire::{Decision, NewRestrictedToken, SiteApproval, Time, TokenOptions};
 
 /// The largest request.
 const MAX_BODY: u64 = 256 << 10;
@@ -38,6 +38,7 @@ pub(super) fn router(inner: Arc<Inner>) -> Router {
         .route("/sampan/v1/restricted-tokens", post(create_restricted_token))
         .route("/sampan/v1/join-requests", get(list_join_requests))
         .route("/sampan/v1/join-requests/{machine}", put(decide))
+        .route("/sampan/v1/site-approvals/{machine}", put(approve_at_site))
         .route("/sampan/v1/members", get(list_members).post(add_member))
         .route("/sampan/v1/members/{member}", delete(remove_member).put(update_member))
         .route("/sampan/v1/members/{member}/promote", post(promote_member))
@@ -104,7 +105,21 @@ async fn list_join_requests(State(inner): Shared) -> Response<Body> {
 async fn decide(State(inner): Shared, Path(machine): Path<String>, request: Request<Body>) -> Response<Body> {
     let work = async {
         let decision: Decision = read(request).await?;
-        approvals::decide(&inner, &machine, decision).await
+        approvals::decide(&inner, &machine, decision, None).await
+    };
+    answer(StatusCode::OK, work.await)
+}
+
+async fn approve_at_site(
+    State(inner): Shared,
+    Path(machine): Path<String>,
+    request: Request<Body>,
+) -> Response<Body> {
+    let work = async {
+        let SiteApproval { site } = read(request).await?;
+        sites::check_name(&site)?;
+        labels::check_enforced(&inner, labels::SITES).await?;
+        approvals::decide(&inner, &machine, Decision::Approved, Some(&site)).await
     };
     answer(StatusCode::OK, work.await)
 }

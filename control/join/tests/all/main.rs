@@ -15,3 +15,4 @@ mod members;
 mod production;
 mod renewal;
 mod rotation;
+mod sites;

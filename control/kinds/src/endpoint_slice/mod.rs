@@ -4,11 +4,14 @@ mod columns;
 pub(super) mod defaults;
 mod validation;
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use sampan_api::field::FieldError;
 use serde_json::Value;
 
 use crate::strategy::{Column, Context, Strategy};
+use crate::validation::view::{list, text};
 
 /// The strategy of endpoint slices.
 pub(super) struct EndpointSlices;
@@ -36,6 +39,13 @@ impl Strategy for EndpointSlices {
     fn generation_changed(&self, object: &Value, old: &Value) -> bool {
         ["endpoints", "ports", "addressType"].iter().any(|name| object.get(name) != old.get(name))
             || object.pointer("/metadata/labels") != old.pointer("/metadata/labels")
+    }
+
+    /// The nodes of its endpoints, by which the server finds the slices of a site.
+    fn references(&self, object: &Value) -> Vec<String> {
+        let nodes = list(object, "endpoints").iter().map(|endpoint| text(endpoint, "nodeName"));
+        let nodes: BTreeSet<&str> = nodes.filter(|node| !node.is_empty()).collect();
+        nodes.into_iter().map(|node| format!("nodes/{node}")).collect()
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -11,6 +11,7 @@ mod node_ports;
 mod node_resources_fit;
 mod node_unschedulable;
 mod pod_topology_spread;
+mod site;
 mod taint_toleration;
 mod volume_binding;
 
@@ -25,6 +26,7 @@ pub use node_ports::NodePorts;
 pub use node_resources_fit::{NodeResourcesFit, Strategy};
 pub use node_unschedulable::NodeUnschedulable;
 pub use pod_topology_spread::PodTopologySpread;
+pub use site::{Site, SiteRule};
 pub use taint_toleration::{TaintToleration, tolerates_taint};
 pub use volume_binding::VolumeBinding;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 
 use super::node_affinity::{required_matches, selects_nodes};
+use super::site::SiteRule;
 use super::taint_toleration::untolerated;
 use crate::cache::{Cache, NodeInfo};
 use crate::framework::{ClusterEvent, FilterPlugin, MAX_SCORE, NodeFilter, Refusal, ScorePlugin};
@@ -112,11 +113,16 @@ impl FilterPlugin for PodTopologySpread {
         if constraints.is_empty() {
             return Ok(None);
         }
+        let sites = SiteRule::of(pod, cluster);
         // The pods of each domain, and those of the emptiest one.
         let count = |constraint: &Constraint| {
             let counts = |position: usize| {
                 constraints.iter().all(|each| each.topology.domain(position).is_some())
                     && constraint.counts(pod, cluster, position)
+                    && cluster
+                        .nodes()
+                        .get(position)
+                        .is_some_and(|node| sites.check(node.site.as_deref()).is_ok())
             };
             let pods = constraint.topology.count(constraint.pods.iter().filter(|(node, _)| counts(*node)));
             let domains = pods.of_domains((0..cluster.nodes().len()).filter(|node| counts(*node)));

@@ -59,6 +59,9 @@ pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
             require_approval,
             with_node_id,
             node_label,
+            site,
+            site_from_name,
+            site_at_approval,
         } => {
             let role = match role {
                 sampan_config::args::TokenRole::Agent => TokenRole::Agent,
@@ -67,9 +70,16 @@ pub(super) fn token(args: TokenArgs) -> Result<ExitCode, CommandError> {
             let wanted =
                 NewToken { role, ttl_seconds: Some(sampan_api::duration::ceil_seconds(ttl)), description };
             let labels = node_label.iter().map(|text| text.split_once('=').unwrap_or((text.as_str(), "")));
+            let labels = labels.chain(site.as_deref().map(|site| (sampan_api::sites::LABEL, site)));
             let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-            let options =
-                TokenOptions { max_uses, approval: require_approval, node_id: with_node_id, labels };
+            let options = TokenOptions {
+                max_uses,
+                approval: require_approval,
+                node_id: with_node_id,
+                labels,
+                site_from_name,
+                site_at_approval,
+            };
             format!("{}\n", block_on(client.create_token_with(&wanted, &options))?.token)
         }
         TokenCommand::List => tokens(&block_on(client.tokens())?, Timestamp::now()),
@@ -118,7 +128,7 @@ fn tokens(tokens: &[TokenInfo], now: Timestamp) -> String {
             (Some(uses), None) => uses.to_string(),
             (None, _) => "-".to_owned(),
         };
-        let waiting = if token.options.approval { token.waiting.to_string() } else { "-".to_owned() };
+        let waiting = if token.options.may_wait() { token.waiting.to_string() } else { "-".to_owned() };
         let line = format!(
             "{:<12} {role:<8} {expires:<22} {}{}",
             token.id,
@@ -132,8 +142,13 @@ fn tokens(tokens: &[TokenInfo], now: Timestamp) -> String {
 
 /// A token's flags and labels as one column.
 fn option_list(options: &TokenOptions) -> String {
-    let flags = [(options.approval, "require-approval"), (options.node_id, "with-node-id")];
+    let flags = [
+        (options.approval, "require-approval"),
+        (options.node_id, "with-node-id"),
+        (options.site_at_approval, "site-at-approval"),
+    ];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name.to_owned());
+    let flags = flags.chain(options.site_from_name.iter().map(|pattern| format!("site-from-name={pattern}")));
     let all: Vec<String> =
         flags.chain(options.labels.iter().map(|(key, value)| format!("{key}={value}"))).collect();
     if all.is_empty() { "-".to_owned() } else { all.join(",") }
@@ -162,17 +177,19 @@ pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
     let (client, _) = server_client(access, args.data.data_dir, "other machines")?;
     match args.command {
         NodeCommand::Pending => super::print(&pending(&block_on(client.join_requests())?)),
-        NodeCommand::Approve { all: true, .. } => {
+        NodeCommand::Approve { all: true, site, .. } => {
             let waiting =
                 block_on(client.join_requests())?.into_iter().filter(|request| request.decision.is_none());
             let keys: Vec<String> = waiting.map(|request| request.key.to_string()).collect();
             if keys.is_empty() {
                 super::print("no machine waits for approval\n");
             }
-            decide(&client, &keys, Decision::Approved)?;
+            decide(&client, &keys, Decision::Approved, site.as_deref())?;
         }
-        NodeCommand::Approve { machines, .. } => decide(&client, &machines, Decision::Approved)?,
-        NodeCommand::Deny { machines } => decide(&client, &machines, Decision::Denied)?,
+        NodeCommand::Approve { machines, site, .. } => {
+            decide(&client, &machines, Decision::Approved, site.as_deref())?
+        }
+        NodeCommand::Deny { machines } => decide(&client, &machines, Decision::Denied, None)?,
         NodeCommand::Remove { node } => {
             let removed = block_on(client.remove_node(&node))?;
             super::print(&format!(
@@ -184,9 +201,17 @@ pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn decide(client: &AdminClient, machines: &[String], decision: Decision) -> Result<(), CommandError> {
+fn decide(
+    client: &AdminClient,
+    machines: &[String],
+    decision: Decision,
+    site: Option<&str>,
+) -> Result<(), CommandError> {
     for machine in machines {
-        let decided = block_on(client.decide(machine, decision))?;
+        let decided = match site {
+            Some(site) => block_on(client.approve_at_site(machine, site))?,
+            None => block_on(client.decide(machine, decision))?,
+        };
         super::print(&format!(
             "{} (key {}) is {}\n",
             decided.name,
@@ -197,12 +222,13 @@ fn decide(client: &AdminClient, machines: &[String], decision: Decision) -> Resu
     Ok(())
 }
 
-fn request_state(request: &JoinRequest) -> &'static str {
-    match request.decision {
+fn request_state(request: &JoinRequest) -> String {
+    let state = match request.decision {
         None => "waiting",
         Some(Decision::Approved) => "approved",
         Some(Decision::Denied) => "denied",
-    }
+    };
+    request.site.as_ref().map_or_else(|| state.to_owned(), |site| format!("{state} (site {site})"))
 }
 
 fn pending(requests: &[JoinRequest]) -> String {

@@ -41,6 +41,15 @@ pub enum TokenCommand {
         /// Label for the nodes that join with the token; they cannot change or remove it
         #[arg(long, alias = "label", value_name = "KEY=VALUE", value_delimiter = ',')]
         node_label: Vec<String>,
+        /// The site of the nodes that join with the token
+        #[arg(long, value_name = "SITE", conflicts_with_all = ["site_from_name", "site_at_approval"])]
+        site: Option<String>,
+        /// Take each node's site from its name, by a pattern such as '{site}-gw*' [default: the whole name]
+        #[arg(long, value_name = "PATTERN", num_args = 0..=1, default_missing_value = "{site}")]
+        site_from_name: Option<String>,
+        /// Let each agent wait until 'sampan node approve --site' admits it to a site
+        #[arg(long, conflicts_with = "site_from_name")]
+        site_at_approval: bool,
     },
     /// List the tokens, without their secrets.
     List,
@@ -108,6 +117,9 @@ pub enum NodeCommand {
         /// Approve all machines that wait now
         #[arg(long, conflicts_with = "machines")]
         all: bool,
+        /// The site of the machines, in place of one that their token or names give
+        #[arg(long, value_name = "SITE")]
+        site: Option<String>,
     },
     /// Refuse waiting machines.
     Deny {
