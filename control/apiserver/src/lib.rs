@@ -38,6 +38,7 @@ mod request;
 mod respond;
 mod scale;
 mod server;
+mod site_traffic;
 mod state;
 pub mod stored;
 pub mod views;
@@ -57,4 +58,5 @@ pub use oidc::OidcSettings;
 pub use server::{
     ApiServer, Config, DEFAULT_ISSUER, Handover, LocalService, Mode, ServerError, certificate_user,
 };
+pub use site_traffic::{Boundary, PodPort, SiteTraffic};
 pub use state::{PageData, Pages, RenderMetrics};

@@ -9,7 +9,7 @@
 //! In the store, below `/sampan/`: `tokens/<id>` (a salted hash), `restricted-tokens/<id>` (the same with
 //! [`TokenOptions`]), `join-requests/<id>/<key>`, `identities/<role>/<name>` (a key), `node-labels/<name>`,
 //! `label-enforcers/<key>`, `site-enforcers/<key>`, `removed/<key>`, `revoked/<name>`, `revocation-continuity`, `client-certificates/<key>-<serial>`,
-//! and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
+//! `node-indexes/<part>`, `extra-pod-ranges`, and `pki/authorities` (private keys: the store must seal [`SEALED_PREFIX`]).
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod client;
@@ -34,9 +34,12 @@ pub use membership::{Member, MemberState, Membership, MembershipError, format_me
 pub use refusal::RefusalCause;
 pub use rotation::{Holder, Observed, Phase, Step, plan};
 pub use sampan_pki::MachineRole;
-pub use server::{FIRST_TOKEN_TTL, JoinConfig, JoinService, RevocationService, SEALED_PREFIX, SealingKeys};
+pub use server::{
+    EXTRA_RANGES_KEY, ExtraRange, FIRST_TOKEN_TTL, JoinConfig, JoinService, NodePart, PodRanges, RangeUsage,
+    RevocationService, SEALED_PREFIX, SealingKeys,
+};
 pub use token::{JoinToken, TokenError, TokenRole};
 pub use wire::{
-    CertificateList, CreatedToken, Decision, JoinRequest, ListedCertificate, NODE_INDEX, NewToken,
-    RemovedNode, Revoke, RoleCertificate, RotationStatus, TokenInfo, TokenOptions,
+    CLUSTER_CIDR, CertificateList, CreatedToken, Decision, JoinRequest, ListedCertificate, NODE_INDEX,
+    NewToken, RemovedNode, Revoke, RoleCertificate, RotationStatus, TokenInfo, TokenOptions,
 };

@@ -11,6 +11,8 @@ use crate::{KeyId, Member, TokenRole};
 
 /// A setting that each node gets: the number of its part of the range of pod addresses.
 pub const NODE_INDEX: &str = "node-index";
+/// The setting with the range of pod addresses of which the node has that part.
+pub const CLUSTER_CIDR: &str = "cluster-cidr";
 
 /// `GET /sampan/v1/ca`: the authorities of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,6 +16,7 @@ mod metrics;
 mod pods;
 mod relay;
 mod servers;
+mod sites;
 pub mod streams;
 
 use std::collections::HashMap;

@@ -57,10 +57,14 @@ impl TunnelServer {
             | StreamRequest::Kubelet { node }
             | StreamRequest::Packets { node, .. }
             | StreamRequest::TcpFrom { node, .. } => {
-                if let Some(own) = self.shared.local.get().filter(|own| own.name() == node) {
-                    return own.serve(stream, &ask).await;
-                }
-                return relay(stream, &ask, self.onward(&ask, node, from.peer().role)).await;
+                let (ask, peer) = (&ask, from.peer());
+                let forward = |stream| async move {
+                    match self.shared.local.get().filter(|own| own.name() == node) {
+                        Some(own) => own.serve(stream, ask).await,
+                        None => relay(stream, ask, self.onward(ask, node, peer.role)).await,
+                    }
+                };
+                return streams::while_allowed(stream, || self.check_sites(peer, ask), forward).await;
             }
         };
         streams::finish(stream, outcome).await;

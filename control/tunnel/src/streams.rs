@@ -25,6 +25,8 @@ use tokio::time::timeout;
 const LIMIT: usize = 4 << 10;
 /// The time limit for a response, which includes the time in which the pod's node connects to the pod.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a machine checks whether an open stream is still allowed.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The request with which a stream begins. Variants and fields are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +153,16 @@ impl StreamError {
         Self { kind, why: why.into() }
     }
 
+    /// The request would leave the sender's site, and is not for an endpoint of a shared Service.
+    pub fn leaves_site(from: &str, to: &str) -> Self {
+        Self::new(
+            Kind::Forbidden,
+            format!(
+                "node {to:?} is outside the site of node {from:?}, which reaches only shared Services there"
+            ),
+        )
+    }
+
     /// No server that can be reached has a connection to the node.
     pub fn unreachable(node: &str) -> Self {
         Self::new(
@@ -253,6 +265,24 @@ pub async fn finish(mut stream: Stream, outcome: Result<(), StreamError>) {
     if frame::write(&mut stream, &answer, LIMIT).await.is_ok() {
         // Dropping the stream before its end would discard the response.
         drop(stream.shutdown().await);
+    }
+}
+
+/// Serves a stream unless `check` refuses it, and breaks it off when `check` refuses it later.
+pub async fn while_allowed<Fut: Future<Output = ()>>(
+    stream: Stream,
+    check: impl Fn() -> Result<(), StreamError>,
+    serve: impl FnOnce(Stream) -> Fut,
+) {
+    if let Err(refusal) = check() {
+        tracing::debug!(%refusal, "refused a stream to a pod");
+        return finish(stream, Err(refusal)).await;
+    }
+    let mut serving = std::pin::pin!(serve(stream));
+    while timeout(RECHECK_INTERVAL, &mut serving).await.is_err() {
+        if let Err(refusal) = check() {
+            return tracing::debug!(%refusal, "closed a stream to a pod");
+        }
     }
 }
 

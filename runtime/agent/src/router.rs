@@ -271,6 +271,10 @@ impl RemotePods for NodeRouter {
     }
 
     async fn connect_from(&self, node: &str, to: SocketAddr, client: IpAddr) -> io::Result<BoxedStream> {
+        // A node of another site does not know this node's pod addresses.
+        if self.packets().is_some_and(|packets| packets.overlay().is_at_another_site(node)) {
+            return RemotePods::connect(self, node, to).await;
+        }
         let (node, from) = (node.to_owned(), self.node.clone());
         Ok(Box::new(self.open(&StreamRequest::TcpFrom { node, to, from, client }).await?))
     }

@@ -212,6 +212,10 @@ pub struct Settings {
     pub kubeconfig_mode: u32,
     /// The range of pod addresses for a new cluster. An existing cluster has its ranges in the store.
     pub cluster_cidr: Cidrs,
+    /// Whether `--cluster-cidr` was given.
+    pub cluster_cidr_is_given: bool,
+    /// The further ranges of pod addresses, if any were given.
+    pub extra_cluster_cidrs: Vec<Cidrs>,
     /// The range of service addresses for a new cluster.
     pub service_cidr: Cidrs,
     /// Whether `--service-cidr` was given.
@@ -262,6 +266,7 @@ impl Settings {
         let mut settings = Self::new(Mode::Server, cluster)?;
         settings.join = Join::new(join)?;
         settings.node_prefix = replication.node_cidr_mask_size;
+        settings.extra_cluster_cidrs = replication.extra_cluster_cidr;
         if replication.heartbeat_interval * 3 > replication.election_timeout * 2 {
             return Err(CommandError::new(
                 "--election-timeout must be at least one and a half times --heartbeat-interval, or servers replace a \
@@ -313,6 +318,8 @@ impl Settings {
             kubeconfig: args.write_kubeconfig.unwrap_or(kubeconfig),
             kubeconfig_mode: args.write_kubeconfig_mode,
             cluster_cidr,
+            cluster_cidr_is_given: args.cluster_cidr.is_some(),
+            extra_cluster_cidrs: Vec::new(),
             service_cidr,
             service_cidr_is_given: args.service_cidr.is_some(),
             node_prefix: None,

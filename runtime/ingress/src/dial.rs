@@ -124,7 +124,7 @@ impl Dialer {
             && !request.body().may_exceed_limit();
         let mut request = request.map(sampan_http::body);
         let verified_by = params.settings.backend_tls.as_ref().map(|tls| tls.id);
-        for endpoint in params.port.choose(Via::Shortcut, params.client, Instant::now()) {
+        for endpoint in params.port.choose(Via::Cluster, params.client, Instant::now()) {
             if !self.proxy.machine_may_reach(&endpoint, Protocol::Tcp) {
                 is_denied = true;
                 continue;

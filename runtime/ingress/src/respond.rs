@@ -84,7 +84,7 @@ impl Inner {
     }
 
     async fn has_endpoints(&self, route: &Route) -> bool {
-        self.backend(route).await.is_some_and(|port| !port.endpoints(Via::Shortcut).is_empty())
+        self.backend(route).await.is_some_and(|port| !port.endpoints(Via::Cluster).is_empty())
     }
 
     /// Responds to a request as a rule of the Gateway API says.

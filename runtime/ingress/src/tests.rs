@@ -243,13 +243,18 @@ fn put(proxy: &Proxy, endpoints: &[SocketAddr]) {
         "spec": {"clusterIP": "None", "ports": [{"name": "http", "port": 80}]}});
     proxy.service_changed(&Change::Added(Arc::new(serde_json::from_value(service).unwrap())));
     for (i, endpoint) in endpoints.iter().enumerate() {
-        let slice = json!({
-            "metadata": {"namespace": "ns", "name": format!("web-{i}"), "labels": {"kubernetes.io/service-name": "web"}},
-            "addressType": "IPv4", "ports": [{"name": "http", "port": endpoint.port()}],
-            "endpoints": [{"addresses": [endpoint.ip()], "nodeName": "here"}],
-        });
-        proxy.slice_changed(&Change::Added(Arc::new(serde_json::from_value(slice).unwrap())));
+        proxy.slice_changed(&Change::Added(slice(&format!("web-{i}"), *endpoint, "here")));
     }
+}
+
+/// A slice of the service `web` with one endpoint.
+fn slice(name: &str, endpoint: SocketAddr, node: &str) -> Arc<sampan_network::service::CachedSlice> {
+    let slice = json!({
+        "metadata": {"namespace": "ns", "name": name, "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "ports": [{"name": "http", "port": endpoint.port()}],
+        "endpoints": [{"addresses": [endpoint.ip()], "nodeName": node}],
+    });
+    Arc::new(serde_json::from_value(slice).unwrap())
 }
 
 /// An ingress for all paths of one host.
@@ -273,6 +278,27 @@ async fn ask(to: SocketAddr, host: &str, path: &str, body: &'static str) -> (Sta
         .body(Text(Some(body.into()).filter(|_| !body.is_empty())));
     let response = sender.send_request(request.unwrap()).await.unwrap();
     (response.status(), read(response.into_body()).await)
+}
+
+#[tokio::test]
+async fn requests_stay_on_the_node_as_the_service_says() {
+    for (field, value, without_own_pod) in
+        [("trafficDistribution", "PreferSameNode", 200), ("internalTrafficPolicy", "Local", 503)]
+    {
+        let ((near, _), (far, far_connections)) = (backend().await, backend().await);
+        let by = start(&[to_web("a.b", &json!({}))], &[]).await;
+        let service = json!({"metadata": {"namespace": "ns", "name": "web"},
+            "spec": {"clusterIP": "None", "ports": [{"name": "http", "port": 80}], field: value}});
+        by.proxy.service_changed(&Change::Added(Arc::new(serde_json::from_value(service).unwrap())));
+        by.proxy.slice_changed(&Change::Added(slice("web-far", far, "there")));
+        by.proxy.slice_changed(&Change::Added(slice("web-near", near, "here")));
+        for _ in 0..4 {
+            assert_eq!(ask(by.http, "a.b", "/", "").await.0, 200, "{field}");
+        }
+        assert_eq!(far_connections.load(Relaxed), 0, "{field}");
+        by.proxy.slice_changed(&Change::Deleted(slice("web-near", near, "here")));
+        assert_eq!(ask(by.http, "a.b", "/", "").await.0, without_own_pod, "{field}");
+    }
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ pub use proxy::{Proxy, ProxyConfig, ProxyMode};
 pub use range::PodRange;
 pub use remote_forwarder::RemotePodForwarder;
 pub use removal::remove_from_machine;
-pub use route::RouteError;
+pub use route::{RouteError, is_routed_elsewhere};
 pub use service_range::ServiceRange;
 pub use stand_in::StandIn;
 pub use system::{CannotRoute, can_route};

@@ -8,13 +8,17 @@ use std::io;
 
 use ipnet::IpNet;
 
-use crate::netfilter::{self, Chain, Message, OUT_INDEX, UNEQUAL, compare, expression, meta, within};
+use crate::netfilter::{
+    self, Chain, Message, OUT_INDEX, OUT_NAME, UNEQUAL, compare, expression, meta, within,
+};
 use crate::rtnetlink::LO;
 use crate::{Cidrs, Family};
 
 /// The chain for outgoing packets, with the priority of address translation.
 const POSTROUTING: u32 = 4;
 const PRIORITY: i32 = 100;
+/// What the name of the overlay's interface begins with.
+const OVERLAY: &[u8] = b"sampan";
 
 /// Masquerades packets from `pods` to addresses outside `cluster`. Another call replaces the rule.
 ///
@@ -40,7 +44,10 @@ fn table(pods: IpNet, cluster: IpNet) -> Vec<Message> {
     let (source, length) = family.source_field();
     // Services and the machine's own programs must see the pod's address.
     let if_leaving = vec![meta(OUT_INDEX), compare(UNEQUAL, &LO.to_ne_bytes()), expression("masq", &[])];
-    let expressions = [within(source, pods, true), within(source + length, cluster, false), if_leaving];
+    // The cluster's other ranges of pod addresses are routed to the overlay.
+    let unless_overlay = vec![meta(OUT_NAME), compare(UNEQUAL, OVERLAY)];
+    let expressions =
+        [within(source, pods, true), within(source + length, cluster, false), unless_overlay, if_leaving];
     let chain = Chain { name: "out", kind: "nat", hook: POSTROUTING, priority: PRIORITY };
     netfilter::table(family, &name(pods), &[(chain, vec![expressions.concat()])])
 }

@@ -1,5 +1,5 @@
 //! TCP connections from this machine to pods of other nodes, where one of the two machines cannot use the cluster's
-//! pod addresses. No packets can be routed between such machines, so each connection is forwarded as a stream.
+//! pod addresses, or they are at different sites. No packets can be routed between such machines, so each connection is forwarded as a stream.
 //!
 //! A client that is about to connect to such a pod connects to a listening socket of this machine instead
 //! ([`RemotePodForwarder::local_address`]). The socket has the loopback address that stands for the pod's. Its connections
@@ -79,10 +79,13 @@ impl RemotePodForwarder {
     /// `to` itself.
     pub fn local_address(&self, to: SocketAddr) -> Option<SocketAddr> {
         let IpAddr::V4(ip) = to.ip() else { return None };
-        if self.0.own.contains(to.ip()) || (self.0.routed && !ip.is_loopback()) {
+        if self.0.own.contains(to.ip()) {
             return None;
         }
         let node = self.0.overlay.node_of(ip)?;
+        if self.0.routed && !ip.is_loopback() && !self.0.overlay.is_at_another_site(&node) {
+            return None;
+        }
         let mut forwarded_ports = self.0.forwarded_ports.lock();
         if let Some(forwarded_port) = forwarded_ports.open.get_mut(&to) {
             forwarded_port.used = Instant::now();

@@ -41,6 +41,25 @@ pub(crate) fn add_local(ranges: Cidrs) -> Result<(), RouteError> {
     ranges.iter().try_for_each(|range| make_local(&kernel, range)).inspect_err(|_| drop(remove_local(ranges)))
 }
 
+/// Whether the machine has a network of its own in one of the ranges. It is false if the routes cannot be read.
+pub fn is_routed_elsewhere(ranges: Cidrs) -> bool {
+    has_conflict(ranges, |_, _| true)
+}
+
+/// Whether such a network has a whole range, so that a route for the range would cut the machine off from it.
+pub(crate) fn is_within_own_network(ranges: Cidrs) -> bool {
+    has_conflict(ranges, |route, range| route.destination.contains(&range))
+}
+
+fn has_conflict(ranges: Cidrs, counts: impl Fn(&KnownRoute, IpNet) -> bool) -> bool {
+    let Ok(kernel) = Rtnetlink::open() else { return false };
+    ranges.iter().any(|range| {
+        let mut routes = list(&kernel, range).unwrap_or_default();
+        routes.retain(|route| counts(route, range));
+        conflict::find(&routes, &range).is_some()
+    })
+}
+
 fn make_local(kernel: &Rtnetlink, range: IpNet) -> Result<(), RouteError> {
     let source = ipv6_source(range);
     if let Some(source) = source {

@@ -5,7 +5,7 @@ use sampan_network::Cidrs;
 /// The node's address ranges in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeRanges {
-    /// The range of pod addresses.
+    /// The range of pod addresses of which this node has a part.
     pub cluster_cidr: Cidrs,
     /// The range of service addresses.
     pub service_cidr: Cidrs,

@@ -144,7 +144,7 @@ impl sampan_wasm::PodConnectivity for ClusterNetwork {
     }
 
     fn is_cluster(&self, address: IpAddr) -> bool {
-        self.host.is_cluster(address)
+        self.host.is_cluster(address) || self.overlay.is_in_other_range(address)
     }
 
     fn may_connect(&self, pod: &PodRef, remote: SocketAddr, by: Transport) -> bool {
@@ -368,6 +368,7 @@ pub(crate) fn start(
         let by_slice = proxy.clone();
         informers.on_change(move |change| by_slice.slice_changed(change));
     }
+    around.network.overlay.shared_endpoints().follow(around.node, informers);
     let own_node = informers.informer(&format!("metadata.name={}", around.node));
     own_node.on_change(move |change| by_node.node_changed(change));
     // This runs only once, so the value is not set yet.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use sampan_agent::LinkState;
@@ -38,6 +39,9 @@ const RELEASES: &str = "/apis/sampan.dev/v1/releases";
 /// How many requests are served at the same time.
 const MAX_CLIENTS: usize = 8;
 
+/// Computes a warning, if there is reason for one.
+pub type WarningSource = dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync;
+
 /// The parts whose health counts; each is set when it starts. Clones share them.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Mutex<Parts>>);
@@ -57,6 +61,7 @@ struct Parts {
     api: Weak<Applier>,
     liveness: Liveness,
     server: Weak<ApiServer>,
+    pod_cidrs: Option<Weak<WarningSource>>,
 }
 
 impl Health {
@@ -99,6 +104,11 @@ impl Health {
         let api = Arc::new(Applier::new(client, "sampan-health"));
         self.0.lock().api = Arc::downgrade(&api);
         api
+    }
+
+    /// Lets a server warn that the pod addresses run out, for as long as `source` is kept.
+    pub fn set_pod_cidrs(&self, source: &Arc<WarningSource>) {
+        self.0.lock().pod_cidrs = Some(Arc::downgrade(source));
     }
 
     /// Lets a server report on its quota for as long as the result is kept.
@@ -230,6 +240,10 @@ async fn status(SocketState { settings, health, supervisor }: &SocketState) -> S
         }
     }
     status.quota_warning = health.parts().server.upgrade().and_then(|server| server.quota_warning());
+    let pod_cidrs = health.parts().pod_cidrs.and_then(|source| source.upgrade());
+    if let Some(source) = pod_cidrs.filter(|_| status.problems.is_empty()) {
+        status.warnings.extend(tokio::time::timeout(QUORUM_TIMEOUT, source()).await.ok().flatten());
+    }
     if let Some(api) = api.upgrade().filter(|_| status.problems.is_empty()) {
         status.releases = unready_releases(&api).await;
     }

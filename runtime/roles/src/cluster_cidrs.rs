@@ -1,9 +1,12 @@
 //! Settings that are the same on all machines of a cluster and were decided at its start: address ranges.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
+use sampan_join::{CLUSTER_CIDR, EXTRA_RANGES_KEY, ExtraRange};
 use sampan_network::{Cidrs, LoopbackRanges};
 use sampan_store::{Compare, Op, RangeRequest, Revision, Storage, Txn};
 
@@ -12,11 +15,13 @@ use sampan_config::settings::Settings;
 
 /// The key in the store, outside the API's range.
 const KEY: &[u8] = b"/sampan/cluster-facts";
+/// The second octets of a new cluster's extra ranges, 10.44.0.0/16 and so on: with the first range, they hold 4,096 nodes.
+const DEFAULT_EXTRA: RangeInclusive<u8> = 44..=58;
 
 /// The address ranges of a cluster, as its store has them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterCidrs {
-    /// The range of pod addresses.
+    /// The first range of pod addresses; in the settings of a node, the one of which it has a part.
     pub(crate) cluster_cidr: Cidrs,
     /// The range of service addresses.
     pub(crate) service_cidr: Cidrs,
@@ -39,7 +44,12 @@ impl ClusterCidrs {
     /// The cluster's settings; the first server decides them.
     pub(crate) async fn agree(store: &dyn Storage, settings: &Settings) -> Result<Self, CommandError> {
         let ours = Self::from_settings(settings);
-        let held = ours.load_or_store(store).await?;
+        let extra = if settings.cluster_cidr_is_given {
+            Vec::new()
+        } else {
+            ours.default_extra(sampan_network::is_routed_elsewhere)
+        };
+        let held = ours.load_or_store(store, &extra).await?;
         for (option, ours, held) in [
             ("--cluster-cidr", ours.cluster_cidr, held.cluster_cidr),
             ("--service-cidr", ours.service_cidr, held.service_cidr),
@@ -60,7 +70,7 @@ impl ClusterCidrs {
         let ours = Self::from_settings(settings);
         let held = match Self::stored(store).await? {
             Some(held) => held,
-            None => ours.with_free_services(settings, loopback)?.load_or_store(store).await?,
+            None => ours.with_free_services(settings, loopback)?.load_or_store(store, &[]).await?,
         };
         if !ours.cluster_cidr.families().eq(held.service_cidr.families()) {
             tracing::warn!(held = %held.cluster_cidr, "--cluster-cidr: a cluster keeps the address families with which it was created");
@@ -86,15 +96,36 @@ impl ClusterCidrs {
         Ok(Self { service_cidr, ..self.clone() })
     }
 
-    /// The settings in the store; stores these if there are none.
-    async fn load_or_store(&self, store: &dyn Storage) -> Result<Self, CommandError> {
+    /// The extra ranges of a new cluster, except those that its services or this machine's networks use.
+    fn default_extra(&self, is_in_use: impl Fn(Cidrs) -> bool) -> Vec<ExtraRange> {
+        let all =
+            DEFAULT_EXTRA.map(|second| Cidrs::from(Ipv4Net::new_assert(Ipv4Addr::new(10, second, 0, 0), 16)));
+        let free = all.filter(|range| !range.overlaps(self.service_cidr) && !is_in_use(*range));
+        free.filter_map(|range| self.extra_range(range)).collect()
+    }
+
+    /// A range as an extra one of this cluster; `None` if it is too small for a node.
+    pub(crate) fn extra_range(&self, range: Cidrs) -> Option<ExtraRange> {
+        let prefix = |range| sampan_network::plan::prefix_in(range, self.node_prefix.unwrap_or(24));
+        range.iter().all(|range| prefix(range) >= range.prefix_len()).then(|| ExtraRange {
+            cidr: range.to_string(),
+            parts: Self { cluster_cidr: range, ..self.clone() }.node_parts(),
+        })
+    }
+
+    /// The settings in the store. If there are none, it stores these and the extra ranges.
+    async fn load_or_store(&self, store: &dyn Storage, extra: &[ExtraRange]) -> Result<Self, CommandError> {
         let value = serde_json::to_vec(&self.to_map()).with_context(unusable)?;
         let key = Bytes::from_static(KEY);
-        let first = Txn {
+        let mut first = Txn {
             compares: vec![Compare::ModRevision { key: key.clone(), revision: Revision(0) }],
             success: vec![Op::Put { key: key.clone(), value: value.into() }],
             failure: Vec::new(),
         };
+        if !extra.is_empty() {
+            let value = serde_json::to_vec(extra).with_context(unusable)?;
+            first.success.push(Op::Put { key: EXTRA_RANGES_KEY.into(), value: value.into() });
+        }
         if retry_until_leader(|| store.txn(first.clone())).await.with_context(unusable)?.succeeded {
             return Ok(self.clone());
         }
@@ -111,7 +142,7 @@ impl ClusterCidrs {
         Self::from_map(&held).map(Some).ok_or_else(|| CommandError::new(unusable()))
     }
 
-    /// The largest number of nodes.
+    /// For how many nodes the range has parts.
     pub(crate) fn node_parts(&self) -> u32 {
         let prefix = |range| sampan_network::plan::prefix_in(range, self.node_prefix.unwrap_or(24));
         let bits = self
@@ -126,7 +157,7 @@ impl ClusterCidrs {
     /// The settings in the form for machines that join.
     pub(crate) fn to_map(&self) -> BTreeMap<String, String> {
         let mut map = BTreeMap::from([
-            ("cluster-cidr".to_owned(), self.cluster_cidr.to_string()),
+            (CLUSTER_CIDR.to_owned(), self.cluster_cidr.to_string()),
             ("service-cidr".to_owned(), self.service_cidr.to_string()),
         ]);
         if let Some(prefix) = self.node_prefix {
@@ -138,7 +169,7 @@ impl ClusterCidrs {
     /// Parses the settings that a machine got when it joined.
     pub(crate) fn from_map(map: &BTreeMap<String, String>) -> Option<Self> {
         Some(Self {
-            cluster_cidr: map.get("cluster-cidr")?.parse().ok()?,
+            cluster_cidr: map.get(CLUSTER_CIDR)?.parse().ok()?,
             service_cidr: map.get("service-cidr")?.parse().ok()?,
             node_prefix: map.get("node-cidr-mask-size").map(|text| text.parse()).transpose().ok()?,
         })
@@ -176,6 +207,33 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn usual() -> ClusterCidrs {
+        ClusterCidrs {
+            cluster_cidr: "10.42.0.0/16".parse().unwrap(),
+            service_cidr: "10.43.0.0/16".parse().unwrap(),
+            node_prefix: Some(24),
+        }
+    }
+
+    #[test]
+    fn default_ranges_avoid_the_services_and_the_machines_networks() {
+        let cluster = ClusterCidrs { service_cidr: "10.44.0.0/15".parse().unwrap(), ..usual() };
+        let extra = cluster.default_extra(|range| range.contains([10, 46, 0, 1].into()));
+        assert_eq!((extra.len(), extra[0].cidr.as_str()), (12, "10.47.0.0/16"));
+    }
+
+    #[tokio::test]
+    async fn only_a_new_cluster_gets_the_default_ranges() {
+        let extra = usual().default_extra(|_| false);
+        for (at_creation, free) in [(&extra[..], 4096), (&[], 256)] {
+            let store = std::sync::Arc::new(sampan_store::MemoryStore::new());
+            usual().load_or_store(&*store, at_creation).await.unwrap();
+            let held = usual().load_or_store(&*store, &extra).await.unwrap();
+            let ranges = sampan_join::PodRanges::new(store, held.node_parts());
+            assert_eq!(ranges.usage(jiff::Timestamp::now()).await.unwrap().free, free);
+        }
+    }
 
     #[test]
     fn facts_go_through_the_map() {

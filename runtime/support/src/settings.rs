@@ -7,8 +7,8 @@ use crate::objects::has;
 
 /// Settings whose values are kept, with credentials in URLs masked.
 const UNREDACTED_SETTINGS: &str = "advertise-address bind-address cluster-cidr config container-runtime-endpoint data-dir \
-    default-local-storage-path device disable emulated-version endpoint kube-reserved link log-level max-pods \
-    node-ip node-label node-name node-taint pod-manifest-path private-registry proxy-mode resolv-conf server \
+    default-local-storage-path device disable emulated-version endpoint extra-cluster-cidr kube-reserved link log-level \
+    max-pods node-ip node-label node-name node-taint pod-manifest-path private-registry proxy-mode resolv-conf server \
     service-cidr snapshot-dir snapshot-retention snapshot-schedule system-reserved tls-san";
 const UNREDACTED_PREFIXES: [&str; 4] = ["container-log-", "eviction-", "otlp-", "shutdown-"];
 /// Parts of the names of settings whose values are searched for in logs.

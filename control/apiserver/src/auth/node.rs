@@ -24,6 +24,8 @@ const CLAIMS: &str = "persistentvolumeclaims";
 
 /// Namespace and name of the ConfigMap with users' additions to the DNS configuration, which every node reads.
 const DNS: (&str, &str) = ("kube-system", "coredns-custom");
+/// The same for the ConfigMap with the ranges of pod addresses.
+const POD_CIDRS: (&str, &str) = ("kube-system", "sampan-pod-cidrs");
 
 /// Where pods are kept.
 const PODS: &str = "core/pods";
@@ -85,7 +87,7 @@ fn rule<'a>(node: &str, attributes: &Attributes<'a>) -> Rule<'a> {
     };
     let reads = READ.contains(&verb);
     match (group, resource, subresource) {
-        ("", "configmaps", "") if reads && [DNS, gateway::TABLE].contains(&(namespace, name)) => {
+        ("", "configmaps", "") if reads && [DNS, POD_CIDRS, gateway::TABLE].contains(&(namespace, name)) => {
             Rule::Allowed
         }
         ("", "secrets" | "configmaps", "") if reads && name.is_empty() => {

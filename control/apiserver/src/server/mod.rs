@@ -40,6 +40,7 @@ use crate::oidc::{Oidc, OidcSettings};
 use crate::openapi::Documents;
 use crate::quota::{self, Quota};
 use crate::remotes::Remotes;
+use crate::site_traffic::SiteTraffic;
 use crate::state::{PageData, Pages, RenderMetrics, ServerState};
 use crate::webhook::WebhookClient;
 use sampan_kinds::Settings;
@@ -215,6 +216,7 @@ pub struct ApiServer {
     state: Arc<ServerState>,
     pki: Arc<Pki>,
     handover: Option<Arc<dyn Handover>>,
+    site_traffic: Arc<SiteTraffic>,
 }
 
 impl ApiServer {
@@ -299,13 +301,19 @@ impl ApiServer {
                 aggregation::publish(&state, &pki).await;
                 sampan_util::spawn(aggregation::run(Arc::clone(&state), leading));
             }
-            Ok(Self { state, pki, handover })
+            let site_traffic = Arc::new(SiteTraffic::new(Arc::clone(&state.caches)));
+            Ok(Self { state, pki, handover, site_traffic })
         })
     }
 
     /// The server as a tower service, for a user of this process: give it to `kube::Client::new`.
     pub fn service(&self, user: UserInfo) -> LocalService {
         LocalService::new(Arc::clone(&self.state), user)
+    }
+
+    /// Says which nodes may send pod traffic to which.
+    pub fn site_traffic(&self) -> &SiteTraffic {
+        &self.site_traffic
     }
 
     /// The warning for users, if the objects are near the quota of the store or beyond it.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Node, ObjectReference, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use sampan_api::sites;
 use sampan_client::{CachedPod, Reader};
 
 use super::pack::Group;
@@ -122,9 +123,10 @@ pub(crate) fn reference(pod: &CachedPod) -> ObjectReference {
     }
 }
 
-/// The zone of a node.
+/// The zone of a node. A site counts as a zone, whatever other zone its nodes name.
 pub(crate) fn zone(node: &Node) -> Option<&String> {
-    node.metadata.labels.as_ref()?.get(ZONE)
+    let labels = node.metadata.labels.as_ref()?;
+    labels.get(sites::LABEL).filter(|site| !site.is_empty()).or_else(|| labels.get(ZONE))
 }
 
 /// The pods that a service's selector picks.

@@ -122,7 +122,11 @@ pub(crate) fn run(
     let [by_service, by_namespace, by_node] = [(); 3].map(|()| Arc::clone(&changed));
     informers.on_change::<Service>(move |_| by_service.notify_one());
     informers.on_change::<Namespace>(move |_| by_namespace.notify_one());
-    informers.on_change::<Node>(move |_| by_node.notify_one());
+    informers.on_change::<Node>(move |change| {
+        if load_balancer::changes_addresses(change) {
+            by_node.notify_one();
+        }
+    });
     let cluster =
         Cluster { services: informers.reader(), namespaces: informers.reader(), nodes: informers.reader() };
     async move {

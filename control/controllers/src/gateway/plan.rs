@@ -1,6 +1,6 @@
 //! Computes the nodes' table and the statuses from all objects of Gateway API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::{Value, json};
 
@@ -30,8 +30,8 @@ pub(super) struct Observed<'a> {
     pub has_secret: &'a dyn Fn(&str, &str) -> bool,
     /// The labels of a namespace.
     pub labels: &'a dyn Fn(&str) -> BTreeMap<String, String>,
-    /// The nodes' addresses, at which clients reach the gateways.
-    pub addresses: &'a [String],
+    /// The nodes' addresses, at which clients reach the gateways, by their site.
+    pub addresses: &'a HashMap<Option<String>, BTreeSet<String>>,
     /// The current time, in the format of statuses.
     pub now: &'a str,
 }
@@ -272,8 +272,10 @@ impl Gateway<'_> {
             let why = "the gateway has no valid listener";
             [Condition::no("Accepted", "ListenersNotValid", why), Condition::no("Programmed", "Invalid", why)]
         };
+        let labels = (observed.labels)(text(self.object, "/metadata/namespace"));
+        let of_site = observed.addresses.get(&sampan_api::sites::site_of(Some(&labels)).map(str::to_owned));
         let addresses: Vec<Value> =
-            observed.addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
+            of_site.into_iter().flatten().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
         let conditions = conditions_of(self.object, &all, observed.now);
         json!({"conditions": conditions.get("conditions"), "addresses": addresses, "listeners": listeners})
     }

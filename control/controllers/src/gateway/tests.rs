@@ -52,7 +52,9 @@ fn with_policies(gateways: &[Value], routes: &[Value], grants: &[Value], policie
                 namespace.strip_prefix("site-").map(|site| ("sampan.dev/site".to_owned(), site.to_owned()));
             site.into_iter().chain([("name".to_owned(), namespace.to_owned())]).collect::<BTreeMap<_, _>>()
         },
-        addresses: &["192.0.2.1".to_owned()],
+        addresses: &[(None, "192.0.2.1"), (Some("shop"), "198.51.100.2")]
+            .map(|(site, address)| (site.map(str::to_owned), [address.to_owned()].into()))
+            .into(),
         now: NOW,
     })
 }
@@ -99,7 +101,7 @@ fn a_route_is_attached_and_its_nearest_rules_come_first() {
     let status = &plan.gateways[0].status;
     assert_eq!(conditions(&status["conditions"]), "Accepted=True/Accepted Programmed=True/Programmed");
     assert_eq!(status["listeners"][0]["attachedRoutes"], 1);
-    assert_eq!(status["addresses"][0]["value"], "192.0.2.1");
+    assert_eq!(status["addresses"], json!([{"type": "IPAddress", "value": "192.0.2.1"}]));
     let parents = &plan.routes[0].status["parents"];
     assert_eq!(
         conditions(&parents[0]["conditions"]),

@@ -1,23 +1,27 @@
 //! The nodes are the cluster's load balancer: services of type `LoadBalancer` and ingresses answer on each of them,
 //! and this controller writes the nodes' addresses into the statuses. If a range of addresses for services is
 //! configured, each service gets an address of its own instead, and one node answers for it.
+//!
+//! An object of a site's namespace gets only that site's nodes, and every other object only central nodes. So no status
+//! shows another site's addresses, or changes with them.
 
 mod default_class;
 mod plan;
 mod range;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 pub use range::Addresses;
 use sampan_api::ingress::BALANCER_NODE;
+use sampan_api::sites::site_of;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{Change, ObjectKey, Reader, SharedInformers, WorkQueue};
 use serde_json::json;
@@ -33,16 +37,28 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 enum Key {
     Service(ObjectKey),
     Ingress(ObjectKey),
-    /// Addresses of nodes, or ingress classes, have changed: every status is checked.
+    /// Addresses of nodes, sites, or ingress classes have changed: every status is checked.
     All,
 }
 
-/// The addresses of the nodes that accept connections from outside.
-pub(crate) fn addresses(nodes: &[Arc<Node>]) -> Vec<String> {
-    let mut all: Vec<String> = nodes.iter().flat_map(|node| plan::addresses(node)).collect();
-    all.sort_unstable();
-    all.dedup();
+/// The addresses of the nodes that accept connections from outside, by their site; `None` for central nodes.
+pub(crate) fn addresses(nodes: &[Arc<Node>]) -> HashMap<Option<String>, BTreeSet<String>> {
+    let mut all = HashMap::<_, BTreeSet<String>>::new();
+    for node in nodes {
+        all.entry(site(&**node).map(str::to_owned)).or_default().extend(plan::addresses(node));
+    }
     all
+}
+
+/// Whether a change of a node may change the addresses in statuses. Most changes of a node are its heartbeats.
+pub(crate) fn changes_addresses(change: &Change<Node>) -> bool {
+    !matches!(change, Change::Updated { old, new }
+        if plan::addresses(old) == plan::addresses(new) && site(&**old) == site(&**new))
+}
+
+/// The site of a Node or a Namespace.
+fn site(object: &impl kube::Resource) -> Option<&str> {
+    site_of(object.meta().labels.as_ref())
 }
 
 #[derive(Clone)]
@@ -50,6 +66,7 @@ struct Readers {
     services: Reader<Service>,
     slices: Reader<EndpointSlice>,
     nodes: Reader<Node>,
+    namespaces: Reader<Namespace>,
     ingresses: Reader<Ingress>,
     classes: Reader<IngressClass>,
     addresses: Addresses,
@@ -70,6 +87,7 @@ pub(crate) fn run(
         services: informers.reader(),
         slices: informers.reader(),
         nodes: informers.reader(),
+        namespaces: informers.reader(),
         ingresses: informers.reader(),
         classes: informers.reader(),
         addresses,
@@ -79,6 +97,7 @@ pub(crate) fn run(
         let synced = readers.services.synced().await
             && readers.slices.synced().await
             && readers.nodes.synced().await
+            && readers.namespaces.synced().await
             && readers.ingresses.synced().await
             && readers.classes.synced().await;
         if !synced {
@@ -118,10 +137,14 @@ fn watch(queue: &WorkQueue<Key>, informers: &mut SharedInformers) {
     informers.on_change(move |_: &Change<IngressClass>| sender.add(Key::All));
     let sender = queue.clone();
     informers.on_change(move |change: &Change<Node>| {
-        // Most changes of a node are its heartbeats.
-        let is_same =
-            matches!(change, Change::Updated { old, new } if plan::addresses(old) == plan::addresses(new));
-        if !is_same {
+        if changes_addresses(change) {
+            sender.add(Key::All);
+        }
+    });
+    let sender = queue.clone();
+    informers.on_change(move |change: &Change<Namespace>| {
+        let before = if let Change::Updated { old, .. } = change { site(&**old) } else { None };
+        if before != site(&**change.object()) {
             sender.add(Key::All);
         }
     });
@@ -138,6 +161,13 @@ fn watch(queue: &WorkQueue<Key>, informers: &mut SharedInformers) {
 }
 
 impl Readers {
+    /// The nodes whose addresses the objects of a namespace get.
+    fn nodes_for(&self, namespace: &str) -> Vec<Arc<Node>> {
+        let namespace = self.namespaces.get(&ObjectKey::new("", namespace));
+        let wanted = namespace.as_deref().and_then(site);
+        self.nodes.list_where(|node| site(node) == wanted)
+    }
+
     fn all(&self, queue: &WorkQueue<Key>) {
         for service in self.services.list_where(plan::is_balanced) {
             queue.add(Key::Service(ObjectKey::of(&*service)));
@@ -157,7 +187,7 @@ impl Readers {
             let labels = slice.metadata.labels.as_ref();
             labels.and_then(|labels| labels.get(SERVICE_NAME)) == Some(&key.name)
         });
-        let (nodes, slices) = (self.nodes.list(), of_service.collect::<Vec<_>>());
+        let (nodes, slices) = (self.nodes_for(&key.namespace), of_service.collect::<Vec<_>>());
         let api: Api<Service> = Api::namespaced(client, &key.namespace);
         let status = if self.addresses.is_empty() {
             self.annotate_node(&api, &service, None).await?;
@@ -197,7 +227,8 @@ impl Readers {
 
     async fn ingress(&self, client: kube::Client, key: &ObjectKey) -> Result<(), ControllerError> {
         let Some(ingress) = self.ingresses.get(key) else { return Ok(()) };
-        let Some(status) = plan::ingress(&ingress, &self.classes.list(), &self.nodes.list()) else {
+        let Some(status) = plan::ingress(&ingress, &self.classes.list(), &self.nodes_for(&key.namespace))
+        else {
             return Ok(());
         };
         let api: Api<Ingress> = Api::namespaced(client, &key.namespace);

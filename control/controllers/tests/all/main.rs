@@ -18,6 +18,7 @@ mod disruption;
 mod endpoints;
 mod garbage;
 mod jobs;
+mod load_balancers;
 mod nodes;
 mod quotas;
 mod replica_sets;

@@ -153,8 +153,9 @@ async fn membership(
     let servers = members::list(inner).await?.into_iter().map(|state| state.member).collect();
     let mut settings = inner.config.settings.clone();
     if machine.roles.contains(&MachineRole::Node) {
-        let index = inner.node_index(machine.name).await?;
-        settings.insert(crate::NODE_INDEX.to_owned(), index.to_string());
+        let part = inner.node_part(machine.name).await?;
+        settings.insert(crate::NODE_INDEX.to_owned(), part.index.to_string());
+        settings.extend(part.range.map(|range| (crate::CLUSTER_CIDR.to_owned(), range)));
     }
     Ok(Membership {
         name: Some(machine.name.to_owned()),

@@ -44,6 +44,7 @@ use limiter::Limiter;
 use records::Records;
 use tokens::Tokens;
 
+pub use ranges::{EXTRA_RANGES_KEY, ExtraRange, NodePart, PodRanges, RangeUsage};
 pub use revocations::RevocationService;
 
 /// Keys below this prefix hold private keys: the store must seal their values.
@@ -71,7 +72,7 @@ pub struct JoinConfig {
     pub name: String,
     /// Settings of the whole cluster, such as address ranges; a server that joins takes them.
     pub settings: BTreeMap<String, String>,
-    /// How many nodes the range of pod addresses has parts for.
+    /// How many nodes the first range of pod addresses has parts for.
     pub node_parts: u32,
     /// The store's keys, where it seals values.
     pub sealing_keys: Option<SealingKeys>,
@@ -205,9 +206,9 @@ impl JoinService {
         self.inner.identities.admit(&machine, identities::Proof::Key, self.inner.now()).await.map_err(refused)
     }
 
-    /// Which part of the range of pod addresses a node has; given now if it has none.
-    pub async fn node_index(&self, name: &str) -> Result<u32, JoinError> {
-        self.inner.node_index(name).await.map_err(refused)
+    /// Which part of the pod addresses a node has; given now if it has none.
+    pub async fn node_part(&self, name: &str) -> Result<NodePart, JoinError> {
+        self.inner.node_part(name).await.map_err(refused)
     }
 
     /// Makes a token.
@@ -261,9 +262,9 @@ impl Inner {
         self.identities.remove(MachineRole::Server, name, old, now).await
     }
 
-    async fn node_index(&self, name: &str) -> Result<u32, Status> {
+    async fn node_part(&self, name: &str) -> Result<NodePart, Status> {
         let _turn = self.range_lock.lock().await;
-        ranges::claim(&self.records, name, self.config.node_parts, self.now()).await
+        PodRanges::new(Arc::clone(&self.config.storage), self.config.node_parts).claim(name, self.now()).await
     }
 
     async fn create_token(&self, wanted: &NewToken, options: &TokenOptions) -> Result<CreatedToken, Status> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use sampan_api::gateway;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::refs::{self, Reference};
 use serde::{Deserialize, Serialize};
@@ -144,7 +145,22 @@ impl Contents {
             claims.filter_map(|(_, namespace, name)| self.volume(namespace, name)).collect();
         found.extend(volumes.into_iter().map(|name| ("persistentvolumes", String::new(), name)));
         found.extend(self.certificates());
+        found.extend(self.gateways());
         found
+    }
+
+    /// The table of the gateways' routes, and the secrets with its certificates.
+    fn gateways(&self) -> Vec<Reference> {
+        let (namespace, name) = gateway::TABLE;
+        let certificates = || {
+            let row = self.rows.get(format!("/registry/core/configmaps/{namespace}/{name}").as_bytes())?;
+            let map: Value = serde_json::from_slice(&row.value.text()).ok()?;
+            let table = map.get("data")?.get(gateway::ENTRY)?.as_str()?;
+            Some(serde_json::from_str::<gateway::Table>(table).ok()?.certificates)
+        };
+        let Some(certificates) = certificates() else { return Vec::new() };
+        let secrets = certificates.into_iter().map(|one| ("secrets", one.namespace, one.secret));
+        secrets.chain([("configmaps", namespace.to_owned(), name.to_owned())]).collect()
     }
 
     /// The secrets with certificates that ingresses name.
@@ -256,6 +272,18 @@ mod tests {
         let rows =
             objects.iter().map(|(key, value)| (Bytes::from(format!("/registry/core/{key}")), row(value)));
         Contents { rows: rows.collect(), ..Contents::default() }
+    }
+
+    #[test]
+    fn the_gateways_table_and_its_certificates_are_kept() {
+        let table =
+            json!({"rules": [], "certificates": [{"host": "", "namespace": "shop", "secret": "tls"}]});
+        let mut contents = contents(&[
+            ("configmaps/kube-system/sampan-gateways", json!({"data": {"table": table.to_string()}})),
+            ("secrets/shop/tls", json!({})),
+            ("secrets/shop/other", json!({})),
+        ]);
+        assert_eq!(contents.forget_unused(), ["/registry/core/secrets/shop/other"]);
     }
 
     #[test]

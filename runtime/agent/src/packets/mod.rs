@@ -133,7 +133,8 @@ impl Packets {
 
     fn target(&self, node: &str) -> Option<Target> {
         let nodes = self.0.overlay.nodes();
-        let node = nodes.get(node)?;
+        // The addresses of another site are those of its own network, where they may mean other machines than here.
+        let node = nodes.get(node).filter(|_| !self.0.overlay.is_at_another_site(node))?;
         let Machine { server, port, key } = node.machine.as_ref()?;
         let addresses = node.addresses.iter().map(|ip| std::net::SocketAddr::new(*ip, *port).to_string());
         Some(Target {

@@ -1,10 +1,11 @@
 //! The pod's end: a node connects to its own pod for a client on another node. It allows only
-//! addresses of its present pods.
+//! addresses of its present pods, and to nodes of other sites only the endpoints of shared Services.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use sampan_http::buffers::socket;
+use sampan_network::service::Protocol;
 use sampan_transport::{Connection, PeerIdentity, Purpose, Role, Stream};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -20,19 +21,39 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Connects a stream to one of this node's pods, after a response that says so.
-pub(crate) async fn serve(mut stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
+pub(crate) async fn serve(stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
     let peer = stream.connection().map(|connection| connection.peer().clone());
     let may = |ask: &StreamRequest, peer: &PeerIdentity| match ask {
         StreamRequest::Kubelet { .. } => peer.role == Role::Server,
         ask => ask.may_come_from(peer),
     };
-    if peer.is_some_and(|peer| !may(ask, &peer)) {
+    if peer.as_ref().is_some_and(|peer| !may(ask, peer)) {
         return super::finish(
             stream,
             Err(StreamError::new(Kind::Forbidden, "a node may not send this request")),
         )
         .await;
     }
+    // A server has checked the requests that it relays, of which only some name their sender.
+    let sender = peer.as_ref().filter(|peer| peer.role == Role::Node).map(|peer| peer.name.as_str());
+    let check = || sender.or(ask.from()).map_or(Ok(()), |sender| check_site(node, sender, ask));
+    super::while_allowed(stream, check, |stream| deliver(stream, ask, node)).await;
+}
+
+/// Refuses a request from another site, unless it is for an endpoint of a shared Service. Packets are checked one by one.
+fn check_site(node: &NodeRouter, sender: &str, ask: &StreamRequest) -> Result<(), StreamError> {
+    let (protocol, to) = match ask {
+        StreamRequest::Tcp { to, .. } | StreamRequest::TcpFrom { to, .. } => (Protocol::Tcp, *to),
+        StreamRequest::Udp { to, .. } => (Protocol::Udp, *to),
+        _ => return Ok(()),
+    };
+    if node.packets().is_none_or(|packets| packets.overlay().accepts_stream(sender, protocol, to)) {
+        return Ok(());
+    }
+    Err(StreamError::leaves_site(sender, node.node()))
+}
+
+async fn deliver(mut stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
     let memory = match StreamMemory::lease(ask) {
         Ok(memory) => memory,
         Err(fault) => return super::finish(stream, Err(fault)).await,

@@ -13,4 +13,5 @@ pub(crate) mod direct;
 
 pub(crate) use sampan_tunnel::streams::{
     Kind, PodRoute, StreamError, StreamMemory, StreamRequest, ask, confirm, finish, read_request,
+    while_allowed,
 };

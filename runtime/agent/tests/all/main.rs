@@ -19,5 +19,6 @@ mod offline;
 mod pods;
 mod quorum;
 mod relays;
+mod sites;
 mod tls;
 mod traffic;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::cluster::*;
 
 /// Serves a pod's connections with a function.
-async fn serve<Fut: Future<Output = ()> + Send + 'static>(
+pub async fn serve<Fut: Future<Output = ()> + Send + 'static>(
     pod: impl Fn(TcpStream) -> Fut + Send + Sync + Copy + 'static,
 ) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -28,22 +28,22 @@ async fn serve<Fut: Future<Output = ()> + Send + 'static>(
 }
 
 /// Echoes the data after the client has ended its stream.
-async fn echo(mut stream: TcpStream) {
+pub async fn echo(mut stream: TcpStream) {
     let mut heard = Vec::new();
     stream.read_to_end(&mut heard).await.unwrap();
     stream.write_all(&heard).await.unwrap();
 }
 
-fn open(node: &NodeRouter, address: SocketAddr) {
+pub fn open(node: &NodeRouter, address: SocketAddr) {
     node.open_pods(Arc::new(move |wanted| wanted == address));
 }
 
-async fn connect(from: &NodeRouter, node: &str, to: SocketAddr) -> io::Result<BoxedStream> {
+pub async fn connect(from: &NodeRouter, node: &str, to: SocketAddr) -> io::Result<BoxedStream> {
     timeout(TEST_TIMEOUT, RemotePods::connect(from, node, to)).await.expect("an answer")
 }
 
 /// Sends `text`, ends that direction, and reads until the end.
-async fn talk(mut stream: BoxedStream, text: &[u8]) -> Vec<u8> {
+pub async fn talk(mut stream: BoxedStream, text: &[u8]) -> Vec<u8> {
     let (mut read, mut write) = tokio::io::split(&mut stream);
     let mut heard = Vec::new();
     let say = async {

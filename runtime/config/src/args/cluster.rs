@@ -235,6 +235,11 @@ pub struct ReplicationArgs {
     /// Prefix length of each node's pod CIDR [default: 24, or what --max-pods needs]
     #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u8).range(8..=30))]
     pub node_cidr_mask_size: Option<u8>,
+    /// A further CIDR of pod addresses, for the nodes that join when those before it are full; repeat it for several.
+    /// It replaces the cluster's list [default: that list; in a new cluster without --cluster-cidr, 10.44.0.0/16 to
+    /// 10.58.0.0/16]
+    #[arg(long, value_name = "CIDR")]
+    pub extra_cluster_cidr: Vec<Cidrs>,
 }
 
 /// `sampan server`.

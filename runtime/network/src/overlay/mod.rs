@@ -3,15 +3,18 @@
 //!
 //! [`PacketLinks`] transports the packets. This module decides to which node a packet is sent, and whether a packet
 //! from another node is accepted: it must come from an address of that node's pods, and go to one of this node's
-//! pods. Where the machine cannot have such an interface, TCP connections are forwarded instead (see
+//! pods, and one from another site must pass [`site_filter`]. Where the machine cannot have such an interface, TCP connections are forwarded instead (see
 //! [`crate::remote`]).
 
 mod nodes;
+mod other_ranges;
 mod routed;
+mod site_filter;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -22,11 +25,15 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::rtnetlink::Rtnetlink;
+use crate::service::{Protocol, SharedEndpoints};
 use crate::system::{self, Device};
 use crate::{Cidrs, StandIn, packet};
 pub use nodes::{MACHINE, Machine, Node, NodeObject, Nodes};
+use other_ranges::RangeList;
+pub use other_ranges::{POD_CIDRS, POD_CIDRS_KEY};
 use routed::Reachability;
 pub use routed::Routed;
+use site_filter::SiteFilter;
 
 /// The first MTU of the interface in bytes: on most networks, the connection between two machines can carry packets
 /// of this length.
@@ -56,8 +63,14 @@ pub struct Overlay(Arc<Inner>);
 struct Inner {
     /// This node's name.
     node: String,
+    /// The range of which this node has a part.
     cluster: Cidrs,
+    /// The cluster's other ranges that this node uses.
+    other_ranges: watch::Sender<Vec<Cidrs>>,
+    /// Those that it cannot use, which were reported.
+    conflicts: parking_lot::Mutex<BTreeSet<String>>,
     own: Cidrs,
+    filter: SiteFilter,
     stand_in: StandIn,
     nodes: RwLock<Arc<Nodes>>,
     reach: parking_lot::Mutex<Reachability>,
@@ -74,7 +87,10 @@ impl Overlay {
         Self(Arc::new(Inner {
             node: node.to_owned(),
             cluster,
+            other_ranges: watch::Sender::default(),
+            conflicts: parking_lot::Mutex::default(),
             own,
+            filter: SiteFilter::new(Instant::now()),
             stand_in: StandIn::new(cluster, own),
             nodes: RwLock::default(),
             reach: parking_lot::Mutex::default(),
@@ -107,13 +123,29 @@ impl Overlay {
         self.0.stand_in.local_address(pod)
     }
 
+    /// The endpoints that other sites may reach. The caller keeps them up to date.
+    pub fn shared_endpoints(&self) -> &SharedEndpoints {
+        &self.0.filter.shared
+    }
+
+    /// Whether this node and another one are at two different sites. No packets pass between such nodes.
+    pub fn is_at_another_site(&self, node: &str) -> bool {
+        let nodes = self.0.nodes.read();
+        nodes.leaves_site(node, &self.0.node) && nodes.leaves_site(&self.0.node, node)
+    }
+
+    /// Whether the site of another node lets it open a stream to a port of this node's pods.
+    pub fn accepts_stream(&self, from: &str, protocol: Protocol, to: SocketAddr) -> bool {
+        !self.0.nodes.read().leaves_site(from, &self.0.node) || self.shared_endpoints().contains(protocol, to)
+    }
+
     /// Accepts a packet from another node. It is dropped unless it is from one of that node's pods to one of this
-    /// node's.
+    /// node's, and the sites of the two nodes allow it.
     pub fn receive(&self, from: &str, packet: Bytes) {
         if !self.0.is_allowed_source(from, &packet) {
             return tracing::debug!(
                 node = from,
-                "dropped a packet that is not from that node's pods to this node's"
+                "dropped a packet that this node does not accept from that one"
             );
         }
         // If the machine reads packets too slowly, they are dropped, as on any network.
@@ -132,6 +164,12 @@ impl Overlay {
         let publishing = shutdown.run_until_cancelled(self.publish(client.clone()));
         let changed = Arc::new(Notify::new());
         let notify = Arc::clone(&changed);
+        let mut ranges = RangeList {
+            client: client.clone(),
+            changed: Arc::clone(&changed),
+            shutdown: shutdown.clone(),
+            reader: None,
+        };
         let mut informer = Informer::<NodeObject>::new(Api::all(client), "");
         informer.parameter("sampanView", "overlay");
         informer.on_change(move |_| notify.notify_one());
@@ -140,9 +178,12 @@ impl Overlay {
             loop {
                 changed.notified().await;
                 *self.0.nodes.write() = Arc::new(Nodes::new(&reader.list()));
+                if routed {
+                    self.add_other_ranges(&mut ranges);
+                }
                 self.update_routed(|_| {});
                 if routed
-                    && self.0.has_others()
+                    && self.has_others()
                     && let Some(waiting) = self.0.waiting.lock().take()
                 {
                     sampan_util::spawn(self.clone().forward_packets(
@@ -183,10 +224,7 @@ impl Overlay {
             };
             self.set_has_interface(true);
             let mut take = |packets: Vec<Bytes>| {
-                let Some(ends) = packets.first().and_then(|first| packet::complete(first)) else { return };
-                let nodes = self.nodes();
-                // Only packets from this node's own pods are sent; this machine is no router for other senders.
-                if let Some(node) = nodes.of(ends.to).filter(|_| self.0.own.contains(ends.from)) {
+                if let Some(node) = packets.first().and_then(|first| self.next_hop(first)) {
                     links.send(&node.name, packets);
                 }
             };
@@ -195,10 +233,30 @@ impl Overlay {
                 error = device.read(&mut take) => tracing::error!(%error, "the overlay interface was deleted"),
                 () = device.write(waiting) => {}
                 () = follow_mtu(device.as_ref(), least, links.mtu()) => {}
+                () = self.route_other_ranges(device.index()) => {}
                 () = shutdown.cancelled() => {}
             }
             self.set_has_interface(false);
         })
+    }
+
+    /// The node to which a packet from this machine is sent; its replies are accepted from then on.
+    fn next_hop(&self, packet: &[u8]) -> Option<Arc<Node>> {
+        // Only packets from this node's own pods are sent; this machine is no router for other senders.
+        let ends = packet::complete(packet).filter(|ends| self.0.own.contains(ends.from))?;
+        let nodes = self.nodes();
+        let node = nodes.of(ends.to).filter(|node| !self.is_at_another_site(&node.name))?;
+        if nodes.leaves_site(&node.name, &self.0.node) {
+            self.0.filter.record(packet, Instant::now());
+        }
+        Some(Arc::clone(node))
+    }
+
+    /// Whether this node has registered, and is not the only one.
+    fn has_others(&self) -> bool {
+        let nodes = self.nodes();
+        nodes.get(&self.0.node).is_some()
+            && nodes.iter().any(|node| node.name != self.0.node && self.has_route_to(node))
     }
 }
 
@@ -214,26 +272,66 @@ async fn follow_mtu(device: &dyn Device, least: u16, mut mtu: watch::Receiver<u1
 }
 
 impl Inner {
-    /// Whether this node has registered, and is not the only one.
-    fn has_others(&self) -> bool {
-        let in_cluster = |node: &&Arc<Node>| node.name != self.node && self.cluster.overlaps(node.range);
-        let nodes = self.nodes.read();
-        nodes.get(&self.node).is_some() && nodes.iter().any(|node| in_cluster(&node))
-    }
-
     fn is_allowed_source(&self, from: &str, packet: &[u8]) -> bool {
         let Some(ends) = packet::complete(packet) else { return false };
         let nodes = self.nodes.read();
         let its_own = nodes.get(from).is_some_and(|node| node.range.contains(ends.from));
-        its_own && from != self.node && self.own.contains(ends.to)
+        let is_allowed =
+            || !nodes.leaves_site(from, &self.node) || self.filter.accepts(packet, Instant::now());
+        its_own && from != self.node && self.own.contains(ends.to) && is_allowed()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::nodes::tests::node;
+    use super::nodes::tests::{at_site, node};
     use super::*;
     use crate::packet::tests::packet;
+
+    /// The overlay of one of four nodes: a central one, two of the site "x", and one of the site "y".
+    fn among_sites(own: &str) -> Overlay {
+        let all = [
+            node("central", "10.42.0.0/24", 1),
+            at_site("x", node("x1", "10.42.1.0/24", 2)),
+            at_site("x", node("x2", "10.42.2.0/24", 3)),
+            at_site("y", node("y1", "10.42.3.0/24", 4)),
+        ];
+        let nodes = Nodes::new(&all);
+        let overlay = Overlay::new(own, "10.42.0.0/16".parse().unwrap(), nodes.get(own).unwrap().range);
+        *overlay.0.nodes.write() = Arc::new(nodes);
+        overlay
+    }
+
+    fn pod_of(overlay: &Overlay, node: &str) -> String {
+        overlay.nodes().get(node).unwrap().range.at(9).next().unwrap().to_string()
+    }
+
+    #[test]
+    fn what_leaves_a_site_is_accepted_only_for_a_shared_endpoint() {
+        for (from, to, is_free) in
+            [("central", "x1", true), ("x2", "x1", true), ("y1", "x1", false), ("x1", "central", false)]
+        {
+            let overlay = among_sites(to);
+            let (client, pod) = (pod_of(&overlay, from), pod_of(&overlay, to));
+            let port = SocketAddr::new(pod.parse().unwrap(), 80);
+            let accepts = || {
+                let by_packet = overlay.0.is_allowed_source(from, &packet(&client, &pod, 17));
+                [by_packet, overlay.accepts_stream(from, Protocol::Udp, port)]
+            };
+            assert_eq!(accepts(), [is_free; 2], "{from} to {to}");
+            overlay.shared_endpoints().set(vec![(Protocol::Udp, port)]);
+            assert_eq!(accepts(), [true; 2], "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn no_packets_are_sent_from_one_site_to_another() {
+        let overlay = among_sites("x1");
+        for (to, is_sent) in [("central", true), ("x2", true), ("y1", false)] {
+            let packet = packet(&pod_of(&overlay, "x1"), &pod_of(&overlay, to), 17);
+            assert_eq!(overlay.next_hop(&packet).is_some(), is_sent, "{to}");
+        }
+    }
 
     #[test]
     fn a_node_speaks_for_its_own_pods_only_and_to_this_nodes() {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kube::core::{ClusterResourceScope, ObjectMeta};
+use sampan_api::sites;
 use serde::{Deserialize, Serialize};
 
 use super::routed::ROUTED;
@@ -29,7 +30,7 @@ pub struct Machine {
 /// The fields of a node object that the overlay network needs. The API's view `overlay` has no others.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct NodeObject {
-    /// The node's name and annotations.
+    /// The node's name, site and annotations.
     #[serde(default)]
     pub metadata: ObjectMeta,
     /// The range of its pods' addresses.
@@ -117,6 +118,8 @@ pub struct Nodes {
     /// The nodes, by the first address of each of their ranges.
     by_range: BTreeMap<IpAddr, Arc<Node>>,
     by_name: HashMap<String, Arc<Node>>,
+    /// The sites of the nodes that have one, also of those without a range.
+    sites: HashMap<String, String>,
 }
 
 impl Nodes {
@@ -128,7 +131,10 @@ impl Nodes {
             let meta = &node.metadata;
             (meta.creation_timestamp.as_ref().map(|time| time.0), meta.name.clone())
         });
-        let mut nodes = Self::default();
+        let site = |node: &&NodeObject| {
+            Some((node.metadata.name.clone()?, sites::site_of(node.metadata.labels.as_ref())?.to_owned()))
+        };
+        let mut nodes = Self { sites: objects.iter().filter_map(site).collect(), ..Self::default() };
         for node in objects.into_iter().filter_map(read) {
             if node.range.iter().any(|range| nodes.overlaps(range)) {
                 tracing::warn!(node = node.name, range = %node.range, "another node already has this pod CIDR");
@@ -155,6 +161,16 @@ impl Nodes {
     /// A node by its name.
     pub fn get(&self, name: &str) -> Option<&Arc<Node>> {
         self.by_name.get(name)
+    }
+
+    /// A node's site; `None` if it is central, or not known.
+    pub fn site(&self, name: &str) -> Option<&str> {
+        self.sites.get(name).map(String::as_str)
+    }
+
+    /// Whether traffic from one node to another leaves the sender's site.
+    pub fn leaves_site(&self, from: &str, to: &str) -> bool {
+        self.site(from).is_some_and(|site| self.site(to) != Some(site))
     }
 
     /// All nodes.
@@ -190,6 +206,12 @@ pub(crate) mod tests {
             "status": {"addresses": [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": "192.0.2.7"}]},
         });
         Arc::new(serde_json::from_value(object).unwrap())
+    }
+
+    pub(crate) fn at_site(site: &str, node: Arc<NodeObject>) -> Arc<NodeObject> {
+        let mut node = Arc::unwrap_or_clone(node);
+        node.metadata.labels = Some([(sites::LABEL.to_owned(), site.to_owned())].into());
+        Arc::new(node)
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Finds out between which nodes packets arrive, so that pods can connect to the endpoints of services themselves.
-//! Each node says in an annotation whether it has its interface and no firewall. Endpoints on other nodes, and on those
-//! that stopped responding, are left to the service proxy, which can try one after the other.
+//! Each node says in an annotation whether it has its interface and no firewall. Endpoints on other nodes, on those
+//! that stopped responding, at other sites and in other ranges of pod addresses are left to the service proxy, which can try
+//! one after the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::{Nodes, Overlay};
+use super::{Node, Overlay};
 use crate::{Cidrs, netfilter};
 
 /// The annotation of a node whose pods get the packets of other nodes' pods.
@@ -30,9 +31,14 @@ pub(super) struct Reachability {
 }
 
 impl Reachability {
-    fn routed(&self, nodes: &Nodes) -> Routed {
-        let reached =
-            nodes.iter().filter(|node| self.is_open && node.is_routed && !self.lost.contains(&node.name));
+    fn routed(&self, overlay: &Overlay) -> Routed {
+        let nodes = overlay.nodes();
+        let is_near = |node: &Node| {
+            nodes.site(&node.name) == nodes.site(&overlay.0.node) && overlay.0.cluster.overlaps(node.range)
+        };
+        let reached = nodes.iter().filter(|node| {
+            self.is_open && node.is_routed && !self.lost.contains(&node.name) && is_near(node)
+        });
         reached.map(|node| (node.name.clone(), node.range)).collect()
     }
 }
@@ -56,7 +62,7 @@ impl Overlay {
     pub(super) fn update_routed(&self, change: impl FnOnce(&mut Reachability)) {
         let mut reach = self.0.reach.lock();
         change(&mut reach);
-        let now = reach.routed(&self.nodes());
+        let now = reach.routed(self);
         self.0.routed.send_if_modified(|held| std::mem::replace(held, now) != *held);
     }
 

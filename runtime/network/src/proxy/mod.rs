@@ -38,6 +38,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::{Mutex, RwLock};
+use sampan_api::sites;
 use sampan_client::{Change, ObjectKey};
 use sampan_http::buffers::{Allowances, Pools};
 use sampan_resources::ports::Owner;
@@ -74,7 +75,7 @@ use tcp::Dialled;
 use udp::Flows;
 use waiting::WaitEvents;
 
-/// The label with a node's zone.
+/// The label with a node's zone. A node's site takes its place.
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// The pause before a port that could not be opened is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -238,7 +239,7 @@ impl Proxy {
     /// This node was added or changed: it may be in another zone.
     pub fn node_changed(&self, change: &Change<Node>) {
         let labels = change.object().metadata.labels.as_ref();
-        let zone = labels.and_then(|labels| labels.get(ZONE)).map(String::as_str);
+        let zone = sites::site_of(labels).or_else(|| labels?.get(ZONE).map(String::as_str));
         self.0.change(|table| table.set_zone(zone));
     }
 

@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::{Service, ServiceSpec, ServiceStatus};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
-use sampan_api::from_zero;
 use sampan_api::ingress::BALANCER_NODE;
+use sampan_api::{from_zero, sites};
 use serde::Deserialize;
 
 /// The default timeout of session affinity.
@@ -49,6 +49,8 @@ pub(crate) struct Options {
     pub(crate) external_name: Option<String>,
     pub(crate) has_other_proxy: bool,
     pub(crate) from_zero: bool,
+    /// Whether it is declared shared with all sites.
+    pub(crate) is_shared: bool,
     /// Whether the nodes' own addresses are its load balancer.
     pub(crate) is_balancer: bool,
     /// The node that announces the addresses in `balancers`.
@@ -168,6 +170,7 @@ impl Options {
                 .then(|| spec.external_name.clone().unwrap_or_default()),
             has_other_proxy: entry(&metadata.labels, OTHER_PROXY).is_some(),
             from_zero: entry(&metadata.annotations, from_zero::ANNOTATION).is_some(),
+            is_shared: sites::is_shared(metadata.labels.as_ref()),
             is_balancer,
             balancer_node,
             balancers: parsed(balancers.filter_map(|one| one.ip.as_ref())),

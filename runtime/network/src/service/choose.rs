@@ -18,7 +18,7 @@ const MANY_CLIENTS: usize = 1024;
 /// The way by which a connection reached the service; it decides which traffic policy applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
-    /// To the cluster address: `internalTrafficPolicy` applies.
+    /// To the cluster address, or through an ingress: `internalTrafficPolicy` applies.
     Cluster,
     /// To a node port or an external address, from another machine: `externalTrafficPolicy` applies.
     Outside,

@@ -8,12 +8,14 @@
 mod build;
 mod cached;
 mod choose;
+mod shared;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use cached::{CachedEndpoint, CachedPort, CachedService, CachedSlice};
 pub use choose::{Candidates, ServicePort, Via};
+pub use shared::SharedEndpoints;
 pub use table::{Changes, ServiceTable};
 
 use std::fmt;

@@ -24,7 +24,7 @@ use super::group::{self, Directory, Group};
 use super::peers::{OtherServers, OverTcp};
 use super::setup::{Machines, ServerSetup};
 use super::waiting::with_quorum;
-use super::{STOP_TIMEOUT, api_service, etcd, look_up, snapshots};
+use super::{STOP_TIMEOUT, api_service, etcd, extra_cidrs, look_up, pod_cidrs, snapshots};
 use crate::machine;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
@@ -65,6 +65,8 @@ impl ControlPlane {
         match &setup.machines {
             None => config.nodes = Some(Arc::new(local.clone())),
             Some(machines) => {
+                extra_cidrs::apply(&setup.pod_ranges(), &setup.cidrs, &settings.extra_cluster_cidrs).await?;
+                pod_cidrs::report_health(components, &process.health, setup.pod_ranges());
                 // Each start records this server's addresses, which may be new although its disk is read-only.
                 let service =
                     sampan_store::reproducible(start_join_service(settings, setup, machines)).await?;
@@ -203,11 +205,11 @@ async fn start_join_service(
         let recorded = with_quorum(|| service.record_self(&joined, &machines.addresses)).await;
         *machines.joined.lock() = Some(joined);
         recorded.with_context(|| format!("failed to register this server as {name:?}"))?;
-        let index = with_quorum(|| service.node_index(name))
+        let part = with_quorum(|| service.node_part(name))
             .await
             .with_context(|| "failed to allocate this node's pod CIDR".to_owned())?;
         // This runs only once, so the value is not set yet.
-        let _ = setup.node_index.set(index);
+        drop(setup.node_part.set(part));
     }
     let own = machines.joined.lock().as_ref().and_then(|joined| joined.identity(MachineRole::Server));
     if let Some(own) = own {
@@ -371,6 +373,12 @@ fn start_leader_tasks(
         grace: settings.node_grace,
         own_node: settings.agent.then(|| settings.node.name.clone()),
     };
+    let pod_cidrs = setup.machines.as_ref().map(|_| pod_cidrs::Monitor {
+        ranges: setup.pod_ranges(),
+        first: setup.cidrs.cluster_cidr,
+        client: for_controllers.clone(),
+        server: settings.node.name.clone(),
+    });
     components.start("controllers and scheduler", STOP_TIMEOUT, |shutdown| {
         while_leading(leading, shutdown, move |leadership| {
             let config = ControllersConfig {
@@ -388,6 +396,9 @@ fn start_leader_tasks(
             let mut tasks = JoinSet::new();
             tasks.spawn(scheduler.run(leadership.clone()));
             tasks.spawn(controllers);
+            if let Some(monitor) = pod_cidrs.clone() {
+                tasks.spawn(monitor.run(&mut informers, leadership.clone()));
+            }
             tasks.spawn(informers.run(leadership.clone()));
             async move {
                 // If one of them fails, all are restarted.

@@ -8,7 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sampan_join::{Enrollment, JoinToken, Joined, KeyId, MachineKey, enroll, join_members, prepare_server};
+use sampan_join::{
+    Enrollment, JoinToken, Joined, KeyId, MachineKey, NodePart, PodRanges, enroll, join_members,
+    prepare_server,
+};
 use sampan_pki::{MachineRole, Pki};
 use sampan_raft::{Member, NoPeers, Peers, QuicPeers, RaftConfig, RaftStore, Start, Timing};
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
@@ -43,8 +46,8 @@ pub(super) struct ServerSetup {
     pub(super) cidrs: ClusterCidrs,
     /// `None` in a cluster that cannot have other machines (`sampan dev`).
     pub(super) machines: Option<Machines>,
-    /// The index of this node's part of the range of pod addresses.
-    pub(super) node_index: OnceLock<u32>,
+    /// This node's part of the pod addresses.
+    pub(super) node_part: OnceLock<NodePart>,
     /// Answers clients until the API server is ready.
     pub(super) waiting: Mutex<Option<StartupResponder>>,
 }
@@ -132,15 +135,21 @@ impl ServerSetup {
         Arc::clone(&self.store) as Arc<dyn sampan_store::Storage>
     }
 
+    /// The cluster's ranges of pod addresses.
+    pub(super) fn pod_ranges(&self) -> PodRanges {
+        PodRanges::new(self.storage(), self.cidrs.node_parts())
+    }
+
     /// The address ranges for this server's node.
     pub(super) fn ranges(&self, settings: &Settings, port: u16) -> NodeRanges {
-        let index = self.node_index.get().copied().unwrap_or(0);
+        let part = self.node_part.get();
+        let extra = part.and_then(|part| part.range.as_ref()?.parse().ok());
         let prefix = if settings.mode == Mode::Dev { None } else { self.cidrs.node_prefix };
         NodeRanges {
-            cluster_cidr: self.cidrs.cluster_cidr,
+            cluster_cidr: extra.unwrap_or(self.cidrs.cluster_cidr),
             service_cidr: self.cidrs.service_cidr,
             prefix,
-            index,
+            index: part.map_or(0, |part| part.index),
             api_port: port,
         }
     }
@@ -331,7 +340,7 @@ impl StoreOpener<'_> {
             pki: self.pki,
             cidrs,
             machines,
-            node_index: OnceLock::new(),
+            node_part: OnceLock::new(),
             waiting: Mutex::default(),
         })
     }
