@@ -6,7 +6,7 @@ mod once;
 mod target;
 
 use std::collections::HashMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{Method, Request, StatusCode};
@@ -136,14 +136,27 @@ struct ApiResponse {
 pub struct Applier {
     client: kube::Client,
     manager: &'static str,
-    resources: Mutex<HashMap<String, Vec<APIResource>>>,
-    recorder: OnceLock<Recorder>,
+    resources: Arc<Mutex<HashMap<String, Vec<APIResource>>>>,
+    recorder: Arc<OnceLock<Recorder>>,
+    /// The only namespace whose objects it applies.
+    pub(crate) namespace: Option<String>,
 }
 
 impl Applier {
     /// An applier with the field manager `manager`.
     pub fn new(client: kube::Client, manager: &'static str) -> Self {
-        Self { client, manager, resources: Mutex::default(), recorder: OnceLock::new() }
+        Self { client, manager, resources: Arc::default(), recorder: Arc::default(), namespace: None }
+    }
+
+    /// An applier that refuses all objects outside a namespace. It shares this one's discovery and recorder.
+    #[must_use]
+    pub fn confined_to(&self, namespace: String) -> Self {
+        Self { namespace: Some(namespace), ..self.unconfined() }
+    }
+
+    pub(crate) fn unconfined(&self) -> Self {
+        let (resources, recorder) = (Arc::clone(&self.resources), Arc::clone(&self.recorder));
+        Self { client: self.client.clone(), manager: self.manager, resources, recorder, namespace: None }
     }
 
     /// Records events in the name of the field manager.
@@ -299,6 +312,12 @@ impl Applier {
             none if none.is_empty() => Some("default".to_owned()),
             namespace => Some(namespace),
         };
+        if let Some(own) = self.namespace.as_ref().filter(|_| namespace != self.namespace) {
+            let place =
+                namespace.map_or("cluster-scoped".to_owned(), |other| format!("in the namespace {other}"));
+            let message = format!("it is {place}, but only objects in the namespace {own} are allowed");
+            return Err(ApplyError { code: StatusCode::FORBIDDEN.as_u16(), ..ApplyError::new(message) });
+        }
         Ok(Target { api_version, kind, namespace, name, plural: resource.name })
     }
 

@@ -12,6 +12,9 @@ use super::{Applier, Target, order};
 const NAMESPACE: &str = "kube-system";
 /// The label of these ConfigMaps.
 const LABEL: &str = "sampan.dev/applied-manifests";
+/// The label that the records of confined appliers have instead. Its value is their namespace: a cluster may have
+/// thousands of them, and only those of one namespace can name the same object.
+const CONFINED_LABEL: &str = "sampan.dev/applied-in-namespace";
 /// The key of a ConfigMap's data that contains the record.
 const KEY: &str = "files";
 /// The key with the objects that pruning has kept. Version 0.4 does not read it, so it would not delete them either.
@@ -34,7 +37,12 @@ impl Inventory {
     /// Returns the objects in this record, by file, and the objects in all other records.
     pub async fn read(&self, applier: &Applier) -> Result<(Applied, BTreeSet<Target>), ApplyError> {
         let (mut own, mut others) = (Applied::new(), BTreeSet::new());
-        for map in applier.list(NAMESPACE, "configmaps", "labelSelector", LABEL).await? {
+        let mut maps = applier.list(NAMESPACE, "configmaps", "labelSelector", LABEL).await?;
+        if let Some(namespace) = &applier.namespace {
+            let selector = format!("{CONFINED_LABEL}={namespace}");
+            maps.extend(applier.list(NAMESPACE, "configmaps", "labelSelector", &selector).await?);
+        }
+        for map in maps {
             let text = map.pointer(&format!("/data/{KEY}")).and_then(Value::as_str).unwrap_or_default();
             let applied: Applied = serde_json::from_str(text).unwrap_or_default();
             if map.pointer("/metadata/name").and_then(Value::as_str) == Some(&self.name) {
@@ -52,13 +60,14 @@ impl Inventory {
             return Ok(());
         }
         let text = serde_json::to_string(now).unwrap_or_default();
+        let (label, value) = applier.namespace.as_deref().map_or((LABEL, ""), |own| (CONFINED_LABEL, own));
         let map = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": {"name": self.name, "namespace": NAMESPACE, "labels": {LABEL: ""}},
+            "metadata": {"name": self.name, "namespace": NAMESPACE, "labels": {label: value}},
             "data": {KEY: text},
         });
-        applier.apply(&map).await.map(drop)
+        applier.unconfined().apply(&map).await.map(drop)
     }
 
     fn target(&self) -> Target {

@@ -14,7 +14,8 @@ const PROVISIONING: [&str; 2] = [
     "/metadata/annotations/volume.kubernetes.io~1storage-provisioner",
 ];
 /// The phases of a Release that last until it gets another bundle, other variables or a repair.
-const RELEASE_FAILURES: [&str; 5] = ["Failed", "NotReady", "Rejected", "RolledBack", "VariablesError"];
+const RELEASE_FAILURES: [&str; 6] =
+    ["Failed", "NotReady", "Rejected", "RolledBack", "Stopped", "VariablesError"];
 
 /// The readiness of a live object, which must have its `apiVersion` and `kind`.
 ///

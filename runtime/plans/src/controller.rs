@@ -11,11 +11,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt as _;
 use kube::api::{Api, ApiResource, DynamicObject};
-use sampan_client::list_watch::{Event, list_watch};
 use sampan_client::{EventType, Recorder};
 use sampan_manifests::{Applier, ApplyError};
-use sampan_releases::Window;
 use sampan_releases::node_call::{self, BoxError, CallError};
+use sampan_releases::sites::SiteWatch;
+use sampan_releases::{Window, mirror};
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::decide::{Observed, OtherPlans, PendingEvent, Poll, Recheck, Responses, decide, refuse};
-use crate::machines::{Machine, Machines, Servers, with_servers};
+use crate::machines::{Machine, Machines, Servers, with_servers, with_sites};
 use crate::protocol::{Action, CALL, Report, Request};
 use crate::spec::{Spec, SpecError};
 use crate::status::{Status, Step};
@@ -47,8 +47,8 @@ type Jobs = Option<BTreeMap<String, String>>;
 /// idle watch.
 pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static, ()> {
     let (sender, mut jobs) = watch::channel(None);
-    let plans = mirror(objects(&client, "sampan.dev", "Plan", "plans"), sender, |plan| {
-        job_of(&plan.uid().unwrap_or_default(), plan.metadata.generation.unwrap_or_default())
+    let plans = mirror(objects(&client, "sampan.dev", "Plan", "plans"), "", sender, |plan| {
+        Some(job_of(&plan.uid().unwrap_or_default(), plan.metadata.generation.unwrap_or_default()))
     });
     let work = async move {
         while jobs.wait_for(has_plans).await.is_ok() {
@@ -62,7 +62,7 @@ pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static
             let rounds = controller.run(jobs.clone(), nodes).boxed();
             let gone = async { jobs.wait_for(|it| !has_plans(it)).await.is_ok() };
             tokio::select! {
-                () = mirror(objects(&client, "", "Node", "nodes"), sender, Machine::of_node) => {}
+                () = mirror(objects(&client, "", "Node", "nodes"), "", sender, |node| Some(Machine::of_node(node))) => {}
                 () = rounds => {}
                 _ = gone => {}
             }
@@ -78,37 +78,6 @@ fn has_plans(jobs: &Jobs) -> bool {
 fn objects(client: &kube::Client, group: &str, kind: &str, plural: &str) -> Api<DynamicObject> {
     let kind = kube::core::GroupVersionKind::gvk(group, "v1", kind);
     Api::all_with(client.clone(), &ApiResource::from_gvk_with_plural(&kind, plural))
-}
-
-/// Keeps an excerpt of each object by its name, from the end of the first list on. Only changes of excerpts are signalled.
-fn mirror<T: PartialEq + Send + Sync + 'static>(
-    api: Api<DynamicObject>,
-    sender: watch::Sender<Option<BTreeMap<String, T>>>,
-    excerpt: fn(&DynamicObject) -> T,
-) -> BoxFuture<'static, ()> {
-    let mut listed = BTreeMap::new();
-    list_watch(api, "", move |event: Event<DynamicObject>| {
-        sender.send_if_modified(|held| match (event, held) {
-            (Event::ListStarted, _) => {
-                listed.clear();
-                false
-            }
-            (Event::Listed(object), _) => {
-                listed.insert(object.name_any(), excerpt(&object));
-                false
-            }
-            (Event::ListEnded, held) => {
-                *held = Some(std::mem::take(&mut listed));
-                true
-            }
-            (Event::Put(object), Some(held)) => {
-                let name = object.name_any();
-                held.insert(name.clone(), excerpt(&object)).as_ref() != held.get(&name)
-            }
-            (Event::Deleted(object), Some(held)) => held.remove(&object.name_any()).is_some(),
-            _ => false,
-        });
-    })
 }
 
 fn job_of(uid: &str, generation: i64) -> String {
@@ -212,13 +181,18 @@ impl Controller {
         if nodes.wait_for(Option::is_some).await.is_err() {
             return;
         }
+        let mut sites = SiteWatch::start(&self.client);
         let mut backoff = Backoff::new(BUSY_PAUSE.0, BUSY_PAUSE.1);
         let (mut polls, mut rechecked) = (BTreeMap::<String, Vec<Poll>>::new(), None::<Instant>);
         loop {
+            let Some(listed) = sites.read() else {
+                sites.changed().await;
+                continue;
+            };
             let jobs: BTreeSet<String> =
                 plans.borrow_and_update().iter().flat_map(BTreeMap::values).cloned().collect();
             polls.retain(|job, _| jobs.contains(job));
-            let known = nodes.borrow_and_update().clone().unwrap_or_default();
+            let known = with_sites(nodes.borrow_and_update().clone().unwrap_or_default(), &listed);
             let recheck = if rechecked.is_none_or(|at| at.elapsed() >= RECHECK) {
                 Recheck::Now
             } else {
@@ -242,6 +216,7 @@ impl Controller {
                 () = sleep(pause.saturating_sub(BUSY_PAUSE.0)) => {}
                 Ok(()) = plans.changed() => {}
                 Ok(()) = nodes.changed() => {}
+                () = sites.changed() => {}
             }
         }
     }
@@ -263,7 +238,7 @@ impl Controller {
             let Some(plan) = plans.get(index) else { break };
             let (mut status, now) = (plan.status.clone(), Timestamp::now());
             let responses = responses.remove(&plan.job).unwrap_or_default();
-            let (decision, opening) = match &plan.spec {
+            let decision = match &plan.spec {
                 Ok(spec) => {
                     let (generation, others) = (plan.generation, &other_plans(&plans, plan, spec));
                     let observed = Observed {
@@ -275,9 +250,9 @@ impl Controller {
                         recheck,
                         now,
                     };
-                    (decide(&mut status, &observed), spec.next_opening(now))
+                    decide(&mut status, &observed)
                 }
-                Err(error) => (refuse(&mut status, plan.generation, &chain(error), now), None),
+                Err(error) => refuse(&mut status, plan.generation, &chain(error), now),
             };
             if status != plan.status {
                 // One Plan that cannot be written holds up no other.
@@ -296,6 +271,7 @@ impl Controller {
             // The next reports tell whether these have arrived.
             let begin = decision.begin.into_iter().map(|name| Poll::Call(name, Action::Begin)).collect();
             self.poll(&plan.job, begin, &machines).boxed().await;
+            let opening = decision.opening;
             let is_restarting = status.machines.iter().any(|entry| entry.step == Step::Upgrading);
             round.is_busy |= !decision.polls.is_empty() && (opening.is_none() || is_restarting);
             // A server that is down is not polled, and no event tells of the return of one without a node.

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use sampan_releases::node_call::{BoxError, CallError};
+use sampan_releases::sites::{Site, Sites};
 use serde_json::Value;
 
 /// A server.
@@ -49,6 +50,7 @@ pub(crate) struct Machine {
     /// Whether it has a node that is ready, on which pods may hold its restart.
     pub(crate) has_pods: bool,
     pub(crate) member: Option<Member>,
+    pub(crate) site: Option<Site>,
 }
 
 /// Machines by name.
@@ -65,8 +67,18 @@ impl Machine {
             is_online: is_ready,
             has_pods: is_ready,
             member: None,
+            site: None,
         }
     }
+}
+
+/// Gives the nodes their sites.
+pub(crate) fn with_sites(mut machines: Machines, sites: &Sites) -> Machines {
+    for machine in machines.values_mut() {
+        machine.site =
+            sampan_api::sites::site_of(Some(&machine.labels)).and_then(|name| sites.get(name)).cloned();
+    }
+    machines
 }
 
 /// Adds the servers to the nodes.

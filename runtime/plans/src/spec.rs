@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use sampan_api::selector::LabelSelector;
+use sampan_releases::waves::Policy;
 use sampan_releases::{SpecDuration, Window, WindowError, duration};
 use semver::Version;
 use serde::Deserialize;
@@ -18,6 +19,7 @@ struct RawSpec {
     binary: Location,
     node_selector: Option<Value>,
     concurrency: Option<usize>,
+    rollout_policy: Option<Value>,
     #[serde(default)]
     window: Window,
     hold_timeout: Option<SpecDuration>,
@@ -33,6 +35,8 @@ pub(crate) struct Spec {
     binary: Location,
     pub(crate) selector: LabelSelector,
     pub(crate) concurrency: usize,
+    /// Without one, there are no waves, and the first failure stops the Plan.
+    pub(crate) policy: Option<Policy>,
     window: Window,
     pub(crate) hold_timeout: Duration,
     pub(crate) ready_timeout: Duration,
@@ -48,6 +52,8 @@ pub(crate) enum SpecError {
     Version { version: String, source: semver::Error },
     #[error("invalid nodeSelector")]
     NodeSelector(#[source] sampan_releases::node_call::BoxError),
+    #[error("invalid rolloutPolicy")]
+    Policy(#[source] serde_json::Error),
     #[error(transparent)]
     Window(#[from] WindowError),
 }
@@ -68,6 +74,12 @@ impl Spec {
             binary: fill(&fields.binary, "{version}", &fields.version),
             selector,
             concurrency: fields.concurrency.unwrap_or(1),
+            policy: fields
+                .rollout_policy
+                .as_ref()
+                .map(sampan_client::from_json)
+                .transpose()
+                .map_err(SpecError::Policy)?,
             window: fields.window,
             hold_timeout: duration(fields.hold_timeout, 3600),
             ready_timeout: duration(fields.ready_timeout, 300),
@@ -80,9 +92,13 @@ impl Spec {
         fill(&self.binary, "{arch}", arch)
     }
 
-    /// When the window opens next; `None` if it is open.
-    pub(crate) fn next_opening(&self, now: Timestamp) -> Option<Timestamp> {
-        self.window.next_opening(now).ok().flatten()
+    /// When the window opens next at a site with this time zone; `None` if it is open.
+    pub(crate) fn next_opening(
+        &self,
+        zone: Option<&str>,
+        now: Timestamp,
+    ) -> Result<Option<Timestamp>, WindowError> {
+        self.window.in_zone(zone).next_opening(now)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use sampan_releases::waves::Waves;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Binary;
@@ -29,6 +30,9 @@ pub(crate) struct Status {
     pub(crate) binaries: BTreeMap<String, Binary>,
     /// The selected machines, servers first.
     pub(crate) machines: Vec<Entry>,
+    /// The waves of the agents, if the Plan has a rollout policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) waves: Option<Waves>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,11 +154,17 @@ impl Status {
             all.iter().filter(|entry| entry.is_active()).map(|entry| entry.name.clone()).collect();
         let active = all.iter().filter(|entry| entry.is_active()).min_by_key(|entry| entry.is_overdue());
         let stuck = all.iter().find(|entry| entry.step != Step::Done && !entry.message.is_empty());
+        let failed: Vec<&Entry> = all.iter().filter(|entry| entry.step == Step::Failed).collect();
         let (phase, message) = match (&self.failure, active) {
             (Some(failure), _) => ("Failed", failure.clone()),
             (None, Some(entry)) => ("Upgrading", entry.describe()),
             _ if all.is_empty() => ("Waiting", "the nodeSelector selects no machine".to_owned()),
             _ if done == all.len() => ("Complete", String::new()),
+            // The thresholds of the waves have allowed these failures.
+            _ if done + failed.len() == all.len() => {
+                let first = failed.first().map(|entry| entry.describe()).unwrap_or_default();
+                ("Complete", format!("{} failed ({first})", failed.len()))
+            }
             _ => ("Waiting", waiting.or_else(|| stuck.map(Entry::describe)).unwrap_or_default()),
         };
         (self.phase, self.message) = (phase.to_owned(), message);

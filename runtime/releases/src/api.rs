@@ -1,6 +1,7 @@
 //! One Release in the API: reading it, changing its status, and the objects that it refers to.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use base64::Engine as _;
@@ -14,19 +15,21 @@ use sampan_manifests::{Applier, ApplyError};
 use serde_json::{Value, json};
 
 use crate::error::ReleaseError;
+use crate::scope::SiteScope;
 use crate::spec::{ObjectRef, Spec};
 use crate::state::{PendingEvent, Status};
 use crate::workloads::{items, text};
 
 const API_VERSION: &str = "sampan.dev/v1";
 const KIND: &str = "Release";
+const SITE_KIND: &str = "SiteRelease";
 pub(crate) const COLLECTION: &str = "/apis/sampan.dev/v1/releases";
 /// The field manager, and the source of events.
 pub(crate) const COMPONENT: &str = "sampan-releases";
 /// How often a change of the status is tried while others change the object.
 const ATTEMPTS: usize = 10;
 
-/// A Release, with a client that may do everything.
+/// A Release or a SiteRelease, with a client that may do everything.
 pub(crate) struct Release {
     pub(crate) name: String,
     pub(crate) uid: String,
@@ -42,6 +45,8 @@ pub(crate) struct Release {
     pub(crate) is_committed: AtomicBool,
     /// Secrets that take the place of the stored ones, while a change of the source is tried.
     previews: Vec<Value>,
+    /// Present in a SiteRelease, whose spec and generation are those of its Release.
+    pub(crate) site: Option<Arc<SiteScope>>,
 }
 
 /// The objects of a resource, for watches.
@@ -63,8 +68,18 @@ pub(crate) fn releases(client: &kube::Client) -> Api<DynamicObject> {
     resource(client, ("sampan.dev", KIND, "releases"), None)
 }
 
-/// The status of a Release.
-fn status_of(object: &Value) -> Result<Status, ReleaseError> {
+/// All SiteReleases, for watches.
+pub(crate) fn site_releases(client: &kube::Client) -> Api<DynamicObject> {
+    resource(client, ("sampan.dev", SITE_KIND, "sitereleases"), None)
+}
+
+/// The path of the SiteReleases in a namespace.
+pub(crate) fn site_collection(namespace: &str) -> String {
+    format!("/apis/{API_VERSION}/namespaces/{}/sitereleases", escape(namespace))
+}
+
+/// The status of a Release or a SiteRelease.
+pub(crate) fn status_of(object: &Value) -> Result<Status, ReleaseError> {
     let status = object.get("status").map_or_else(|| Ok(Status::default()), sampan_client::from_json);
     status.map_err(ReleaseError::InvalidStatus)
 }
@@ -128,12 +143,65 @@ impl Release {
             applier: Applier::new(client.clone(), COMPONENT),
             is_committed: AtomicBool::new(false),
             previews,
+            site: None,
         })
     }
 
-    /// A reference that makes this Release the owner of an object.
+    /// The SiteRelease in an object. Its applier refuses everything outside the site's namespace.
+    pub(crate) fn at_site(site: Arc<SiteScope>, object: &Value) -> Self {
+        let fleet = &site.fleet;
+        Self {
+            name: fleet.name.clone(),
+            uid: text(object, "/metadata/uid").to_owned(),
+            created: text(object, "/metadata/creationTimestamp").to_owned(),
+            generation: fleet.generation,
+            spec: fleet.spec.clone(),
+            is_configured: true,
+            client: fleet.client.clone(),
+            applier: fleet.applier.confined_to(site.namespace.clone()),
+            is_committed: AtomicBool::new(false),
+            previews: Vec::new(),
+            site: Some(site),
+        }
+    }
+
+    /// Reads a site's SiteRelease, and creates it if the site is selected.
+    pub(crate) async fn open_at_site(site: &Arc<SiteScope>) -> Result<Self, ReleaseError> {
+        let (fleet, collection) = (&site.fleet, site_collection(&site.namespace));
+        let path = format!("{collection}/{}", fleet.name);
+        match optional(fleet.applier.request(Method::GET, &path, None).await)? {
+            Some(object) if text(&object, "/metadata/ownerReferences/0/uid") == fleet.uid => {
+                return Ok(Self::at_site(Arc::clone(site), &object));
+            }
+            _ if !site.assignment().is_selected => return Err(ReleaseError::NotFound),
+            // It refers to the records of an earlier Release with this name.
+            Some(_) => drop(optional(fleet.applier.request(Method::DELETE, &path, None).await)?),
+            None => {}
+        }
+        let metadata = json!({"name": fleet.name, "ownerReferences": [fleet.as_owner()]});
+        let new = json!({"apiVersion": API_VERSION, "kind": SITE_KIND, "metadata": metadata});
+        let object = fleet.applier.request(Method::POST, &collection, Some(&new)).await?;
+        Ok(Self::at_site(Arc::clone(site), &object))
+    }
+
+    /// The Release that has the bundles: this one, or that of a SiteRelease.
+    pub(crate) fn root(&self) -> &Self {
+        self.site.as_ref().map_or(self, |site| &site.fleet)
+    }
+
+    /// The name of a SiteRelease's site.
+    pub(crate) fn site_name(&self) -> Option<&str> {
+        self.site.as_ref().map(|site| site.name.as_str())
+    }
+
+    fn path(&self) -> String {
+        let collection = self.site.as_ref().map(|site| site_collection(&site.namespace));
+        format!("{}/{}", collection.as_deref().unwrap_or(COLLECTION), self.name)
+    }
+
+    /// A reference that makes the Release the owner of an object.
     pub(crate) fn as_owner(&self) -> Value {
-        json!({"apiVersion": API_VERSION, "kind": KIND, "name": self.name, "uid": self.uid})
+        json!({"apiVersion": API_VERSION, "kind": KIND, "name": self.name, "uid": self.root().uid})
     }
 
     /// Changes the latest status, writes it if it differs, and then records the events. Returns the new status.
@@ -142,7 +210,7 @@ impl Release {
         change: &mut (dyn FnMut(&mut Status, Timestamp) -> Vec<PendingEvent> + Send),
     ) -> Result<Status, ReleaseError> {
         for _ in 0..ATTEMPTS {
-            let object = get(&self.applier, &self.name).await?;
+            let object = optional(self.applier.request(Method::GET, &self.path(), None).await)?;
             // A Release that was created again under this name has a task of its own.
             let object = object.filter(|object| text(object, "/metadata/uid") == self.uid);
             let mut object = object.ok_or(ReleaseError::Deleted)?;
@@ -158,7 +226,7 @@ impl Release {
                 drop_nulls(&mut written);
                 members.insert("status".to_owned(), written);
             }
-            let path = format!("{COLLECTION}/{}/status", self.name);
+            let path = format!("{}/status", self.path());
             match self.applier.request(Method::PUT, &path, Some(&object)).await {
                 Err(error) if error.code() == 409 => continue,
                 Err(error) => return Err(error.into()),
@@ -172,15 +240,16 @@ impl Release {
     /// Records an event, and logs it.
     pub(crate) fn record(&self, notice: PendingEvent) {
         let kind = if notice.is_warning {
-            tracing::warn!(release = self.name, "{}", notice.message);
+            tracing::warn!(release = self.name, site = self.site_name(), "{}", notice.message);
             EventType::Warning
         } else {
-            tracing::info!(release = self.name, "{}", notice.message);
+            tracing::info!(release = self.name, site = self.site_name(), "{}", notice.message);
             EventType::Normal
         };
         let object = ObjectReference {
             api_version: Some(API_VERSION.to_owned()),
-            kind: Some(KIND.to_owned()),
+            kind: Some(if self.site.is_some() { SITE_KIND } else { KIND }.to_owned()),
+            namespace: self.site.as_ref().map(|site| site.namespace.clone()),
             name: Some(self.name.clone()),
             uid: Some(self.uid.clone()),
             ..ObjectReference::default()
@@ -225,7 +294,7 @@ impl Release {
         Ok(data.map(|(key, value)| (key.clone(), decode(value.as_str().unwrap_or_default()))).collect())
     }
 
-    /// The site's variables; `None` without `postBuild`. A value loses its trailing newlines, which files have.
+    /// The variables that the spec names; `None` without `postBuild`.
     pub(crate) async fn variables(&self) -> Result<Option<sampan_bundle::Variables>, ReleaseError> {
         let Some(post_build) = &self.spec.post_build else { return Ok(None) };
         let mut variables = sampan_bundle::Variables::new();
@@ -233,9 +302,14 @@ impl Release {
             variables.extend(self.data(reference).await?);
         }
         variables.extend(post_build.substitute.clone());
-        variables.values_mut().for_each(|value| value.truncate(value.trim_end_matches(['\r', '\n']).len()));
+        trim_values(&mut variables);
         Ok(Some(variables))
     }
+}
+
+/// Removes the trailing newlines of values, which files have.
+pub(crate) fn trim_values(variables: &mut sampan_bundle::Variables) {
+    variables.values_mut().for_each(|value| value.truncate(value.trim_end_matches(['\r', '\n']).len()));
 }
 
 /// What to do if a Release does not exist.

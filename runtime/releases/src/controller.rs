@@ -1,9 +1,8 @@
 //! Runs the Releases on the leader. Each has a task, which is started anew when its spec changes.
 
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -18,8 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::Machine;
 use crate::api::{self, IfMissing, Release};
+use crate::fleet::{self, Shared};
+use crate::mirror::{hash, node_state};
 use crate::steps::{Signals, Worker};
-use crate::workloads::is;
 
 /// The task of a Release.
 struct ReleaseTask {
@@ -37,6 +37,7 @@ struct ReleaseTask {
 /// all permissions. Without Releases this is one idle watch.
 pub fn run(client: kube::Client, machine: Arc<Machine>) -> BoxFuture<'static, ()> {
     let mut running: HashMap<String, ReleaseTask> = HashMap::new();
+    let mut of_fleets = Weak::<Shared>::new();
     list_watch(api::releases(&client), "", move |event: Event<DynamicObject>| match event {
         Event::ListStarted => running.values_mut().for_each(|one| one.is_listed = false),
         Event::ListEnded => running.retain(|_, one| one.is_listed),
@@ -48,8 +49,13 @@ pub fn run(client: kube::Client, machine: Arc<Machine>) -> BoxFuture<'static, ()
             running.retain(|previous, one| *previous != name || one.identity == identity);
             let one = running.entry(name.clone()).or_insert_with(|| {
                 let signals = Arc::new(Signals::default());
+                let shared = object.data.pointer("/spec/siteSelector").map(|_| {
+                    let shared = of_fleets.upgrade().unwrap_or_else(|| Shared::start(&client));
+                    of_fleets = Arc::downgrade(&shared);
+                    shared
+                });
                 let task = sampan_util::spawn(
-                    serve(client.clone(), Arc::clone(&machine), name, Arc::clone(&signals)).boxed(),
+                    serve(client.clone(), Arc::clone(&machine), name, Arc::clone(&signals), shared).boxed(),
                 );
                 ReleaseTask {
                     identity,
@@ -68,29 +74,35 @@ pub fn run(client: kube::Client, machine: Arc<Machine>) -> BoxFuture<'static, ()
     })
 }
 
-fn hash(value: &serde_json::Value) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.to_string().hash(&mut hasher);
-    hasher.finish()
-}
-
-async fn serve(client: kube::Client, machine: Arc<Machine>, name: String, signals: Arc<Signals>) {
+/// Runs one Release. One with a selector of sites gets what all such Releases share.
+async fn serve(
+    client: kube::Client,
+    machine: Arc<Machine>,
+    name: String,
+    signals: Arc<Signals>,
+    shared: Option<Arc<Shared>>,
+) {
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
     let release = loop {
         match Release::open(&client, &name, IfMissing::Fail).await {
-            Ok(release) => break release,
+            // It was created again, and the watch is about to replace this task.
+            Ok(release) if release.spec.site_selector.is_some() != shared.is_some() => return,
+            Ok(release) => break Arc::new(release),
             Err(error) => {
                 tracing::warn!(release = name, why = chain(&error), "failed to read a release; retrying")
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
     };
-    let mut parts = vec![
-        Worker::new(&release, Arc::clone(&signals)).run().boxed(),
-        crate::follow::run(&release, &machine).boxed(),
-        crate::source_change::run(&release, &machine, Arc::clone(&signals)).boxed(),
-        watch_nodes(&client, Arc::clone(&signals)),
-    ];
+    let mut parts = match shared {
+        Some(shared) => vec![fleet::run(Arc::clone(&release), shared, Arc::clone(&signals)).boxed()],
+        None => vec![
+            Worker::new(&release, Arc::clone(&signals)).run().boxed(),
+            crate::source_change::run(&release, &machine, Arc::clone(&signals)).boxed(),
+            watch_nodes(&client, Arc::clone(&signals)),
+        ],
+    };
+    parts.push(crate::follow::run(&release, &machine).boxed());
     for reference in release.spec.post_build.iter().flat_map(|post_build| &post_build.substitute_from) {
         let objects =
             api::resource(&client, ("", reference.kind(), reference.plural()), Some(reference.namespace()));
@@ -109,14 +121,7 @@ fn watch_nodes(client: &kube::Client, signals: Arc<Signals>) -> BoxFuture<'stati
     list_watch(api::resource(client, ("", "Node", "nodes"), None), "", move |event: Event<DynamicObject>| {
         let has_changed = match event {
             Event::Listed(node) | Event::Put(node) => {
-                let version = node.data.pointer("/status/nodeInfo/kubeletVersion");
-                let state = hash(&json!([
-                    node.uid(),
-                    node.labels(),
-                    node.data.get("spec"),
-                    is(&node.data, "Ready"),
-                    version
-                ]));
+                let state = node_state(&node);
                 previous.insert(node.name_any(), state) != Some(state)
             }
             Event::Deleted(node) => previous.remove(&node.name_any()).is_some(),

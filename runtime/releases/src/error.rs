@@ -51,6 +51,8 @@ pub(crate) enum ReleaseError {
     /// The variables cannot be filled in.
     #[error(transparent)]
     Render(BundleError),
+    #[error("{object}: the bundle of a site cannot contain it, because it controls the site's releases")]
+    ReservedObject { object: String },
 }
 
 impl ReleaseError {
@@ -64,6 +66,7 @@ impl ReleaseError {
             | Self::DamagedRecord { .. }
             | Self::InvalidRecord(_)
             | Self::Unrecorded { .. }
+            | Self::ReservedObject { .. }
             | Self::Render(_) => true,
             Self::Api(_)
             | Self::NotFound

@@ -6,12 +6,16 @@
 //! registry or web server ─ follow (leader) ────────────┘
 //! ```
 //!
-//! [`Window`] and [`node_call`] know nothing of bundles, and serve other kinds of updates too.
+//! A Release with a selector of sites takes no steps itself: `fleet` assigns its bundles to the sites, and each site takes
+//! the same steps with a status of its own.
+//!
+//! [`Window`], [`waves`], [`sites`] and [`node_call`] know nothing of bundles, and serve other kinds of updates too.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod api;
 pub mod controller;
 mod error;
+mod fleet;
 mod follow;
 mod grants;
 mod health;
@@ -20,14 +24,18 @@ mod installer;
 pub mod intake;
 mod machine;
 mod memory;
+mod mirror;
 pub mod node_call;
 mod package;
 mod records;
+mod scope;
+pub mod sites;
 mod source_change;
 mod spec;
 mod state;
 mod steps;
 mod system;
+pub mod waves;
 mod window;
 mod workloads;
 
@@ -35,6 +43,7 @@ pub use grants::Grants;
 pub use inbox::{Inbox, InboxError, WaitError};
 pub use installer::{Installer, LoadLinuxImage};
 pub use machine::{Machine, store};
+pub use mirror::{Mirrored, mirror};
 pub use spec::{SpecDuration, duration};
 pub use state::{OfferError, Permission};
 pub use steps::holds::holders_of_node;

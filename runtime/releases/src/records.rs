@@ -1,8 +1,10 @@
 //! What a status refers to and is too large for: manifests, variables and snapshots, compressed in Secrets.
 //!
 //! They are in the cluster's store so that every server can complete or roll back an update. A record is named by the
-//! hash of its content and never changes. The Release owns the Secrets, so they go with it.
+//! hash of its content and never changes. The Release owns the Secrets, so they go with it. A SiteRelease has
+//! only its snapshots and its site's variables; it reads the manifests from its Release's records.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,11 +27,13 @@ use crate::machine::{Machine, blocking};
 use crate::memory;
 use crate::package::{self, Package, PackageError, Rendering};
 use crate::spec::NAMESPACE;
-use crate::state::{Bundle, Revision, Status, elapsed};
+use crate::state::{Bundle, Revision, Status, elapsed, split_variables};
 use crate::workloads::text;
 
-/// The label with the UID of the Release.
+/// The label with the UID of the Release or the SiteRelease.
 const OWNER: &str = "sampan.dev/release-uid";
+/// The label with the UID of the Release in both cases. Version 0.4 has not set it.
+const ROOT: &str = "sampan.dev/root-release-uid";
 /// The label with the record's key.
 const KEY: &str = "sampan.dev/record";
 /// The size of the part of a record in one Secret, in bytes. A shorter part is the last.
@@ -76,7 +80,8 @@ fn collection() -> String {
 
 impl Release {
     fn part_name(&self, key: &str, index: usize) -> String {
-        let uid: String = self.uid.chars().take(8).collect();
+        // All sites have the same name here, so their UIDs must not collide.
+        let uid: String = self.uid.chars().take(if self.site.is_some() { usize::MAX } else { 8 }).collect();
         format!("release.{}.{uid}.{key}.{index}", self.name)
     }
 
@@ -127,7 +132,7 @@ impl Release {
                 "immutable": true,
                 "metadata": {
                     "name": self.part_name(&key, index),
-                    "labels": {OWNER: self.uid, KEY: key},
+                    "labels": {OWNER: self.uid, ROOT: self.root().uid, KEY: key},
                     "ownerReferences": [self.as_owner()],
                 },
                 "data": {"part": STANDARD.encode(part)},
@@ -172,7 +177,15 @@ impl Release {
 
     /// Reads a record, with the lease for its content. A missing, damaged or too large one is a failure.
     pub(crate) async fn load<T: DeserializeOwned>(&self, key: &str) -> Result<(T, Lease), ReleaseError> {
-        let packed = self.packed(key).await?;
+        self.load_from(self, key).await
+    }
+
+    async fn load_from<T: DeserializeOwned>(
+        &self,
+        owner: &Self,
+        key: &str,
+    ) -> Result<(T, Lease), ReleaseError> {
+        let packed = owner.packed(key).await?;
         let footprint = measure(key, &packed)?;
         let budget = Budget::default();
         let lease = if self.is_committed.load(Ordering::Relaxed) {
@@ -196,9 +209,9 @@ impl Release {
             return Err(ReleaseError::Unrecorded { refusal: refusal.clone() });
         }
         let (new, mut before) =
-            (measure(&new.record, &self.packed(&new.record).await?)?, ManifestFootprint::default());
+            (measure(&new.record, &self.root().packed(&new.record).await?)?, ManifestFootprint::default());
         if let Some(Bundle { record, .. }) = running {
-            before = measure(record, &self.packed(record).await?)?;
+            before = measure(record, &self.root().packed(record).await?)?;
         }
         memory::lease(&Budget::default(), memory::for_update(&new, &before)).await?;
         Ok(())
@@ -209,7 +222,7 @@ impl Release {
         if bundle.refusal.is_some() {
             return Ok(Package::default());
         }
-        let packed = self.packed(&bundle.record).await?;
+        let packed = self.root().packed(&bundle.record).await?;
         Package::without_objects(unpack(&bundle.record, &packed)?).map_err(ReleaseError::InvalidRecord)
     }
 
@@ -217,7 +230,7 @@ impl Release {
         if let Some(refusal) = &bundle.refusal {
             return Err(ReleaseError::Unrecorded { refusal: refusal.clone() });
         }
-        let (mut package, lease) = self.load::<Package>(&bundle.record).await?;
+        let (mut package, lease) = self.load_from::<Package>(self.root(), &bundle.record).await?;
         package.lease = Some(Arc::new(lease));
         Ok(package)
     }
@@ -232,38 +245,57 @@ impl Release {
                     self.package(&revision.bundle).await?.render(Some(&Variables::new()), &revision.pinned);
                 blank.map_err(|_| ReleaseError::Render(error))
             }
-            rendered => rendered.map_err(ReleaseError::Render),
+            rendered => self.place(rendered.map_err(ReleaseError::Render)?),
         }
     }
 
     async fn recorded_variables(&self, revision: &Revision) -> Result<Option<Variables>, ReleaseError> {
-        match revision.variables.as_str() {
-            "" => Ok(None),
-            key => Ok(Some(self.load(key).await?.0)),
+        let (common, own) = split_variables(&revision.variables);
+        let mut variables = None::<Variables>;
+        for (owner, key) in [(self.root(), common), (self, own)] {
+            if !key.is_empty() {
+                variables.get_or_insert_default().extend(self.load_from::<Variables>(owner, key).await?.0);
+            }
         }
+        Ok(variables)
     }
 
     /// The same for a revision that has not been accepted yet.
     pub(crate) async fn render_new(&self, revision: &Revision) -> Result<Rendering, ReleaseError> {
         let variables = self.recorded_variables(revision).await?;
-        self.package(&revision.bundle)
-            .await?
-            .render(variables.as_ref(), &revision.pinned)
-            .map_err(ReleaseError::Render)
+        let rendered = self.package(&revision.bundle).await?.render(variables.as_ref(), &revision.pinned);
+        self.place(rendered.map_err(ReleaseError::Render)?)
     }
 
     /// Deletes the records that the status does not refer to.
     pub(crate) async fn collect_records(&self, status: &Status) -> Result<(), ReleaseError> {
-        let mut kept: Vec<&str> = status.revisions().map(|revision| revision.variables.as_str()).collect();
+        let variables = status.revisions().map(|revision| split_variables(&revision.variables));
+        let mut kept: Vec<&str> = variables.flat_map(<[&str; 2]>::from).collect();
+        kept.extend(status.rollout.iter().flat_map(|rollout| &rollout.variables).map(String::as_str));
         kept.extend(status.bundles().chain(&status.previous).map(|bundle| bundle.record.as_str()));
         kept.extend(status.next.iter().map(|next| next.snapshot.as_str()));
         kept.extend(status.probations().map(|probation| probation.snapshot.as_str()));
-        let own = format!("{}?labelSelector={OWNER}%3D{}", collection(), self.uid);
+        self.delete_records(OWNER, KEY, &kept.into_iter().collect()).await
+    }
+
+    /// Deletes the records of this Release's SiteReleases, except of those with these UIDs.
+    pub(crate) async fn collect_site_records(&self, uids: Vec<&str>) -> Result<(), ReleaseError> {
+        self.delete_records(ROOT, OWNER, &uids.into_iter().chain([self.uid.as_str()]).collect()).await
+    }
+
+    /// Deletes the old records whose label `owner` has this UID, unless their `label` has one of the `kept` values.
+    async fn delete_records(
+        &self,
+        owner: &str,
+        label: &str,
+        kept: &BTreeSet<&str>,
+    ) -> Result<(), ReleaseError> {
+        let own = format!("{}?labelSelector={owner}%3D{}", collection(), self.uid);
         for secret in self.applier.list_metadata(&own).await? {
-            let key = secret.pointer("/metadata/labels").and_then(|labels| labels.get(KEY)?.as_str());
+            let value = secret.pointer("/metadata/labels").and_then(|labels| labels.get(label)?.as_str());
             let created = sampan_api::time::parse(text(&secret, "/metadata/creationTimestamp"));
             let is_new = created.is_some_and(|created| elapsed(created, Timestamp::now()) < MIN_AGE);
-            if !is_new && !kept.contains(&key.unwrap_or_default()) {
+            if !is_new && !value.is_some_and(|value| kept.contains(value)) {
                 let path = format!("{}/{}", collection(), text(&secret, "/metadata/name"));
                 optional(self.applier.request(Method::DELETE, &path, None).await)?;
             }

@@ -107,6 +107,9 @@ fn find_dead_end(live: &Value, changed: &Value) -> Option<&'static str> {
 impl Release {
     /// Those of the objects that would change how a Release gets its bundles.
     pub(crate) async fn source_changes(&self, objects: &[Value]) -> Result<Vec<Change>, ReleaseError> {
+        if self.site.is_some() {
+            return Ok(Vec::new());
+        }
         let (all, mut changes) = (self.list(COLLECTION).await?, Vec::new());
         for manifest in objects {
             if !is_release(manifest)

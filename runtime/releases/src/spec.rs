@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use sampan_api::duration::{InvalidDuration, parse_capped};
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::Window;
 
@@ -31,6 +32,9 @@ pub(crate) struct Spec {
     ready_timeout: Option<SpecDuration>,
     min_ready: Option<SpecDuration>,
     probation: Option<SpecDuration>,
+    /// These two are parsed by `fleet`, which shows their mistakes in the status.
+    pub(crate) site_selector: Option<Value>,
+    pub(crate) rollout_policy: Option<Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

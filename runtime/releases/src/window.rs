@@ -33,6 +33,14 @@ pub struct WindowError {
 }
 
 impl Window {
+    /// The window at a site with this time zone. One that is always open needs none.
+    #[must_use]
+    pub fn in_zone(&self, zone: Option<&str>) -> Self {
+        let is_limited = !(self.days.is_empty() && self.start_time.is_empty() && self.end_time.is_empty());
+        let time_zone = zone.filter(|_| is_limited).unwrap_or(&self.time_zone).to_owned();
+        Self { time_zone, ..self.clone() }
+    }
+
     /// When the window opens next; `None` if it is open at `now`.
     ///
     /// # Errors

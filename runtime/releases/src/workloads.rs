@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use sampan_api::selector::LabelSelector;
+use sampan_api::sites;
 use sampan_scheduler::plugins::tolerates_taint;
 use serde_json::{Value, json};
 
@@ -31,6 +32,11 @@ pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> 
 /// Whether an object's condition of this type is true.
 pub(crate) fn is(object: &Value, kind: &str) -> bool {
     condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
+}
+
+/// The site that the labels of a Node or a Namespace name.
+pub(crate) fn site_of(object: &Value) -> Option<&str> {
+    object.pointer("/metadata/labels")?.get(sites::LABEL)?.as_str().filter(|site| !site.is_empty())
 }
 
 /// Whether a node has a runtime for Linux containers.

@@ -65,3 +65,32 @@ async fn a_users_kind_with_the_same_plural_comes_first_in_discovery() {
         list["groups"].as_array().unwrap().iter().map(|group| group["name"].as_str().unwrap()).collect();
     assert!(names.ends_with(&["zoo.example", "sampan.dev"]), "{names:?}");
 }
+
+#[tokio::test]
+async fn a_release_is_for_sites_from_its_creation_on_and_its_waves_are_validated() {
+    let cluster = cluster().await;
+    let release = |name, spec| json!({"apiVersion": "sampan.dev/v1", "kind": "Release", "metadata": {"name": name}, "spec": spec});
+    let with =
+        |batch| json!({"siteSelector": {}, "rolloutPolicy": {"deviceSelection": {"sequence": [batch]}}});
+    for spec in [
+        json!({"rolloutPolicy": {}}),
+        with(json!({"limit": 0})),
+        with(json!({"limit": "101%"})),
+        with(json!({"successThreshold": "90"})),
+    ] {
+        cluster.post(RELEASES, &release("a", spec)).await.refusal(422, "Invalid");
+    }
+    for (name, spec) in
+        [("a", with(json!({"limit": 1}))), ("b", with(json!({"limit": "10%"}))), ("c", json!({}))]
+    {
+        cluster.post(RELEASES, &release(name, spec)).await.expect(201);
+    }
+    let other = json!({"matchLabels": {"kind": "shop"}});
+    for (name, selector, code) in [("a", other.clone(), 200), ("b", json!(null), 422), ("c", other, 422)] {
+        let patch = json!({"spec": {"siteSelector": selector, "rolloutPolicy": null}});
+        cluster.patch(&format!("{RELEASES}/{name}"), "merge-patch", &patch).await.expect(code);
+    }
+    let of_sites = "/apis/sampan.dev/v1/sitereleases";
+    cluster.get(of_sites).await.expect(200);
+    cluster.acting_as(UserInfo::node("a")).get(of_sites).await.refusal(403, "Forbidden");
+}

@@ -182,8 +182,16 @@ async fn cluster_context(
 /// name of the latter.
 async fn owners_of_data(applier: &Applier) -> Result<BTreeMap<String, String>, ApplyError> {
     let (mut owners, mut open) = (BTreeMap::new(), Vec::new());
-    for (_, kind, path) in DATA_KINDS {
-        for object in applier.list_metadata(path).await? {
+    let lists = match &applier.namespace {
+        // An object in a namespace owns nothing outside it.
+        Some(own) => {
+            vec![("PersistentVolumeClaim", format!("/api/v1/namespaces/{own}/persistentvolumeclaims"))]
+        }
+        None => DATA_KINDS.iter().map(|(_, kind, path)| (*kind, (*path).to_owned())).collect(),
+    };
+    let applier = &applier.unconfined();
+    for (kind, path) in lists {
+        for object in applier.list_metadata(&path).await? {
             open.push((format!("{}/{}", kind.to_lowercase(), text(&object, "/metadata/name")), object));
         }
     }

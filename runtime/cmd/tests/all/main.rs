@@ -62,6 +62,7 @@ mod releases;
 mod releases_charts;
 mod releases_random;
 mod releases_registry;
+mod releases_sites;
 mod request;
 mod restart;
 mod restores;

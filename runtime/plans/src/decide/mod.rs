@@ -5,6 +5,7 @@
 mod observe;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use sampan_releases::node_call::CallError;
 
+use self::turns::{Obstacle, Obstacles};
 use crate::machines::{Machine, Machines};
 use crate::protocol::{Action, Fetch, Location, Progress, Report, Stage};
 use crate::spec::Spec;
@@ -80,6 +82,8 @@ pub(crate) struct Decision {
     /// The polls just before the next decision.
     pub(crate) polls: Vec<Poll>,
     pub(crate) notices: Vec<PendingEvent>,
+    /// When the first window opens, if all are closed.
+    pub(crate) opening: Option<Timestamp>,
 }
 
 /// Advances the status.
@@ -90,18 +94,19 @@ pub(crate) fn decide(status: &mut Status, observed: &Observed<'_>) -> Decision {
     observe::select(status, observed);
     let fetching = observe::binaries(status, observed);
     observe::machines(status, observed);
-    let mut decision = Decision::default();
-    let opening = observed.spec.next_opening(observed.now);
-    let window = opening.map(|time| format!("the window opens at {}", time.strftime("%Y-%m-%dT%H:%M:%SZ")));
+    let obstacles = turns::obstacles(status, observed);
+    let wave = turns::advance_waves(status, observed, &obstacles);
+    let mut decision =
+        Decision { opening: turns::first_opening(status, observed, &obstacles), ..Decision::default() };
+    let window = decision.opening.map(|time| Obstacle::Window(time).to_string());
     if status.failure.is_some() {
         for entry in status.machines.iter_mut().filter(|it| matches!(it.step, Step::Staging | Step::Staged)) {
             entry.set(Step::Pending, "");
         }
     } else {
-        decision.begin = begin(status, observed, window.as_deref());
-        if window.is_none() {
-            admit(status, observed);
-        }
+        turns::withdraw(status, &obstacles, decision.opening);
+        decision.begin = begin(status, observed, &obstacles);
+        admit(status, observed, &obstacles);
     }
     decision.polls = polls(status, observed);
     let other = observed
@@ -109,7 +114,7 @@ pub(crate) fn decide(status: &mut Status, observed: &Observed<'_>) -> Decision {
         .pending_servers
         .first()
         .map(|name| format!("another Plan upgrades server {name} first"));
-    status.summarize(fetching.or(window).or(other), observed.now);
+    status.summarize(fetching.or(window).or(other).or(wave), observed.now);
     let changed = status.machines.iter().filter(|entry| before.get(&entry.name) != Some(&entry.step));
     decision.notices = changed.filter_map(notice).collect();
     if phase != (status.observed_generation, status.phase.clone()) {
@@ -140,7 +145,10 @@ fn conclusion(status: &Status) -> Option<PendingEvent> {
         None => (status.phase == "Complete").then(|| PendingEvent {
             is_warning: false,
             reason: "Complete",
-            message: format!("all selected machines are upgraded ({})", status.upgraded),
+            message: match status.message.as_str() {
+                "" => format!("all selected machines are upgraded ({})", status.upgraded),
+                failures => format!("{} machines are upgraded, and {failures}", status.upgraded),
+            },
         }),
     }
 }
@@ -203,14 +211,15 @@ impl Observed<'_> {
 }
 
 /// Lets staged machines restart. Each must have confirmed just now that it is staged.
-fn begin(status: &mut Status, observed: &Observed<'_>, window: Option<&str>) -> Vec<String> {
+fn begin(status: &mut Status, observed: &Observed<'_>, obstacles: &Obstacles) -> Vec<String> {
     let mut begun = Vec::new();
     for entry in status.machines.iter_mut().filter(|entry| entry.step == Step::Staged) {
         let Some(report) = observed.report(&entry.name) else { continue };
         let Some(binary) = status.binaries.get(&report.arch) else { continue };
+        let window = obstacles.get(&entry.name);
         entry.held_since.take_if(|_| window.is_some());
         let obstacle = window
-            .map(str::to_owned)
+            .map(ToString::to_string)
             .or_else(|| observed.quorum_obstacle(&entry.name).filter(|_| entry.server))
             .or_else(|| observed.hold(entry));
         if let Some(obstacle) = obstacle {
@@ -232,7 +241,7 @@ fn begin(status: &mut Status, observed: &Observed<'_>, window: Option<&str>) -> 
 }
 
 /// Gives pending machines their turn.
-fn admit(status: &mut Status, observed: &Observed<'_>) {
+fn admit(status: &mut Status, observed: &Observed<'_>, obstacles: &Obstacles) {
     let all = &status.machines;
     let mut servers = all.iter().filter(|entry| entry.server);
     let has_servers = servers.any(|entry| entry.step != Step::Done);
@@ -256,6 +265,8 @@ fn admit(status: &mut Status, observed: &Observed<'_>) {
             && entry.server == has_servers
             && !(has_followers && observed.is_leader(&entry.name))
             && !observed.others.busy.contains(&entry.name)
+            && !obstacles.contains_key(&entry.name)
+            && (entry.server || status.waves.as_ref().is_none_or(|waves| waves.admits(&entry.name)))
             && entry.running.as_ref().is_some_and(|running| status.binaries.contains_key(&running.arch))
     });
     for entry in candidates.take(free) {

@@ -23,7 +23,7 @@ pub(super) fn is_on_trial(report: &Report) -> bool {
 /// Gives each selected machine an entry. A changed Plan begins anew, but still follows the machines that are restarting.
 pub(super) fn select(status: &mut Status, observed: &Observed<'_>) {
     if std::mem::replace(&mut status.observed_generation, observed.generation) != observed.generation {
-        status.failure = None;
+        (status.failure, status.waves) = (None, None);
         status.binaries.clear();
         status.machines.retain(|entry| entry.step == Step::Upgrading);
     }
@@ -75,7 +75,7 @@ pub(super) fn binaries(status: &mut Status, observed: &Observed<'_>) -> Option<S
     })
 }
 
-/// Records the reports, and stops the Plan at the first failure.
+/// Records the reports, and stops the Plan at the first failure that no wave judges.
 pub(super) fn machines(status: &mut Status, observed: &Observed<'_>) {
     for entry in status.machines.iter_mut().filter(|entry| entry.step != Step::Failed) {
         match observed.responses.reports.get(&entry.name) {
@@ -110,7 +110,10 @@ pub(super) fn machines(status: &mut Status, observed: &Observed<'_>) {
         if entry.running.as_ref().is_some_and(runs_it) {
             entry.set(Step::Done, "");
         }
-        if entry.step == Step::Failed && status.failure.is_none() {
+        if entry.step == Step::Failed
+            && status.failure.is_none()
+            && (entry.server || observed.spec.policy.is_none())
+        {
             status.failure = Some(format!("{}: {}", entry.name, entry.message));
         }
     }

@@ -1,6 +1,7 @@
 //! The decisions, against simulated machines that respond to the polls.
 
 use jiff::SignedDuration;
+use sampan_releases::sites::Site;
 use sampan_upgrade::{RollbackCause, State};
 use serde_json::{Value, json};
 
@@ -386,4 +387,74 @@ fn a_machine_that_goes_back_after_its_confirmation_stops_the_plan_until_that_cha
         cluster.generation += 1;
         assert_eq!(cluster.finish(), [name]);
     }
+}
+
+fn at_site(cluster: &mut Cluster, name: &str, change: impl FnOnce(&mut Site)) {
+    change(cluster.machines.get_mut(name).unwrap().site.get_or_insert_default());
+}
+
+fn in_waves(threshold: &str) -> Cluster {
+    let sequence =
+        json!([{"selector": {"matchLabels": {"stage": "canary"}}, "successThreshold": "100%"}, {"limit": 2}]);
+    let policy = json!({"deviceSelection": {"sequence": sequence}, "successThreshold": threshold});
+    let names = ["s1", "a1", "a2", "a3", "a4", "a5", "a6"];
+    let mut cluster = Cluster::new(&names, &json!({"concurrency": 9, "rolloutPolicy": policy}));
+    at_site(&mut cluster, "a4", |site| site.labels = [("stage".into(), "canary".into())].into());
+    cluster
+}
+
+#[test]
+fn agents_follow_the_waves_and_an_offline_one_catches_up() {
+    let mut cluster = in_waves("100%");
+    cluster.plug("a1", false);
+    assert_eq!(cluster.finish(), ["s1", "a4", "a2 a3", "a5 a6"]);
+    cluster.says("Waiting", "a1: it is offline");
+    cluster.plug("a1", true);
+    assert_eq!(cluster.finish(), ["a1"]);
+    cluster.says("Complete", "");
+}
+
+#[test]
+fn a_failed_agent_stops_a_plan_only_below_the_threshold_of_its_wave() {
+    for (threshold, rest, phase, message) in [
+        ("50%", vec!["a3 a5 a6"], "Complete", "1 failed (a1: rolled back: it broke)"),
+        (
+            "51%",
+            vec![],
+            "Failed",
+            "wave 2 of 3: 1 of 2 failed, and 51% must succeed (a1: rolled back: it broke)",
+        ),
+    ] {
+        let mut cluster = in_waves(threshold);
+        for name in ["s1", "a4"] {
+            assert_eq!(cluster.settle(), [name]);
+            cluster.record(name, State::Confirmed);
+        }
+        assert_eq!(cluster.settle(), ["a1", "a2"]);
+        cluster.roll_back("a1", "it broke");
+        cluster.record("a2", State::Confirmed);
+        assert_eq!(cluster.finish(), rest);
+        cluster.says(phase, message);
+    }
+}
+
+#[test]
+fn a_site_holds_its_machines_and_gives_the_window_its_time_zone() {
+    let window = json!({"startTime": "20:00", "endTime": "23:00"});
+    let mut cluster = Cluster::new(&["s1", "a1", "a2", "a3", "a4"], &json!({"window": window}));
+    for (name, zone) in
+        [("s1", "Asia/Tokyo"), ("a2", "Asia/Tokyo"), ("a3", "Asia/Tokyo"), ("a4", "Moon/Base")]
+    {
+        at_site(&mut cluster, name, |site| site.variables = [("TZ".into(), zone.into())].into());
+    }
+    at_site(&mut cluster, "a2", |site| site.is_held = true);
+    assert_eq!(cluster.finish(), ["s1", "a3"]);
+    cluster.says("Waiting", "the window opens at 2030-01-01T20:00:00Z");
+    cluster.wait(8 * 60);
+    assert_eq!(cluster.finish(), ["a1"]);
+    cluster.says("Waiting", "a2: its site is held");
+    at_site(&mut cluster, "a2", |site| site.is_held = false);
+    cluster.wait(16 * 60);
+    assert_eq!(cluster.finish(), ["a2"]);
+    cluster.says("Waiting", "a4: the variable TZ of its site");
 }

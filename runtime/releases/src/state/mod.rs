@@ -6,6 +6,8 @@
 
 mod offer;
 mod probation;
+mod rollout;
+mod site;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,8 @@ use crate::error::ReleaseError;
 pub(crate) use offer::UNVERSIONED;
 pub use offer::{OfferError, Permission};
 pub(crate) use probation::{Probation, ProbationLimits, Stopwatch};
+pub(crate) use rollout::{Rollout, SiteCounts};
+pub(crate) use site::{Assignment, RevisionKey, SiteSummary, split_variables};
 pub(crate) use summary::Progress;
 pub(crate) use update::{Hooks, Report, Step, Switch, Update};
 
@@ -70,6 +74,16 @@ pub(crate) struct Status {
     pub(crate) kept: Vec<Target>,
     /// Why the running release's changes to a source of updates are not applied yet.
     pub(crate) source_change: Option<String>,
+    /// Present in a Release with a selector of sites. Its `current` is the newest good revision, and `next` the one in
+    /// the waves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rollout: Option<Rollout>,
+    /// The name of the site, in a SiteRelease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) site: Option<String>,
+    /// Why the site does not follow its Release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restriction: Option<String>,
     /// Whether the spec has any field; `bundle apply` sees only the status.
     pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
@@ -115,7 +129,8 @@ pub(crate) enum Origin {
 pub(crate) struct Revision {
     #[serde(flatten)]
     pub(crate) bundle: Bundle,
-    /// The key of the record with the variables; empty if the manifests are applied as they are.
+    /// The key of the record with the variables; empty if the manifests are applied as they are. A site has two keys
+    /// here: see [`split_variables`].
     pub(crate) variables: String,
     pub(crate) naming: Naming,
     /// The plain names of the images that workloads call by their pinned names.
@@ -235,9 +250,10 @@ impl Status {
         }
     }
 
-    /// Their bundles, and the available one.
+    /// Their bundles, the available one, and those of the sites.
     pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
-        self.revisions().map(|revision| &revision.bundle).chain(&self.available)
+        let of_sites = self.rollout.iter().flat_map(|rollout| &rollout.bundles);
+        self.revisions().map(|revision| &revision.bundle).chain(&self.available).chain(of_sites)
     }
 
     /// Takes over a bundle that was applied without a Release; returns whether there was no release yet.
@@ -253,9 +269,9 @@ impl Status {
         is_first
     }
 
-    /// Begins, replaces or drops the update, as far as it has not touched anything.
-    pub(crate) fn plan(&mut self, desired: &Desired, now: Timestamp) -> Vec<PendingEvent> {
-        if std::mem::replace(&mut self.observed_generation, desired.generation) != desired.generation {
+    /// Forgets the rejections that are old, or belong to another spec.
+    fn expire_rejections(&mut self, generation: i64, now: Timestamp) {
+        if std::mem::replace(&mut self.observed_generation, generation) != generation {
             self.rejected.clear();
         }
         // A bundle without a record would only be rejected again.
@@ -264,6 +280,11 @@ impl Status {
             refused.is_some_and(|refused| refused.digest == rejected.digest)
                 || now.duration_since(rejected.time).unsigned_abs() < REJECTION_TTL
         });
+    }
+
+    /// Begins, replaces or drops the update, as far as it has not touched anything.
+    pub(crate) fn plan(&mut self, desired: &Desired, now: Timestamp) -> Vec<PendingEvent> {
+        self.expire_rejections(desired.generation, now);
         self.configured = desired.is_configured;
         self.variables_error = desired.variables.as_ref().err().map(|error| chain(error));
         let revision = desired.variables.as_ref().ok().and_then(|variables| self.choose(variables, desired));
@@ -302,10 +323,14 @@ impl Status {
             self.available.iter().filter(|bundle| !desired.suspended || bundle.origin == Origin::File);
         let changed =
             self.current.iter().filter(|current| !desired.suspended && current.variables != variables);
-        let failed = self.failed.iter().filter(|failure| failure.variables.is_some());
-        let refused: Vec<&Failure> = failed.chain(&self.rejected).collect();
         let mut candidates = available.chain(changed.map(|current| &current.bundle)).map(with);
-        candidates.find(|revision| !refused.iter().any(|failure| failure.concerns(revision)))
+        candidates.find(|revision| !self.is_refused(revision))
+    }
+
+    /// Whether a revision was rejected, or has failed with these variables.
+    fn is_refused(&self, revision: &Revision) -> bool {
+        let failed = self.failed.iter().filter(|failure| failure.variables.is_some());
+        failed.chain(&self.rejected).any(|failure| failure.concerns(revision))
     }
 
     /// Records what the work of `seen` has found. It has no effect if that is no longer the step in progress.
@@ -413,7 +438,10 @@ impl Status {
             // The verdict is final; these steps are repeated until they are complete.
             return self.advance(update, &Report::Pending(why.to_owned()), now);
         }
-        if self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest) {
+        // A bundle that works at other sites may fail at one because of its variables.
+        if self.site.is_none()
+            && self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest)
+        {
             failure.variables = None;
         }
         if self.is_overdue() && update.hooks.is_none() {

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Failure, SourceErrorCause, Status, Step};
+use super::{Failure, Rollout, SourceErrorCause, Status, Step};
 
 /// What has become of a bundle that was offered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +33,10 @@ impl Status {
     }
 
     fn phase_and_message(&self) -> (String, String) {
+        if let Some((phase, message)) = self.rollout_in_progress() {
+            let source = self.source_error.as_ref().map(|error| format!("; {error}"));
+            return (phase.to_owned(), format!("{message}{}", source.unwrap_or_default()));
+        }
         let failure = self.failed.first().filter(|_| self.last_update_failed);
         let failed =
             failure.map(|failure| format!("version {} failed: {}", failure.version, failure.message));
@@ -75,13 +79,14 @@ impl Status {
             Some(why) => ("NotReady", format!("version {} is not ready: {why}", current.bundle.version)),
             None => ("Ready", format!("version {} is ready", current.bundle.version)),
         });
+        let running = running.map(|own| self.rollout.as_ref().map_or(own, Rollout::phase_at_rest));
         let (phase, message) = match (trouble, running) {
             (Some((phase, trouble)), Some(("NotReady", unready))) => (phase, format!("{trouble}; {unready}")),
             (Some(state), _) | (None, Some(state)) => state,
             (None, None) => ("Pending", "there is no bundle yet".to_owned()),
         };
-        let change = self.source_change.as_ref().map(|change| format!("; {change}"));
-        (phase.to_owned(), message + &change.unwrap_or_default())
+        let note = self.source_change.as_ref().or(self.restriction.as_ref()).map(|note| format!("; {note}"));
+        (phase.to_owned(), message + &note.unwrap_or_default())
     }
 
     /// Whether the URL's error is only that it has the release that failed last.
@@ -110,7 +115,9 @@ impl Status {
         let is_available = self.available.as_ref().is_some_and(|available| available.digest == digest);
         let failed = self.failed.iter().filter(|failure| failure.variables.is_none());
         let under_way = || Progress::Pending(format!("{}: {}", self.phase, self.message));
-        if is_next && !self.is_overdue() {
+        if let Some((Rollout::STOPPED, why)) = self.rollout_in_progress().filter(|_| is_next) {
+            Progress::Failed(why.to_owned())
+        } else if is_next && !self.is_overdue() {
             under_way()
         } else if let Some(failure) =
             self.rejected.iter().chain(failed).find(|failure| failure.digest == digest)

@@ -20,14 +20,27 @@ const MAX_NAMED_HOLDERS: usize = 3;
 const PAGE: usize = 100;
 
 impl Release {
-    /// Calls `visit` for each pod of the cluster that has not ended.
+    /// Calls `visit` for each pod of the cluster, or of a SiteRelease's nodes, that has not ended.
     pub(super) async fn visit_pods(
         &self,
         visit: &mut (dyn FnMut(&Value) + Send),
     ) -> Result<(), ReleaseError> {
+        let Some(site) = &self.site else { return self.visit_selected_pods("", visit).await };
+        for node in &site.assignment().nodes {
+            self.visit_selected_pods(&format!("&fieldSelector=spec.nodeName%3D{}", escape(node)), visit)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn visit_selected_pods(
+        &self,
+        query: &str,
+        visit: &mut (dyn FnMut(&Value) + Send),
+    ) -> Result<(), ReleaseError> {
         let mut from = String::new();
         loop {
-            let path = format!("/api/v1/pods?limit={PAGE}{from}");
+            let path = format!("/api/v1/pods?limit={PAGE}{query}{from}");
             let page = self.applier.request(http::Method::GET, &path, None).await?;
             for pod in items(&page, "/items") {
                 if !["Succeeded", "Failed"].contains(&text(pod, "/status/phase")) {

@@ -83,7 +83,9 @@ impl Release {
 
     /// The names of the volumes that were provisioned for claims which are younger than this Release.
     async fn created_since(&self) -> Result<Vec<String>, ReleaseError> {
-        let claims = self.list("/api/v1/persistentvolumeclaims").await?;
+        let namespace = self.site.as_ref().map(|site| format!("/namespaces/{}", site.namespace));
+        let claims =
+            self.list(&format!("/api/v1{}/persistentvolumeclaims", namespace.unwrap_or_default())).await?;
         let is_young = |claim: &&Value| text(claim, "/metadata/creationTimestamp") >= self.created.as_str();
         let volume = |claim: &Value| format!("{}{}", directory::PREFIX, text(claim, "/metadata/uid"));
         Ok(claims.iter().filter(is_young).map(volume).collect())

@@ -27,12 +27,14 @@ use tokio::time::Instant;
 
 use self::monitor::Monitored;
 use self::nodes::CompletedOrders;
+pub(crate) use self::objects::describe;
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::health::{Limits, Sample, Trial};
 use crate::installer::Task;
 use crate::package::Rendering;
 use crate::records;
+use crate::scope::Lane;
 use crate::state::{Desired, Naming, PendingEvent, Report, Revision, Status, Step, Update};
 
 /// Preparation and dry run are repeated before the switch if they are older than this.
@@ -40,6 +42,8 @@ const MAX_CHECK_AGE: Duration = Duration::from_secs(60);
 /// A step is looked at again after a tenth of its age, within these bounds.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// The longest pause at a site. There may be thousands, and watches report each change of their pods and workloads.
+const SITE_PAUSE: Duration = Duration::from_secs(600);
 /// The longest pause while a verdict on workloads is open.
 const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 /// Changes that watches report begin turns at most this often.
@@ -92,25 +96,32 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Works for ever.
+    /// Works until the object is deleted.
     pub(crate) async fn run(mut self) {
-        let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
+        let (release, mut backoff) = (self.release, Backoff::new(MIN_PAUSE, self.max_pause()));
         loop {
+            let permit = match &release.site {
+                Some(site) => site.permits.acquire(self.lane()).await,
+                None => None,
+            };
             let started = Instant::now();
             let pause = match Box::pin(self.reconcile()).await {
+                Err(ReleaseError::Deleted) => return,
                 Ok(pause) => {
                     backoff.reset();
                     pause
                 }
                 Err(error) => {
                     tracing::warn!(
-                        release = self.release.name,
+                        release = release.name,
+                        site = release.site_name(),
                         why = chain(&error),
                         "failed to update a release; retrying"
                     );
                     backoff.next_delay()
                 }
             };
+            drop(permit);
             if !pause.is_zero() {
                 drop(tokio::time::timeout(pause, self.signals.changed.notified()).await);
                 tokio::time::sleep_until(started + MIN_RECONCILE_INTERVAL).await;
@@ -118,9 +129,31 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Does the next piece of work; returns the pause before another one.
-    async fn reconcile(&mut self) -> Result<Duration, ReleaseError> {
+    fn max_pause(&self) -> Duration {
+        if self.release.site.is_some() { SITE_PAUSE } else { MAX_PAUSE }
+    }
+
+    /// What the next piece of work is likely to wait for.
+    fn lane(&self) -> Lane {
+        match self.working {
+            Some((Some((Step::Preparing, _)), _)) => Lane::Nodes,
+            Some((None, _)) if !self.are_images_distributed => Lane::Nodes,
+            _ => Lane::Api,
+        }
+    }
+
+    /// Begins, replaces or drops the update; returns the status.
+    async fn plan(&mut self) -> Result<Status, ReleaseError> {
         let release = self.release;
+        if let Some(site) = &release.site {
+            let assignment = site.assignment();
+            let own = records::key(self.variables.insert(json!(assignment.variables)));
+            let mut follow = |status: &mut Status, now| {
+                status.site = Some(site.name.clone());
+                status.follow(&assignment, &own, release.generation, now)
+            };
+            return release.update(&mut follow).await;
+        }
         let variables = self.read_variables().await;
         let desired = Desired {
             generation: release.generation,
@@ -128,10 +161,15 @@ impl<'a> Worker<'a> {
             is_configured: release.is_configured,
             variables,
         };
-        let status = release.update(&mut |status, now| status.plan(&desired, now)).await?;
+        release.update(&mut |status, now| status.plan(&desired, now)).await
+    }
+
+    /// Does the next piece of work; returns the pause before another one.
+    async fn reconcile(&mut self) -> Result<Duration, ReleaseError> {
+        let (release, status) = (self.release, self.plan().await?);
         release.is_committed.store(status.has_switched() || status.probation.is_some(), Ordering::Relaxed);
         let age = self.begin(&status);
-        let mut longest = MAX_PAUSE;
+        let mut longest = self.max_pause();
         if status.has_switched() {
             self.monitored = None;
         } else {
@@ -159,7 +197,8 @@ impl<'a> Worker<'a> {
             }
             return Ok(longest);
         };
-        let mut pause = (age / 10).clamp(MIN_PAUSE, MAX_PAUSE);
+        let shortest = if release.site.is_some() { TRIAL_PAUSE } else { MIN_PAUSE };
+        let mut pause = (age / 10).clamp(shortest, self.max_pause());
         let is_trial = matches!(next.step, Step::Verifying | Step::Restoring) && !status.is_overdue();
         let is_timed = is_trial || next.hooks.is_some();
         if is_timed {

@@ -11,7 +11,7 @@ use sampan_manifests::{DataDeletion, Target};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Signals, TRIAL_PAUSE, Worker};
+use super::{SITE_PAUSE, Signals, TRIAL_PAUSE, Worker};
 use crate::api::{self, Release};
 use crate::error::ReleaseError;
 use crate::health::{Recovery, Sample};
@@ -30,7 +30,8 @@ pub(super) struct Monitored {
     recovery: Recovery,
     /// Whether what a probation has held back is done.
     is_final: bool,
-    _watches: AbortOnDropHandle<()>,
+    /// Sites share the watches of their fleet.
+    _watches: Option<AbortOnDropHandle<()>>,
 }
 
 impl Worker<'_> {
@@ -47,7 +48,7 @@ impl Worker<'_> {
                     stopwatch: Stopwatch::new(Instant::now()),
                     recovery: Recovery::default(),
                     is_final: false,
-                    _watches: watch(release, &targets, &self.signals),
+                    _watches: release.site.is_none().then(|| watch(release, &targets, &self.signals)),
                     targets,
                 }
             }
@@ -79,16 +80,19 @@ impl Worker<'_> {
         };
         let after = release.update(&mut record).await?;
         let has_work = is_recovering || (after.probation.is_none() && after.current.is_some() && !is_final);
-        Ok(pause(&after, &sample, terms).min(if has_work { TRIAL_PAUSE / 2 } else { POLL_PAUSE }))
+        let pause = pause(release, &after, &sample, terms);
+        Ok(if has_work { pause.min(TRIAL_PAUSE / 2) } else { pause })
     }
 }
 
-fn pause(status: &Status, sample: &Sample, terms: ProbationLimits) -> Duration {
+fn pause(release: &Release, status: &Status, sample: &Sample, terms: ProbationLimits) -> Duration {
+    let (in_probation, afterwards) =
+        if release.site.is_some() { (SITE_PAUSE, SITE_PAUSE) } else { (PROBATION_PAUSE, POLL_PAUSE) };
     match (&status.probation, &sample.fault) {
         _ if status.has_switched() => Duration::ZERO,
         (Some(_), Some(_)) => TRIAL_PAUSE,
-        (Some(_), None) => (terms.period / 10).clamp(TRIAL_PAUSE / 2, PROBATION_PAUSE),
-        (None, _) => POLL_PAUSE,
+        (Some(_), None) => (terms.period / 10).clamp(TRIAL_PAUSE / 2, in_probation),
+        (None, _) => afterwards,
     }
 }
 

@@ -67,10 +67,6 @@ fn summary(messages: &[String]) -> Option<String> {
 }
 
 impl Release {
-    pub(super) async fn nodes(&self) -> Result<Vec<Value>, ReleaseError> {
-        self.list("/api/v1/nodes").await
-    }
-
     /// Gives each node the images that it needs, and collects their answers.
     pub(super) async fn distribute_images(
         &self,
@@ -119,7 +115,7 @@ impl Release {
         Ok(supply)
     }
 
-    /// The complete names of the images of all pods.
+    /// The complete names of the images of all pods on its nodes.
     pub(super) async fn images_in_use(&self) -> Result<BTreeSet<String>, ReleaseError> {
         let mut names = BTreeSet::<String>::new();
         self.visit_pods(&mut |pod| {

@@ -20,7 +20,7 @@ use crate::workloads::text;
 const MAX_KEPT: usize = 100;
 
 /// An object in messages.
-pub(super) fn describe(object: &Value) -> String {
+pub(crate) fn describe(object: &Value) -> String {
     format!("{} {}", text(object, "/kind"), text(object, "/metadata/name"))
 }
 
@@ -63,7 +63,8 @@ fn as_manifest(mut live: Value) -> Value {
 
 impl Release {
     pub(super) fn inventory(&self) -> Inventory {
-        Inventory::new(format!("release.{}", self.name))
+        let site = self.site.as_ref().map(|site| format!(".{}", site.namespace));
+        Inventory::new(format!("release.{}{}", self.name, site.unwrap_or_default()))
     }
 
     /// Records that these objects belong to the release, so that no directory of manifests deletes them.

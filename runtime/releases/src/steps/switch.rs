@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::objects::targets;
 use super::probe::{affects_readiness, exempt_name};
-use super::{MAX_CHECK_AGE, Worker};
+use super::{MAX_CHECK_AGE, SITE_PAUSE, Worker};
 use crate::Window;
 use crate::api::Release;
 use crate::package::Rendering;
@@ -25,9 +25,12 @@ impl Worker<'_> {
     ) -> Result<Report, Report> {
         let (release, now) = (self.release, Timestamp::now());
         let opening =
-            release.spec.window.next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
+            release.window().next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
         if let Some(opens) = opening {
-            *pause = Window::pause(now, opens);
+            *pause = match release.site {
+                Some(_) => elapsed(now, opens).min(SITE_PAUSE),
+                None => Window::pause(now, opens),
+            };
             return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
         }
         let holders = release.holders().await?;

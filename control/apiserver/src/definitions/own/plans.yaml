@@ -67,6 +67,63 @@ spec:
                   minimum: 1
                   maximum: 1000
                   description: How many agents are upgraded at a time. The default is 1.
+                rolloutPolicy:
+                  type: object
+                  description: The waves in which agents are updated.
+                  properties:
+                    deviceSelection:
+                      type: object
+                      properties:
+                        strategy: {type: string, enum: [BatchSequence]}
+                        sequence:
+                          type: array
+                          maxItems: 32
+                          description: The waves. A last one with all other agents follows them.
+                          items:
+                            type: object
+                            properties:
+                              selector:
+                                type: object
+                                description: Matches the labels of the nodes and of their sites' namespaces. The default is all.
+                                properties:
+                                  matchLabels:
+                                    type: object
+                                    additionalProperties: {type: string}
+                                  matchExpressions:
+                                    type: array
+                                    items:
+                                      type: object
+                                      required: [key, operator]
+                                      properties:
+                                        key: {type: string}
+                                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                                        values:
+                                          type: array
+                                          items: {type: string}
+                              limit:
+                                x-kubernetes-int-or-string: true
+                                minimum: 1
+                                pattern: "^(100|[1-9][0-9]?)%$"
+                                description: At most this many, or as many as bring the selected ones to this percentage. The default is all.
+                              successThreshold: {type: string, pattern: "^(100|[1-9]?[0-9])%$"}
+                    successThreshold:
+                      type: string
+                      pattern: "^(100|[1-9]?[0-9])%$"
+                      description: The share of each wave that must succeed, without those that are offline. The default is 90%.
+                    defaultUpdateTimeout:
+                      type: string
+                      pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
+                      description: After this time an update that has not ended counts as failed. The default is 24h.
+                    disruptionBudget:
+                      type: object
+                      description: Limits how many agents of a wave are updated at a time.
+                      properties:
+                        groupBy:
+                          type: array
+                          description: Keys of labels. The limits hold for each combination of their values.
+                          items: {type: string}
+                        maxUnavailable: {type: integer, minimum: 1}
+                        minAvailable: {type: integer, minimum: 0}
                 window:
                   type: object
                   description: When a machine's upgrade may begin. The default is any time.

@@ -24,6 +24,11 @@ spec:
         openAPIV3Schema:
           type: object
           description: Installs and updates the signed bundle that has the name of this object.
+          x-kubernetes-validations:
+            - rule: "(has(self.spec) && has(self.spec.siteSelector)) == (has(oldSelf.spec) && has(oldSelf.spec.siteSelector))"
+              message: "siteSelector cannot be added or removed: delete the Release, which leaves its objects, and create it again"
+            - rule: "!has(self.spec) || !has(self.spec.rolloutPolicy) || has(self.spec.siteSelector)"
+              message: rolloutPolicy needs a siteSelector
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -108,6 +113,81 @@ spec:
                       type: string
                       enum: [Reject, Empty]
                       description: Whether a variable with neither a value nor a default rejects the release, which is the default, or is empty.
+                siteSelector:
+                  type: object
+                  description: Installs the bundle into the namespace of each site whose namespace has these labels. An empty selector selects all sites.
+                  properties:
+                    matchLabels:
+                      type: object
+                      additionalProperties: {type: string}
+                    matchExpressions:
+                      type: array
+                      items:
+                        type: object
+                        required: [key, operator]
+                        properties:
+                          key: {type: string}
+                          operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                          values:
+                            type: array
+                            items: {type: string}
+                rolloutPolicy:
+                  type: object
+                  description: The waves in which sites are updated.
+                  properties:
+                    deviceSelection:
+                      type: object
+                      properties:
+                        strategy: {type: string, enum: [BatchSequence]}
+                        sequence:
+                          type: array
+                          maxItems: 32
+                          description: The waves. A last one with all other sites follows them.
+                          items:
+                            type: object
+                            properties:
+                              selector:
+                                type: object
+                                description: Matches the labels of the sites' namespaces. The default is all.
+                                properties:
+                                  matchLabels:
+                                    type: object
+                                    additionalProperties: {type: string}
+                                  matchExpressions:
+                                    type: array
+                                    items:
+                                      type: object
+                                      required: [key, operator]
+                                      properties:
+                                        key: {type: string}
+                                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                                        values:
+                                          type: array
+                                          items: {type: string}
+                              limit:
+                                x-kubernetes-int-or-string: true
+                                minimum: 1
+                                pattern: "^(100|[1-9][0-9]?)%$"
+                                description: At most this many, or as many as bring the selected ones to this percentage. The default is all.
+                              successThreshold: {type: string, pattern: "^(100|[1-9]?[0-9])%$"}
+                    successThreshold:
+                      type: string
+                      pattern: "^(100|[1-9]?[0-9])%$"
+                      description: The share of each wave that must succeed, without those that are offline. The default is 90%.
+                    defaultUpdateTimeout:
+                      type: string
+                      pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'
+                      description: After this time an update that has not ended counts as failed. The default is 24h.
+                    disruptionBudget:
+                      type: object
+                      description: Limits how many sites of a wave are updated at a time.
+                      properties:
+                        groupBy:
+                          type: array
+                          description: Keys of labels. The limits hold for each combination of their values.
+                          items: {type: string}
+                        maxUnavailable: {type: integer, minimum: 1}
+                        minAvailable: {type: integer, minimum: 0}
                 window:
                   type: object
                   description: When an update may begin. The default is any time.
@@ -138,5 +218,5 @@ spec:
                   description: How long all workloads must stay ready without a restart. The default is 15s.
             status:
               type: object
-              description: The running release (current), the update in progress (next), failed releases, the latest first (failed), and the objects that were not pruned (kept).
+              description: The running release (current), the update in progress (next), failed releases, the latest first (failed), the objects that were not pruned (kept), and the progress at the sites (rollout).
               x-kubernetes-preserve-unknown-fields: true

@@ -1,0 +1,91 @@
+//! A Release for many sites, with real agents. The decisions have their tests in `sampan-releases`.
+
+use serde_json::{Value, json};
+
+use crate::agents::{joining, node_ready};
+use crate::machine::first;
+use crate::releases::{App, Site, Vendor};
+
+/// Waits until a site's only pod runs a version; returns its variable `SITE`.
+async fn runs(api: &Site, site: &str, version: &str) -> Value {
+    let is_alone = |pods: &Value| {
+        let pod = &pods["items"][0];
+        pods["items"][1].is_null()
+            && pod["spec"]["containers"][0]["env"][0]["value"] == version
+            && pod["status"]["containerStatuses"][0]["ready"] == true
+    };
+    let mut pods = api.until(&format!("/api/v1/namespaces/site-{site}/pods"), &is_alone).await;
+    pods["items"][0]["spec"]["containers"][0]["env"][1]["value"].take()
+}
+
+async fn reaches(api: &Site, site: &str, message: &str) {
+    let path = format!("/apis/sampan.dev/v1/namespaces/site-{site}/sitereleases/shop");
+    api.until(&path, &|one| one["status"]["message"].as_str().is_some_and(|text| text.contains(message)))
+        .await;
+}
+
+async fn patch(api: &Site, path: &str, metadata: Value) {
+    api.send("PATCH", &format!("/api/v1/{path}"), &json!({"metadata": metadata})).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sites_get_a_release_in_waves_with_their_variables_and_only_in_their_namespaces() {
+    let (vendor, server) = (Vendor::new(), first(&[]).await);
+    let (api, data) = (Site(server.client().await), server.data_dir());
+    let mut agents = ["a", "b"].map(|name| joining(name, &server));
+    agents.iter_mut().for_each(|agent| agent.spawn());
+    for (site, stage) in [("a", "stable"), ("b", "canary"), ("offline", "stable")] {
+        let metadata =
+            json!({"name": format!("site-{site}"), "labels": {"sampan.dev/site": site, "stage": stage}});
+        api.send("POST", "/api/v1/namespaces", &json!({"metadata": metadata})).await.unwrap();
+    }
+    for agent in &agents {
+        node_ready(&api.0, agent, "True").await;
+        patch(&api, &format!("nodes/{}", agent.name), json!({"labels": {"sampan.dev/site": agent.name}}))
+            .await;
+    }
+    let variables = json!({"metadata": {"name": "site"}, "data": {"SITE": "harbour"}});
+    api.send("POST", "/api/v1/namespaces/site-a/configmaps", &variables).await.unwrap();
+    let selector = json!({"matchExpressions": [{"key": "stage", "operator": "Exists"}]});
+    let policy =
+        json!({"deviceSelection": {"sequence": [{"selector": {"matchLabels": {"stage": "canary"}}}]}});
+    api.configure(json!({"siteSelector": selector, "rolloutPolicy": policy, "minReady": "0s"})).await;
+    assert_eq!(vendor.apply(&vendor.make("1", App::Works), &data, &["--wait"]), None);
+    api.reaches("Ready", "version 1 runs at 2 of 3 sites, 1 offline").await;
+    assert_eq!([runs(&api, "a", "1").await, runs(&api, "b", "1").await], ["harbour", "b"]);
+    assert!(api.get("/api/v1/namespaces/shop").await.is_null());
+
+    let outside = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "namespace": "kube-system"}});
+    let refused = vendor.apply(&vendor.pack("2", &[outside]), &data, &["--wait"]).unwrap();
+    assert!(refused.contains("only objects in the namespace site-b are allowed"), "{refused}");
+    assert!(api.get("/api/v1/namespaces/kube-system/configmaps/x").await.is_null());
+
+    api.configure(json!({"minReady": "1h", "readyTimeout": "4s"})).await;
+    let failed = vendor.apply(&vendor.make("3", App::Crashes), &data, &["--wait"]).unwrap();
+    assert!(
+        failed.contains("stopped in wave 1 of 2") && failed.contains("b: not ready within 4s"),
+        "{failed}"
+    );
+    runs(&api, "b", "1").await;
+    assert!(api.get("/api/v1/namespaces/site-a/configmaps/only-3").await.is_null());
+
+    // A site that leaves the selector keeps what it has.
+    patch(&api, "namespaces/site-a", json!({"labels": {"stage": null}})).await;
+    reaches(&api, "a", "does not select the site").await;
+    api.configure(json!({"minReady": "0s", "readyTimeout": "5m"})).await;
+    assert_eq!(vendor.apply(&vendor.make("4", App::Works), &data, &["--wait"]), None);
+    runs(&api, "b", "4").await;
+    runs(&api, "a", "1").await;
+    for (site, is_there) in [("a", true), ("b", false)] {
+        assert_eq!(
+            api.get(&format!("/api/v1/namespaces/site-{site}/configmaps/only-1")).await.is_object(),
+            is_there
+        );
+    }
+
+    patch(&api, "namespaces/site-a", json!({"labels": {"stage": "stable"}})).await;
+    patch(&api, "namespaces/site-b", json!({"annotations": {"pin.sampan.dev/shop": "1"}})).await;
+    runs(&api, "a", "4").await;
+    reaches(&api, "b", "version 1 is ready; the site is pinned").await;
+    agents.iter_mut().for_each(|agent| agent.stop());
+}

@@ -1,0 +1,263 @@
+//! Decides which revision each site of a Release is to run. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use sampan_api::selector::{LabelSelector, SelectorError};
+
+use crate::sites::Site;
+use crate::spec::Spec;
+use crate::state::{
+    Assignment, PendingEvent, Revision, RevisionKey, Rollout, SiteCounts, SiteSummary, Status, Step,
+};
+use crate::waves::{Member, Policy, Progress, Verdict};
+
+/// The variable with a site's name, unless the site sets it.
+const NAME_VARIABLE: &str = "SITE";
+
+/// The fields of a spec that choose sites.
+pub(super) struct Selection {
+    selector: LabelSelector,
+    policy: Policy,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SelectionError {
+    #[error("invalid siteSelector")]
+    Selector(#[source] SelectorError),
+    #[error("invalid rolloutPolicy")]
+    Policy(#[source] serde_json::Error),
+}
+
+/// A site with its nodes and its SiteRelease.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SiteState {
+    pub(super) site: Site,
+    pub(super) nodes: Vec<SiteNode>,
+    /// `None` without a SiteRelease.
+    pub(super) summary: Option<SiteSummary>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SiteNode {
+    pub(super) name: String,
+    pub(super) site: String,
+    pub(super) is_ready: bool,
+    pub(super) is_cordoned: bool,
+    /// See [`crate::mirror::node_state`].
+    pub(super) state: u64,
+}
+
+/// All that a decision depends on, besides the status.
+pub(super) struct Observed<'a> {
+    pub(super) release: &'a str,
+    pub(super) spec: &'a Spec,
+    pub(super) selection: &'a Selection,
+    pub(super) sites: &'a BTreeMap<String, SiteState>,
+}
+
+impl Selection {
+    pub(super) fn of(spec: &Spec) -> Result<Self, SelectionError> {
+        let selector =
+            LabelSelector::from_json(spec.site_selector.as_ref()).map_err(SelectionError::Selector)?;
+        let policy =
+            spec.rollout_policy.as_ref().map_or_else(|| Ok(Policy::all_at_once()), sampan_client::from_json);
+        Ok(Self { selector, policy: policy.map_err(SelectionError::Policy)? })
+    }
+
+    /// Selects no site, so that only the updates that have switched go on.
+    pub(super) fn nothing() -> Self {
+        Self { selector: LabelSelector::nothing(), policy: Policy::all_at_once() }
+    }
+}
+
+impl SiteState {
+    /// Whether any of its nodes is ready.
+    pub(super) fn is_reachable(&self) -> bool {
+        self.nodes.iter().any(|node| node.is_ready)
+    }
+
+    /// Whether a wave can count on it: its update would wait for no node.
+    fn is_online(&self) -> bool {
+        self.is_reachable() && self.nodes.iter().all(|node| node.is_ready || node.is_cordoned)
+    }
+}
+
+impl<'a> Observed<'a> {
+    fn selected(&self) -> impl Iterator<Item = (&'a String, &'a SiteState)> {
+        self.sites.iter().filter(|(_, state)| self.selection.selector.matches(&state.site.labels))
+    }
+
+    /// A site as the waves of a revision see it.
+    fn member(
+        &self,
+        name: &'a str,
+        state: &'a SiteState,
+        target: &RevisionKey,
+        now: Timestamp,
+    ) -> Member<'a> {
+        let opening = self.spec.window.in_zone(state.site.time_zone()).next_opening(now);
+        let (is_online, is_window_open) = (state.is_online(), opening == Ok(None));
+        let none = SiteSummary::default();
+        let summary = state.summary.as_ref().unwrap_or(&none);
+        let failure = summary.failures.iter().find(|(key, _)| key == target).map(|(_, why)| why.clone());
+        let step = summary.next.as_ref().filter(|(key, _)| key == target).map(|(_, step)| *step);
+        let progress =
+            match (failure.or(opening.err().filter(|_| is_online).map(|error| error.to_string())), step) {
+                _ if summary.running.as_ref() == Some(target) => Progress::Succeeded,
+                _ if state.site.is_held || state.site.pins.contains_key(self.release) => Progress::Excluded,
+                (Some(why), _) => Progress::Failed(why),
+                (None, Some(Step::Applying)) => Progress::Working,
+                (None, Some(Step::Waiting)) if !is_window_open => Progress::Pending,
+                (None, Some(_)) if is_online => Progress::Working,
+                (None, _) => Progress::Pending,
+            };
+        Member { name, labels: &state.site.labels, progress, is_online, is_window_open }
+    }
+}
+
+/// Advances the waves, and records what the sites have.
+pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestamp) -> Vec<PendingEvent> {
+    status.begin_waves();
+    let (mut events, newest) = (Vec::new(), status.newest().cloned());
+    if let Some(newest) = &newest {
+        let (key, version) = (newest.key(), &newest.bundle.version);
+        let members: Vec<_> =
+            observed.selected().map(|(name, state)| observed.member(name, state, &key, now)).collect();
+        let rollout = status.rollout.get_or_insert_default();
+        let wave = rollout.waves.current();
+        // Otherwise the waves rest: their revision was withdrawn, or the Release is suspended.
+        let is_active = rollout.is_for(newest) && rollout.invalid.is_none();
+        let verdict = is_active.then(|| rollout.waves.advance(&observed.selection.policy, &members, now));
+        rollout.sites = count(rollout, &members, observed);
+        let sites = describe(rollout.sites, &members, observed);
+        rollout.message = match &verdict {
+            Some(Verdict::Running(state)) => format!("version {version} is in {state}; it runs at {sites}"),
+            Some(Verdict::Stopped(why)) => {
+                format!("version {version} has stopped in {why}; it runs at {sites}")
+            }
+            Some(Verdict::Complete) | None => format!("version {version} runs at {sites}"),
+        };
+        if matches!(verdict, Some(Verdict::Running(_))) && rollout.waves.current() != wave {
+            let message = format!("version {version} begins wave {}", rollout.waves.current());
+            events.push(PendingEvent { is_warning: false, reason: "Wave", message });
+        }
+        events.extend(verdict.into_iter().flat_map(|verdict| status.conclude_waves(&verdict, now)));
+    }
+    record_needs(status.rollout.get_or_insert_default(), observed);
+    events
+}
+
+/// Whether a site that runs the newest revision is online and not ready.
+fn is_unready(member: &Member<'_>, observed: &Observed<'_>) -> bool {
+    let summary = observed.sites.get(member.name).and_then(|state| state.summary.as_ref());
+    member.progress == Progress::Succeeded
+        && member.is_online
+        && summary.is_some_and(|summary| !summary.is_ready)
+}
+
+fn count(rollout: &Rollout, members: &[Member<'_>], observed: &Observed<'_>) -> SiteCounts {
+    let mut counts = SiteCounts { total: members.len(), ..SiteCounts::default() };
+    for member in members {
+        counts.not_ready += usize::from(is_unready(member, observed));
+        match member.progress {
+            Progress::Succeeded => counts.updated += 1,
+            Progress::Excluded => counts.held += 1,
+            Progress::Failed(_) => counts.failed += 1,
+            _ if rollout.waves.has_failed(member.name) => counts.failed += 1,
+            _ if !member.is_online => counts.offline += 1,
+            Progress::Working => counts.updating += 1,
+            Progress::Pending => {}
+        }
+    }
+    counts
+}
+
+/// Such as `16 of 20 sites, 3 offline, 1 failed (shop-7)`.
+fn describe(counts: SiteCounts, members: &[Member<'_>], observed: &Observed<'_>) -> String {
+    let failed = members.iter().find(|member| matches!(member.progress, Progress::Failed(_)));
+    let unready = members.iter().find(|member| is_unready(member, observed));
+    let parts = [
+        (counts.not_ready, "not ready", unready),
+        (counts.updating, "updating", None),
+        (counts.offline, "offline", None),
+        (counts.held, "held or pinned", None),
+        (counts.failed, "failed", failed),
+    ];
+    let parts =
+        parts.into_iter().filter(|(count, ..)| *count > 0).map(|(count, state, example)| match example {
+            Some(member) => {
+                format!(", {count} {state} ({}{})", member.name, if count > 1 { ", …" } else { "" })
+            }
+            None => format!(", {count} {state}"),
+        });
+    format!("{} of {} sites{}", counts.updated, counts.total, String::from_iter(parts))
+}
+
+/// Records the bundles and variables that any site may need, so that no server deletes them.
+fn record_needs(rollout: &mut Rollout, observed: &Observed<'_>) {
+    let summaries = || observed.sites.values().filter_map(|state| state.summary.as_ref());
+    let own = || rollout.before.iter().chain(&rollout.target);
+    let pins: BTreeSet<&String> =
+        observed.sites.values().filter_map(|state| state.site.pins.get(observed.release)).collect();
+    let pinned = rollout.bundles.iter().filter(|bundle| pins.contains(&bundle.version));
+    let bundles =
+        summaries().flat_map(|summary| &summary.bundles).chain(own().map(|one| &one.bundle)).chain(pinned);
+    let bundles: BTreeMap<_, _> = bundles.map(|bundle| ((&bundle.digest, &bundle.record), bundle)).collect();
+    let variables = summaries().flat_map(|summary| &summary.variables).chain(own().map(|one| &one.variables));
+    (rollout.bundles, rollout.variables) =
+        (bundles.into_values().cloned().collect(), variables.cloned().collect());
+}
+
+/// What a site is told, by a status that [`decide`] has advanced.
+pub(super) fn assign(status: &Status, observed: &Observed<'_>, name: &str, state: &SiteState) -> Assignment {
+    let mut variables = state.site.variables.clone();
+    variables.entry(NAME_VARIABLE.to_owned()).or_insert_with(|| name.to_owned());
+    let resting = Assignment {
+        is_selected: observed.selection.selector.matches(&state.site.labels),
+        is_suspended: true,
+        variables,
+        time_zone: state.site.time_zone().map(str::to_owned),
+        nodes: state.nodes.iter().map(|node| node.name.clone()).collect(),
+        ..Assignment::default()
+    };
+    let Some(rollout) = status.rollout.as_ref().filter(|_| resting.is_selected) else {
+        return Assignment {
+            restriction: Some("the Release does not select the site".to_owned()),
+            ..resting
+        };
+    };
+    if state.site.is_held {
+        return Assignment { restriction: Some("the site is held".to_owned()), ..resting };
+    }
+    let following = Assignment { is_suspended: observed.spec.suspend, ..resting };
+    if let Some(version) = state.site.pins.get(observed.release) {
+        let is_there =
+            state.summary.as_ref().is_some_and(|summary| summary.version.as_ref() == Some(version));
+        let wanted = find_version(status, rollout, version).filter(|_| !is_there);
+        let lack = if is_there || wanted.is_some() { "" } else { ", which the servers do not have" };
+        let restriction = Some(format!("the site is pinned to version {version}{lack}"));
+        return Assignment { wanted, restriction, ..following };
+    }
+    let next = status.next.as_ref().map(|next| &next.revision);
+    if let Some(next) = next.filter(|next| rollout.is_for(next) && rollout.waves.admits(name)) {
+        return Assignment { wanted: Some(next.clone()), ..following };
+    }
+    // A site goes back from a revision that the source has withdrawn only if downgrades are allowed.
+    let is_withdrawn = next.is_none() && status.available.is_none() && status.variables_error.is_none();
+    let mut ahead: Vec<_> =
+        rollout.target.iter().map(Revision::key).chain(rollout.abandoned.clone()).collect();
+    let good = status.current.as_ref().map(Revision::key);
+    ahead.retain(|key| Some(key) != good.as_ref() && !(is_withdrawn && observed.spec.allow_downgrade));
+    let restriction = (good.is_none() && next.is_some()).then(|| "the site waits for its wave".to_owned());
+    Assignment { wanted: status.current.clone(), ahead, restriction, ..following }
+}
+
+/// The revision for a site that is pinned to a version. An old bundle gets the Release's present variables.
+fn find_version(status: &Status, rollout: &Rollout, version: &str) -> Option<Revision> {
+    let mut revisions = status.current.iter().chain(&rollout.target).chain(&rollout.before);
+    revisions.find(|revision| revision.bundle.version == version).cloned().or_else(|| {
+        let bundle = rollout.bundles.iter().find(|bundle| bundle.version == version)?.clone();
+        Some(Revision { bundle, ..status.current.as_ref().or(status.newest())?.clone() })
+    })
+}

@@ -1,0 +1,233 @@
+//! Whole rollouts over the real state machines of a Release and its sites. All statuses are written and read again between
+//! any two steps.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::*;
+use crate::spec::Spec;
+use crate::state::{Bundle, Naming, Origin, Permission, Progress, Step, Switch};
+
+/// Noon in UTC.
+const NOW: Timestamp = Timestamp::constant(12 * 3600, 0);
+
+/// The sites are named by letters, from `a`.
+struct Cluster {
+    spec: Spec,
+    /// The key of the Release's variables.
+    common: &'static str,
+    status: Status,
+    sites: BTreeMap<String, SiteState>,
+    statuses: BTreeMap<String, Status>,
+    /// The version that never gets ready. Neither does any at a site with the variable `BROKEN`.
+    broken: &'static str,
+}
+
+fn stored(status: &mut Status) {
+    status.summarize(NOW);
+    *status = serde_json::from_value(json!(status)).unwrap();
+}
+
+impl Cluster {
+    fn new(names: &str, spec: Value) -> Self {
+        let (spec, status) = (sampan_client::from_json(&spec).unwrap(), Status::default());
+        let mut cluster =
+            Self { spec, common: "", status, sites: BTreeMap::new(), statuses: BTreeMap::new(), broken: "" };
+        names.chars().for_each(|name| cluster.plug(&name.to_string(), true));
+        cluster
+    }
+
+    /// Sites that run version 1, with a canary and then two at a time.
+    fn running(names: &str) -> Self {
+        let policy = json!({"deviceSelection": {"sequence": [{"limit": 1}, {"limit": 2}]}});
+        let selector = json!({"matchExpressions": [{"key": "closed", "operator": "DoesNotExist"}]});
+        let mut cluster = Self::new(names, json!({"siteSelector": selector, "rolloutPolicy": policy}));
+        cluster.release("1");
+        cluster
+    }
+
+    fn site(&mut self, name: &str) -> &mut crate::sites::Site {
+        &mut self.sites.get_mut(name).unwrap().site
+    }
+
+    fn plug(&mut self, name: &str, is_ready: bool) {
+        self.sites.entry(name.to_owned()).or_default().nodes =
+            vec![SiteNode { is_ready, ..SiteNode::default() }];
+    }
+
+    fn release(&mut self, version: &str) -> Vec<String> {
+        let (version, digest) = (version.to_owned(), format!("digest of {version}"));
+        let bundle = Bundle { version, record: digest.clone(), digest, origin: Origin::Url, refusal: None };
+        self.status.offer(bundle, Permission::Newer).unwrap();
+        self.settle()
+    }
+
+    /// One decision, and one step at each site. Returns the sites that have switched.
+    fn round(&mut self) -> String {
+        let (suspended, variables) = (self.spec.suspend, Ok(self.common.to_owned()));
+        self.status.plan(&Desired { generation: 1, suspended, is_configured: true, variables }, NOW);
+        for (name, state) in &mut self.sites {
+            state.summary = self.statuses.get(name).map(Status::site_summary);
+        }
+        let selection = Selection::of(&self.spec).unwrap();
+        let observed =
+            Observed { release: "shop", spec: &self.spec, selection: &selection, sites: &self.sites };
+        decide(&mut self.status, &observed, NOW);
+        stored(&mut self.status);
+        let mut switched = String::new();
+        for (name, state) in self.sites.iter().filter(|(_, state)| state.is_reachable()) {
+            let (assignment, status) = (
+                assign(&self.status, &observed, name, state),
+                self.statuses.entry(name.clone()).or_default(),
+            );
+            status.site = Some(name.clone());
+            status.follow(&assignment, &records::key(&json!(assignment.variables)), 1, NOW);
+            if let Some(next) = status.next.clone() {
+                assert!(self.status.bundles().any(|kept| *kept == next.revision.bundle));
+                let is_broken = next.revision.bundle.version == self.broken
+                    || state.site.variables.contains_key("BROKEN");
+                let window = self.spec.window.in_zone(assignment.time_zone.as_deref());
+                let report = match next.step {
+                    Step::Preparing if next.has_leftovers => Report::LeftoversRemoved,
+                    Step::Preparing => Report::Prepared(Naming::Pinned, BTreeSet::new()),
+                    Step::Waiting if window.next_opening(NOW) != Ok(None) => Report::Pending(String::new()),
+                    Step::Waiting => Report::Cleared(Switch::default()),
+                    Step::Verifying if is_broken => Report::Failed("it broke".into()),
+                    _ => Report::Done,
+                };
+                switched.push_str(if next.step == Step::Applying { name } else { "" });
+                status.advance(&next, &report, NOW);
+            }
+            stored(status);
+        }
+        switched
+    }
+
+    /// Runs until nothing changes; returns the groups of sites that have switched together.
+    fn settle(&mut self) -> Vec<String> {
+        let groups = (0..50).map(|_| self.round()).filter(|group| !group.is_empty()).collect();
+        let before = (self.status.clone(), self.statuses.clone());
+        self.round();
+        assert_eq!((&self.status, &self.statuses), (&before.0, &before.1));
+        groups
+    }
+
+    /// The version of each site.
+    fn versions(&self) -> String {
+        let version = |name| Some(self.statuses.get(name)?.current.as_ref()?.bundle.version.as_str());
+        self.sites.keys().map(|name| version(name).unwrap_or("-")).collect()
+    }
+
+    #[track_caller]
+    fn says(&self, phase: &str, part: &str) {
+        assert!(self.status.phase == phase && self.status.message.contains(part), "{:#?}", self.status);
+    }
+}
+
+#[test]
+fn offline_and_new_sites_get_the_newest_good_version_and_not_one_that_has_stopped() {
+    let mut cluster = Cluster::running("abcde");
+    cluster.plug("b", false);
+    assert_eq!(cluster.release("2"), ["a", "cd", "e"]);
+    cluster.says("Ready", "version 2 runs at 4 of 5 sites, 1 offline");
+    cluster.broken = "3";
+    assert_eq!(cluster.release("3"), ["a"]);
+    cluster.says(
+        "Stopped",
+        "version 3 has stopped in wave 1 of 3: 1 of 1 failed, and 90% must succeed (a: it broke)",
+    );
+    assert!(matches!(cluster.status.progress("digest of 3"), Progress::Failed(_)));
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("21222", "RolledBack"));
+    cluster.plug("b", true);
+    cluster.plug("f", true);
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["bf".into()], "222222".into()));
+    assert_eq!(cluster.release("4"), ["a", "bc", "def"]);
+    assert_eq!(cluster.status.progress("digest of 4"), Progress::Ready);
+    let kept: BTreeSet<_> = cluster.status.bundles().map(|bundle| bundle.version.as_str()).collect();
+    assert_eq!(kept, ["2", "4"].into());
+}
+
+#[test]
+fn a_site_with_a_bad_setting_goes_back_alone_and_tries_again_when_that_is_corrected() {
+    let mut cluster = Cluster::running("abcd");
+    cluster.site("b").variables.insert("BROKEN".into(), String::new());
+    assert_eq!(cluster.settle(), ["b"]);
+    cluster.says("Ready", "4 of 4");
+    assert_eq!((cluster.release("2"), cluster.versions()), (vec!["a".into(), "bc".into()], "2121".into()));
+    cluster.says("Stopped", "wave 2 of 3");
+    cluster.site("b").variables.clear();
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["b".into(), "d".into()], "2222".into()));
+}
+
+#[test]
+fn sites_keep_a_withdrawn_version_unless_downgrades_are_allowed() {
+    let mut cluster = Cluster::running("abc");
+    cluster.site("b").variables.insert("BROKEN".into(), String::new());
+    cluster.release("2");
+    assert_eq!((cluster.release("1"), cluster.versions()), (vec![], "212".into()));
+    cluster.spec.allow_downgrade = true;
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["ac".into()], "111".into()));
+}
+
+#[test]
+fn held_pinned_and_unselected_sites_stay_and_block_nobody() {
+    let mut cluster = Cluster::running("abcde");
+    cluster.site("a").is_held = true;
+    cluster.site("a").variables.insert("NEW".into(), String::new());
+    cluster.site("b").pins.insert("shop".into(), "1".into());
+    cluster.site("c").labels.insert("closed".into(), String::new());
+    cluster.site("d").pins.insert("other".into(), "1".into());
+    assert_eq!(cluster.release("2"), ["d", "e"]);
+    cluster.says("Ready", "2 of 4 sites, 2 held or pinned");
+    cluster.release("3");
+    cluster.site("a").is_held = false;
+    cluster.site("d").pins.insert("shop".into(), "1".into());
+    cluster.site("e").pins.insert("shop".into(), "9".into());
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["ad".into()], "31113".into()));
+    assert!(cluster.statuses["e"].message.ends_with("pinned to version 9, which the servers do not have"));
+}
+
+#[test]
+fn a_change_of_the_releases_variables_goes_through_the_waves_unless_it_is_suspended() {
+    let mut cluster = Cluster::running("abcd");
+    (cluster.common, cluster.spec.suspend) = ("new", true);
+    assert!(cluster.settle().is_empty());
+    cluster.spec.suspend = false;
+    assert_eq!(cluster.settle(), ["a", "bc", "d"]);
+}
+
+#[test]
+fn a_stop_withdraws_the_update_from_sites_that_wait_for_their_window() {
+    let mut cluster = Cluster::new("ab", json!({"siteSelector": {}, "rolloutPolicy": {}}));
+    cluster.site("b").variables.insert("TZ".into(), "Asia/Tokyo".into());
+    cluster.release("1");
+    cluster.spec.window =
+        sampan_client::from_json(&json!({"startTime": "20:00", "endTime": "23:00"})).unwrap();
+    assert_eq!(cluster.release("2"), ["b"]);
+    cluster.says("RollingOut", "1 of 2 updated, and the others wait for their windows");
+    assert_eq!(cluster.statuses["a"].phase, "Waiting");
+    cluster.broken = "3";
+    assert_eq!(cluster.release("3"), ["b"]);
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("12", "Ready"));
+}
+
+#[test]
+fn a_version_that_breaks_during_the_probation_is_not_good_any_more() {
+    let mut cluster = Cluster::running("abc");
+    cluster.plug("c", false);
+    cluster.release("2");
+    cluster.says("Ready", "version 2");
+    let sample = crate::health::Sample { fault: Some("it broke".into()), ..Default::default() };
+    let limits =
+        crate::state::ProbationLimits { period: Duration::from_secs(60), ready_timeout: Duration::ZERO };
+    let lap = crate::state::Stopwatch::new(Instant::now()).lap(&sample, limits, Instant::now());
+    cluster.statuses.get_mut("a").unwrap().supervise(&sample, lap, limits, NOW);
+    cluster.settle();
+    cluster.says("Stopped", "it broke during its probation");
+    cluster.plug("c", true);
+    cluster.plug("d", true);
+    cluster.settle();
+    assert_eq!(cluster.versions(), "1211");
+}

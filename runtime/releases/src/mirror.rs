@@ -1,0 +1,63 @@
+//! Keeps excerpts of watched objects, so that a loop wakes only for the changes that concern it.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use futures::future::BoxFuture;
+use kube::ResourceExt as _;
+use kube::api::{Api, DynamicObject};
+use sampan_client::list_watch::{Event, list_watch};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::workloads::is;
+
+/// The excerpts by the objects' namespaces, or by their names if they have none. `None` until the first list has ended.
+pub type Mirrored<T> = Option<BTreeMap<String, T>>;
+
+/// Keeps an excerpt of each object that a field selector picks, if it has one. Only changes of excerpts are signalled.
+pub fn mirror<T: PartialEq + Send + Sync + 'static>(
+    api: Api<DynamicObject>,
+    fields: &str,
+    sender: watch::Sender<Mirrored<T>>,
+    excerpt: fn(&DynamicObject) -> Option<T>,
+) -> BoxFuture<'static, ()> {
+    let key = |object: &DynamicObject| object.namespace().unwrap_or_else(|| object.name_any());
+    let mut listed = BTreeMap::new();
+    list_watch(api, fields, move |event: Event<DynamicObject>| {
+        sender.send_if_modified(|held| match (event, held) {
+            (Event::ListStarted, _) => {
+                listed.clear();
+                false
+            }
+            (Event::Listed(object), _) => {
+                listed.extend(excerpt(&object).map(|new| (key(&object), new)));
+                false
+            }
+            (Event::ListEnded, held) => {
+                *held = Some(std::mem::take(&mut listed));
+                true
+            }
+            (Event::Put(object), Some(held)) => {
+                let (key, new) = (key(&object), excerpt(&object));
+                let has_changed = held.remove(&key) != new;
+                held.extend(new.map(|new| (key, new)));
+                has_changed
+            }
+            (Event::Deleted(object), Some(held)) => held.remove(&key(&object)).is_some(),
+            _ => false,
+        });
+    })
+}
+
+pub(crate) fn hash(value: &Value) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.to_string().hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A hash of what decides which images a node needs, and whether it can get them.
+pub(crate) fn node_state(node: &DynamicObject) -> u64 {
+    let version = node.data.pointer("/status/nodeInfo/kubeletVersion");
+    hash(&json!([node.uid(), node.labels(), node.data.get("spec"), is(&node.data, "Ready"), version]))
+}

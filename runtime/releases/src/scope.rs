@@ -1,0 +1,194 @@
+//! What a SiteRelease does differently from a Release: it sees only its site's nodes, has its site's time zone, and puts
+//! its objects into its site's namespace.
+
+use std::sync::Arc;
+
+use http::Method;
+use parking_lot::Mutex;
+use sampan_api::sites;
+use serde_json::Value;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::Window;
+use crate::api::{Release, escape, optional};
+use crate::error::ReleaseError;
+use crate::package::Rendering;
+use crate::state::Assignment;
+use crate::steps::describe;
+use crate::workloads::{site_of, text};
+
+/// How many sites work at a time in each lane. Each may hold its parsed manifests meanwhile.
+const CONCURRENT_SITES: usize = 16;
+/// The prefix of the labels that restrict the pods of a namespace.
+const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
+
+/// The site of a SiteRelease.
+pub(crate) struct SiteScope {
+    pub(crate) fleet: Arc<Release>,
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    pub(crate) permits: Arc<Permits>,
+    assignment: Mutex<Arc<Assignment>>,
+}
+
+/// What a piece of work waits for. Sites with slow links must not delay the verdicts on others.
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    Nodes,
+    Api,
+}
+
+/// Limits the work of all sites together.
+pub(crate) struct Permits {
+    nodes: Semaphore,
+    api: Semaphore,
+}
+
+impl Default for Permits {
+    fn default() -> Self {
+        Self { nodes: Semaphore::new(CONCURRENT_SITES), api: Semaphore::new(CONCURRENT_SITES) }
+    }
+}
+
+impl Permits {
+    pub(crate) async fn acquire(&self, lane: Lane) -> Option<SemaphorePermit<'_>> {
+        let semaphore = match lane {
+            Lane::Nodes => &self.nodes,
+            Lane::Api => &self.api,
+        };
+        semaphore.acquire().await.ok()
+    }
+}
+
+impl SiteScope {
+    pub(crate) fn new(fleet: Arc<Release>, name: &str, permits: Arc<Permits>) -> Self {
+        let (name, namespace) = (name.to_owned(), sites::namespace(name));
+        Self { fleet, name, namespace, permits, assignment: Mutex::default() }
+    }
+
+    pub(crate) fn assignment(&self) -> Arc<Assignment> {
+        Arc::clone(&self.assignment.lock())
+    }
+
+    /// Replaces the assignment; returns whether it has changed.
+    pub(crate) fn assign(&self, assignment: Assignment) -> bool {
+        let mut known = self.assignment.lock();
+        let has_changed = **known != assignment;
+        *known = Arc::new(assignment);
+        has_changed
+    }
+}
+
+impl Release {
+    /// The nodes on which its pods may run.
+    pub(crate) async fn nodes(&self) -> Result<Vec<Value>, ReleaseError> {
+        let Some(site) = &self.site else { return self.list("/api/v1/nodes").await };
+        let mut nodes = Vec::new();
+        for name in &site.assignment().nodes {
+            let node =
+                self.applier.request(Method::GET, &format!("/api/v1/nodes/{}", escape(name)), None).await;
+            nodes.extend(optional(node)?.filter(|node| site_of(node) == Some(site.name.as_str())));
+        }
+        Ok(nodes)
+    }
+
+    pub(crate) fn window(&self) -> Window {
+        let assignment = self.site.as_ref().map(|site| site.assignment());
+        self.spec.window.in_zone(assignment.as_ref().and_then(|assignment| assignment.time_zone.as_deref()))
+    }
+
+    /// Puts the objects of a SiteRelease into its namespace.
+    pub(crate) fn place(&self, mut rendering: Rendering) -> Result<Rendering, ReleaseError> {
+        if let Some(site) = &self.site {
+            relocate(&mut rendering, &site.namespace)?;
+        }
+        Ok(rendering)
+    }
+}
+
+fn is_core(object: &Value, kind: &str) -> bool {
+    (text(object, "/apiVersion"), text(object, "/kind")) == ("v1", kind)
+}
+
+/// Moves the objects of the namespace `default` to `namespace`. That also takes the place of a bundle's only Namespace,
+/// unless this restricts its pods. All other objects stay where they are, and the site's applier refuses them.
+fn relocate(rendering: &mut Rendering, namespace: &str) -> Result<(), ReleaseError> {
+    let defined: Vec<&Value> =
+        rendering.objects.iter().filter(|object| is_core(object, "Namespace")).collect();
+    let is_restricted =
+        |one: &Value| one.pointer("/metadata/labels").is_some_and(|all| all.get(POD_SECURITY).is_some());
+    let mut moved = vec![String::new(), "default".to_owned()];
+    if let [only] = defined.as_slice()
+        && !is_restricted(only)
+    {
+        moved.push(text(only, "/metadata/name").to_owned());
+        rendering.objects.retain(|object| !is_core(object, "Namespace"));
+    }
+    let relocate = |reference: &mut Value| {
+        if moved.iter().any(|name| name == text(reference, "/namespace"))
+            && let Some(members) = reference.as_object_mut()
+        {
+            members.insert("namespace".to_owned(), namespace.into());
+        }
+    };
+    for object in rendering.objects.iter_mut().chain(&mut rendering.hooks) {
+        let is_variables = is_core(object, "ConfigMap") && text(object, "/metadata/name") == sites::VARIABLES;
+        if is_variables || text(object, "/apiVersion").starts_with("sampan.dev/") {
+            return Err(ReleaseError::ReservedObject { object: describe(object) });
+        }
+        object.get_mut("metadata").into_iter().for_each(relocate);
+        if text(object, "/kind") == "RoleBinding" {
+            let subjects = object.get_mut("subjects").and_then(Value::as_array_mut).into_iter().flatten();
+            subjects.filter(|subject| text(subject, "/kind") == "ServiceAccount").for_each(relocate);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn object(kind: &str, name: &str, namespace: Option<&str>) -> Value {
+        json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "namespace": namespace}})
+    }
+
+    fn relocated(objects: &[Value]) -> Result<Vec<Value>, ReleaseError> {
+        let mut rendering = Rendering::default();
+        rendering.objects = objects.to_vec();
+        relocate(&mut rendering, "site-a").map(|()| rendering.objects)
+    }
+
+    #[test]
+    fn only_the_bundles_own_namespace_becomes_the_sites() {
+        let secrets =
+            [None, Some("default"), Some("shop"), Some("kube-system")].map(|at| object("Secret", "s", at));
+        let (shop, other) = (object("Namespace", "shop", None), object("Namespace", "other", None));
+        let mut restricted = shop.clone();
+        restricted["metadata"]["labels"] = json!({POD_SECURITY: "restricted"});
+        for (namespaces, expected, kept) in [
+            (vec![], "shop", 0),
+            (vec![shop.clone()], "site-a", 0),
+            (vec![shop, other], "shop", 2),
+            (vec![restricted], "shop", 1),
+        ] {
+            let objects = relocated(&[secrets.to_vec(), namespaces].concat()).unwrap();
+            let found = Vec::from_iter(objects.iter().map(|one| text(one, "/metadata/namespace")));
+            assert_eq!(
+                (&found[..4], found.len() - 4),
+                (&["site-a", "site-a", expected, "kube-system"][..], kept)
+            );
+        }
+    }
+
+    #[test]
+    fn a_binding_follows_its_service_account_and_the_variables_are_reserved() {
+        let mut binding = object("RoleBinding", "b", None);
+        binding["subjects"] = json!([{"kind": "ServiceAccount", "namespace": "default"}, {"kind": "User"}]);
+        let subjects = json!([{"kind": "ServiceAccount", "namespace": "site-a"}, {"kind": "User"}]);
+        assert_eq!(relocated(&[binding]).unwrap()[0]["subjects"], subjects);
+        assert!(relocated(&[object("ConfigMap", "site", None)]).unwrap_err().is_permanent());
+    }
+}

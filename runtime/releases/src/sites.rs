@@ -1,0 +1,116 @@
+//! What Releases and Plans know of sites: the labels and annotations of each site's own namespace, and its variables.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use kube::ResourceExt as _;
+use kube::api::DynamicObject;
+use sampan_api::sites;
+use sampan_bundle::Variables;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::api;
+use crate::mirror::{Mirrored, mirror};
+
+/// The annotation of a site's namespace that holds all its updates, with any value but `false`.
+const HOLD: &str = "sampan.dev/hold-updates";
+/// What precedes a Release's name in the annotation that pins a site to a version.
+const PIN_PREFIX: &str = "pin.sampan.dev/";
+
+/// A site.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Site {
+    /// The labels of its namespace.
+    pub labels: BTreeMap<String, String>,
+    /// Whether it begins no update.
+    pub is_held: bool,
+    /// The versions to which it is pinned, by the names of Releases.
+    pub pins: BTreeMap<String, String>,
+    /// The data of its ConfigMap.
+    pub variables: Variables,
+}
+
+/// Sites by name.
+pub type Sites = BTreeMap<String, Site>;
+
+impl Site {
+    /// The name of its time zone, if it has one.
+    #[must_use]
+    pub fn time_zone(&self) -> Option<&str> {
+        self.variables.get("TZ").map(String::as_str).filter(|zone| !zone.is_empty())
+    }
+
+    /// The site whose own namespace this is, without its variables.
+    fn of_namespace(namespace: &DynamicObject) -> Option<Self> {
+        let name = sites::site_of(namespace.metadata.labels.as_ref())?;
+        let annotations = namespace.annotations();
+        let pin = |(key, version): (&String, &String)| {
+            Some((key.strip_prefix(PIN_PREFIX)?.to_owned(), version.clone()))
+        };
+        let is_own = sites::namespace(name) == namespace.name_any();
+        (is_own && namespace.metadata.deletion_timestamp.is_none()).then(|| Self {
+            labels: namespace.labels().clone(),
+            is_held: annotations.get(HOLD).is_some_and(|value| value != "false"),
+            pins: annotations.iter().filter_map(pin).collect(),
+            variables: Variables::new(),
+        })
+    }
+}
+
+fn variables_of(map: &DynamicObject) -> Option<Variables> {
+    map.namespace().filter(|namespace| namespace.starts_with(sites::NAMESPACE_PREFIX))?;
+    let mut variables = sampan_client::from_json(map.data.get("data")?).ok()?;
+    api::trim_values(&mut variables);
+    Some(variables)
+}
+
+/// Follows all sites with two watches, which its clones share.
+#[derive(Clone)]
+pub struct SiteWatch {
+    namespaces: watch::Receiver<Mirrored<Site>>,
+    variables: watch::Receiver<Mirrored<Variables>>,
+    _task: Arc<AbortOnDropHandle<()>>,
+}
+
+impl SiteWatch {
+    /// Starts the watches. They end with the last clone.
+    #[must_use]
+    pub fn start(client: &kube::Client) -> Self {
+        let ((to_namespaces, namespaces), (to_variables, variables)) =
+            (watch::channel(None), watch::channel(None));
+        let all = |kind, plural| api::resource(client, ("", kind, plural), None);
+        let named = format!("metadata.name={}", sites::VARIABLES);
+        let watches = futures::future::join(
+            mirror(all("Namespace", "namespaces"), "", to_namespaces, Site::of_namespace),
+            mirror(all("ConfigMap", "configmaps"), &named, to_variables, variables_of),
+        );
+        let task = AbortOnDropHandle::new(sampan_util::spawn(watches.map(drop).boxed()));
+        Self { namespaces, variables, _task: Arc::new(task) }
+    }
+
+    /// The sites; `None` until they are listed.
+    pub fn read(&mut self) -> Option<Sites> {
+        let (namespaces, variables) =
+            (self.namespaces.borrow_and_update(), self.variables.borrow_and_update());
+        let (namespaces, variables) = (namespaces.as_ref()?, variables.as_ref()?);
+        let complete = |(namespace, site): (&String, &Site)| {
+            let variables = variables.get(namespace).cloned().unwrap_or_default();
+            Some((
+                namespace.strip_prefix(sites::NAMESPACE_PREFIX)?.to_owned(),
+                Site { variables, ..site.clone() },
+            ))
+        };
+        Some(namespaces.iter().filter_map(complete).collect())
+    }
+
+    /// Waits for a change since the last [`Self::read`].
+    pub async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.namespaces.changed() => {}
+            Ok(()) = self.variables.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}

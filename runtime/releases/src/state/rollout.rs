@@ -1,0 +1,128 @@
+//! The status of a Release with a selector of sites. Pure.
+//!
+//! Its update never leaves the first step. It ends when the waves have passed, which makes its revision the current one.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Bundle, PendingEvent, Revision, RevisionKey, Status, Step, Update};
+use crate::waves::{Verdict, Waves};
+
+/// How many abandoned revisions are remembered.
+const MAX_ABANDONED: usize = 64;
+
+/// The progress at the sites. Servers of version 0.4 ignore it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Rollout {
+    /// The revision to which the waves belong.
+    pub(crate) target: Option<Revision>,
+    pub(crate) waves: Waves,
+    pub(crate) sites: SiteCounts,
+    /// The revision that was current before the waves passed.
+    pub(crate) before: Option<Revision>,
+    /// The revisions since the current one whose waves have not passed. Some sites may run them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) abandoned: Vec<RevisionKey>,
+    /// The bundles that sites may need, and the keys of the variables.
+    pub(crate) bundles: Vec<Bundle>,
+    pub(crate) variables: BTreeSet<String>,
+    /// Why the selector or the policy cannot be used.
+    pub(crate) invalid: Option<String>,
+    pub(crate) is_stopped: bool,
+    pub(crate) message: String,
+}
+
+/// The selected sites by their state with the newest revision. The rest wait for their turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct SiteCounts {
+    pub(crate) total: usize,
+    pub(crate) updated: usize,
+    pub(crate) updating: usize,
+    pub(crate) failed: usize,
+    pub(crate) offline: usize,
+    /// Held or pinned.
+    pub(crate) held: usize,
+    /// How many of the updated ones are online and not ready.
+    pub(crate) not_ready: usize,
+}
+
+impl Rollout {
+    pub(super) const STOPPED: &str = "Stopped";
+
+    /// The phase and the message while no revision is in the waves.
+    pub(super) fn phase_at_rest(&self) -> (&'static str, String) {
+        (if self.sites.not_ready > 0 { "NotReady" } else { "Ready" }, self.message.clone())
+    }
+
+    /// Whether the waves belong to this revision.
+    pub(crate) fn is_for(&self, revision: &Revision) -> bool {
+        self.target.as_ref().is_some_and(|target| target.is_same(revision))
+    }
+}
+
+impl Status {
+    /// The phase and the message of a revision that is in the waves, or of a spec that cannot be used.
+    pub(super) fn rollout_in_progress(&self) -> Option<(&'static str, &str)> {
+        let rollout = self.rollout.as_ref()?;
+        if let Some(invalid) = &rollout.invalid {
+            return Some((Rollout::STOPPED, invalid));
+        }
+        // The waves of a revision that is applied again have the old message for a moment, which is still true.
+        self.next.as_ref().filter(|next| rollout.is_for(&next.revision))?;
+        Some((if rollout.is_stopped { Rollout::STOPPED } else { "RollingOut" }, &rollout.message))
+    }
+
+    /// The revision that all sites are to get in the end.
+    pub(crate) fn newest(&self) -> Option<&Revision> {
+        self.next.as_ref().map(|next| &next.revision).or(self.current.as_ref())
+    }
+
+    /// Gives the update in progress its own waves, unless it has them.
+    pub(crate) fn begin_waves(&mut self) {
+        let rollout = self.rollout.get_or_insert_default();
+        let Some(next) = self.next.as_ref().filter(|next| !rollout.is_for(&next.revision)) else { return };
+        let replaced = rollout.target.replace(next.revision.clone());
+        let is_good =
+            |revision: &Revision| self.current.as_ref().is_some_and(|current| current.is_same(revision));
+        if let Some(replaced) = replaced.filter(|replaced| !is_good(replaced)) {
+            rollout.abandoned.retain(|known| *known != replaced.key());
+            rollout.abandoned.insert(0, replaced.key());
+            rollout.abandoned.truncate(MAX_ABANDONED);
+        }
+        (rollout.waves, rollout.is_stopped) = (Waves::default(), false);
+    }
+
+    /// Records the verdict of the waves. If sites go back during their probation, a revision may stop being good again.
+    pub(crate) fn conclude_waves(&mut self, verdict: &Verdict, now: Timestamp) -> Vec<PendingEvent> {
+        let rollout = self.rollout.get_or_insert_default();
+        let Some(target) = rollout.target.clone() else { return Vec::new() };
+        let version = &target.bundle.version;
+        let was_stopped = std::mem::replace(&mut rollout.is_stopped, matches!(verdict, Verdict::Stopped(_)));
+        match verdict {
+            Verdict::Complete if self.next.is_some() => {
+                rollout.abandoned.clear();
+                rollout.before.clone_from(&self.current);
+                self.take_available(&target);
+                self.make_current(&target);
+                self.next = None;
+                PendingEvent::normal("Ready", format!("version {version} has passed all waves"))
+            }
+            Verdict::Stopped(why) if !was_stopped => {
+                if self.next.is_none() {
+                    self.current = rollout.before.take();
+                    self.available.get_or_insert_with(|| target.bundle.clone());
+                    self.next = Some(Update::new(target.clone(), Step::Preparing, now));
+                }
+                PendingEvent::warning("Stopped", format!("Stopped version {version} in {why}"))
+            }
+            _ if was_stopped && !rollout.is_stopped => {
+                PendingEvent::normal("Resumed", format!("The rollout of version {version} goes on"))
+            }
+            _ => Vec::new(),
+        }
+    }
+}

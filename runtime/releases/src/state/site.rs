@@ -1,0 +1,126 @@
+//! The status of a SiteRelease: how it follows what its Release assigns, and what the Release reads of it. Pure.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use sampan_bundle::Variables;
+use serde::{Deserialize, Serialize};
+
+use super::{Bundle, Desired, Failure, PendingEvent, Revision, Status, Step};
+
+/// Separates the two keys in a site's [`Revision::variables`].
+const SEPARATOR: char = '+';
+
+/// The keys of the Release's variables and of the site's own. Either may be empty.
+pub(crate) fn split_variables(keys: &str) -> (&str, &str) {
+    keys.split_once(SEPARATOR).unwrap_or((keys, ""))
+}
+
+/// Identifies a revision at all sites: a bundle with the Release's variables.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RevisionKey {
+    pub(crate) digest: String,
+    pub(crate) variables: String,
+}
+
+/// What a Release tells one site.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Assignment {
+    pub(crate) is_selected: bool,
+    /// The Release's revision that the site is to run; `None`: the one that it has.
+    pub(crate) wanted: Option<Revision>,
+    /// Later revisions than that, which a site keeps once it runs them.
+    pub(crate) ahead: Vec<RevisionKey>,
+    /// Whether a change of the variables begins no update either.
+    pub(crate) is_suspended: bool,
+    pub(crate) restriction: Option<String>,
+    /// The site's own variables.
+    pub(crate) variables: Variables,
+    pub(crate) time_zone: Option<String>,
+    /// The names of the site's nodes.
+    pub(crate) nodes: Vec<String>,
+}
+
+/// What a Release needs of a site's status. It changes only a few times in an update.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SiteSummary {
+    /// The revision that runs, unless it has failed and stayed because there was no other.
+    pub(crate) running: Option<RevisionKey>,
+    /// The version of that or of the failed one.
+    pub(crate) version: Option<String>,
+    pub(crate) is_ready: bool,
+    /// The update in progress. The steps from the switch on are all [`Step::Applying`].
+    pub(crate) next: Option<(RevisionKey, Step)>,
+    /// The revisions that were rejected or have failed, with the causes.
+    pub(crate) failures: Vec<(RevisionKey, String)>,
+    /// The bundles and the Release's variables that the site may still read.
+    pub(crate) bundles: Vec<Bundle>,
+    pub(crate) variables: BTreeSet<String>,
+}
+
+impl RevisionKey {
+    fn new(digest: &str, variables: &str) -> Self {
+        Self { digest: digest.to_owned(), variables: split_variables(variables).0.to_owned() }
+    }
+}
+
+impl Revision {
+    pub(crate) fn key(&self) -> RevisionKey {
+        RevisionKey::new(&self.bundle.digest, &self.variables)
+    }
+}
+
+impl Status {
+    fn running(&self) -> Option<RevisionKey> {
+        let has_failed = |current: &&Revision| self.failed.iter().any(|failure| failure.concerns(current));
+        self.current.as_ref().filter(|current| !has_failed(current)).map(Revision::key)
+    }
+
+    /// [`Self::plan`] for a site. `own` is the key of its own variables.
+    pub(crate) fn follow(
+        &mut self,
+        assignment: &Assignment,
+        own: &str,
+        generation: i64,
+        now: Timestamp,
+    ) -> Vec<PendingEvent> {
+        self.expire_rejections(generation, now);
+        self.restriction.clone_from(&assignment.restriction);
+        let with_own =
+            |revision: &Revision| format!("{}{SEPARATOR}{own}", split_variables(&revision.variables).0);
+        let is_ahead = self.running().is_some_and(|running| assignment.ahead.contains(&running));
+        let wanted = (assignment.wanted.as_ref().filter(|_| !is_ahead))
+            .map(|wanted| Revision { variables: with_own(wanted), ..wanted.clone() })
+            .filter(|wanted| !self.is_refused(wanted));
+        let variables = wanted.as_ref().or(self.current.as_ref()).map(with_own).unwrap_or_default();
+        let is_new = |bundle: &Bundle| {
+            self.current.as_ref().is_none_or(|current| current.bundle.digest != bundle.digest)
+        };
+        self.available = wanted.map(|wanted| wanted.bundle).filter(is_new);
+        let desired = Desired {
+            generation,
+            suspended: assignment.is_suspended,
+            is_configured: true,
+            variables: Ok(variables),
+        };
+        self.plan(&desired, now)
+    }
+
+    pub(crate) fn site_summary(&self) -> SiteSummary {
+        let cause = |failure: &Failure| {
+            (
+                RevisionKey::new(&failure.digest, failure.variables.as_deref().unwrap_or_default()),
+                failure.message.clone(),
+            )
+        };
+        SiteSummary {
+            running: self.running(),
+            version: self.current.as_ref().map(|current| current.bundle.version.clone()),
+            is_ready: self.unready.is_none(),
+            next: self.next.as_ref().map(|next| (next.revision.key(), next.step.min(Step::Applying))),
+            failures: self.rejected.iter().chain(&self.failed).map(cause).collect(),
+            bundles: self.bundles().chain(&self.previous).cloned().collect(),
+            variables: self.revisions().map(|revision| revision.key().variables).collect(),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The `rolloutPolicy` of a Release or a Plan, with the field names of Flight Control's.
+
+use std::time::Duration;
+
+use sampan_api::selector::{LabelSelector, SelectorError};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::spec::{SpecDuration, duration};
+
+/// The share of a wave that must succeed, if a policy names none.
+const DEFAULT_THRESHOLD: Percent = Percent(90);
+
+/// How a rollout is divided into waves, and when it stops.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Policy {
+    device_selection: DeviceSelection,
+    success_threshold: Option<Percent>,
+    default_update_timeout: Option<SpecDuration>,
+    pub(super) disruption_budget: Option<Budget>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct DeviceSelection {
+    sequence: Vec<Batch>,
+}
+
+/// What one wave takes. The default takes all.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Batch {
+    pub(super) selector: Selector,
+    pub(super) limit: Option<Limit>,
+    success_threshold: Option<Percent>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct Selector(pub(super) LabelSelector);
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Limit {
+    Count(usize),
+    /// Of those that the selector matches, including the ones in earlier waves.
+    Share(Percent),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Percent(pub(super) usize);
+
+/// How many members of each group may be updated at a time.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Budget {
+    pub(super) group_by: Vec<String>,
+    pub(super) max_unavailable: Option<usize>,
+    pub(super) min_available: usize,
+}
+
+impl TryFrom<Value> for Selector {
+    type Error = SelectorError;
+
+    fn try_from(selector: Value) -> Result<Self, SelectorError> {
+        LabelSelector::from_json(Some(&selector)).map(Self)
+    }
+}
+
+impl TryFrom<String> for Percent {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.trim_end_matches('%').parse::<usize>().map(|percent| Self(percent.min(100)))
+    }
+}
+
+impl Policy {
+    /// One wave, which stops only if all its members fail.
+    #[must_use]
+    pub fn all_at_once() -> Self {
+        Self { success_threshold: Some(Percent(0)), ..Self::default() }
+    }
+
+    /// The number of waves, with the implied last one.
+    pub(super) fn waves(&self) -> usize {
+        self.device_selection.sequence.len() + 1
+    }
+
+    pub(super) fn batch(&self, index: usize) -> Batch {
+        self.device_selection.sequence.get(index).cloned().unwrap_or_default()
+    }
+
+    /// The percentage of a wave that must succeed.
+    pub(super) fn threshold(&self, index: usize) -> usize {
+        let own = self.device_selection.sequence.get(index).and_then(|batch| batch.success_threshold);
+        own.or(self.success_threshold).unwrap_or(DEFAULT_THRESHOLD).0
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        duration(self.default_update_timeout, 24 * 3600)
+    }
+}
