@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures::{FutureExt as _, StreamExt as _};
 use sampan_util::error::chain;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::Release;
 use crate::error::ReleaseError;
