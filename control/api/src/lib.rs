@@ -21,6 +21,7 @@ pub mod ingress;
 pub mod intern;
 pub mod meta;
 pub mod names;
+pub mod next_images;
 pub mod openapi;
 pub mod patch;
 pub mod quantity;

@@ -19,6 +19,7 @@ pub mod endpoints;
 mod garbage_collector;
 mod gateway;
 mod history;
+mod image_gate;
 mod job;
 mod load_balancer;
 pub mod namespace;

@@ -1,5 +1,6 @@
 //! The readiness of objects that have pods: by the counts in their status, and by those pods.
 
+use sampan_api::next_images::{self, NextImages};
 use sampan_api::selector::LabelSelector;
 use serde_json::Value;
 
@@ -71,10 +72,33 @@ pub(crate) fn workload(object: &Value, pods: &[Value]) -> Readiness {
     }
     let refusal = condition_with(object, "ReplicaFailure", "True")
         .map(|refusal| format!("{shortfall}: {}", explain(refusal, "pods cannot be created")));
-    let cause = refusal.or_else(|| current().chain(&live).find_map(with_pod)).unwrap_or(shortfall);
+    let pulling = || {
+        let cause = live.iter().filter_map(|(pod, _)| missing_next_images(pod)).max()?.1;
+        Some(format!("{cause}; {shortfall}"))
+    };
+    let cause = refusal.or_else(|| current().find_map(with_pod)).or_else(pulling);
+    let cause = cause.or_else(|| live.iter().find_map(with_pod)).unwrap_or(shortfall);
     match condition_with(object, "Progressing", "False").map(|progress| text(progress, "/reason")) {
         Some("ProgressDeadlineExceeded") => Failed(format!("its progress deadline has passed: {cause}")),
         _ => InProgress(cause),
+    }
+}
+
+/// Why an old pod keeps running: whether a pull for its successor has failed, and the cause.
+fn missing_next_images(pod: &Value) -> Option<(bool, String)> {
+    let request = pod.pointer("/metadata/annotations")?.get(next_images::ANNOTATION)?.as_str()?;
+    let revision = NextImages::parse(request)?.revision;
+    let reported = |status| {
+        condition_with(pod, next_images::CONDITION, status)
+            .filter(|result| text(result, "/reason") == revision)
+    };
+    let node = text(pod, "/spec/nodeName");
+    match (reported("True"), reported("False")) {
+        (Some(_), _) => None,
+        (None, Some(failure)) => {
+            Some((true, format!("node {node} cannot pull {}", text(failure, "/message"))))
+        }
+        (None, None) => Some((false, format!("node {node} does not have the new images yet"))),
     }
 }
 

@@ -53,6 +53,8 @@ pub struct Context {
     pub interrupted: HashSet<ContainerId>,
     /// The addresses that pods had before the agent started, by UID.
     pub former_addresses: Mutex<HashMap<String, Vec<IpAddr>>>,
+    /// The IDs of the images that were pulled for pods' successors, by the UIDs of those pods. They count as in use.
+    pub next_images: Mutex<HashMap<String, HashSet<String>>>,
 }
 
 impl Context {

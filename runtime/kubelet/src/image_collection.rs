@@ -149,21 +149,27 @@ pub async fn remove_unused(context: &Context) -> u64 {
     observed.images.iter().filter(|image| removed.contains(&image.id)).map(|image| image.size_bytes).sum()
 }
 
+/// The ID under which the image of a volume is listed here, from the name of the directory with its files.
+pub(crate) fn volume_id(directory: &str) -> String {
+    format!("{VOLUME}sha256:{directory}")
+}
+
 /// Lists images and containers; `None` if the runtime returns an error.
 async fn observe(context: &Context) -> Option<Observed> {
     let config = &context.config;
     let mut images = config.images.list().await.ok()?;
     let containers = config.runtime.list_containers(None).await.ok()?;
     let mut in_use: HashSet<String> = containers.into_iter().map(|container| container.image_id).collect();
+    in_use.extend(context.next_images.lock().values().flatten().cloned());
     // An image that is being compiled is about to be used.
     let compiling = images.iter().filter(|image| config.images.progress(&image.id).is_some());
     in_use.extend(compiling.map(|image| image.id.clone()));
     if let Some(volumes) = config.images.volumes() {
-        let of_volume = |id: String| format!("{VOLUME}{id}");
         let held = volumes.list().await.ok()?;
-        images.extend(held.into_iter().map(|image| ImageInfo { id: of_volume(image.id), ..image }));
+        images
+            .extend(held.into_iter().map(|image| ImageInfo { id: format!("{VOLUME}{}", image.id), ..image }));
         let shown = image::in_use(&context.paths).into_iter();
-        in_use.extend(shown.map(|hex| of_volume(format!("sha256:{hex}"))));
+        in_use.extend(shown.map(|hex| volume_id(&hex)));
     }
     Some(Observed { images, in_use })
 }

@@ -116,6 +116,7 @@ impl Kubelet {
             ledger: Mutex::default(),
             interrupted,
             former_addresses: Mutex::new(former),
+            next_images: Mutex::default(),
             paths,
             config,
         };

@@ -6,6 +6,7 @@
 //! [`crate::pod::plan`].
 
 mod halt;
+mod next_images;
 mod perform;
 mod probing;
 mod readiness;
@@ -118,6 +119,7 @@ impl Manager {
                     stale
                 };
                 let changed = if stale { Event::ReferencesChanged } else { Event::Changed };
+                self.sync_next_images(&slot);
                 self.handle_event(&slot, changed);
             }
             None => self.add_pod(pod),
@@ -133,6 +135,7 @@ impl Manager {
             // The deleted object has the grace period of the deletion.
             slot.inner.lock().pod = Arc::new(pod.clone());
             self.handle_event(&slot, Event::Gone);
+            self.sync_next_images(&slot);
         }
     }
 
@@ -158,6 +161,7 @@ impl Manager {
             self.context.objects.pin(spec::namespace(&pod), &ReferencedNames::of_pod(&pod), &uid);
         }
         let slot = self.slots.insert(pod, state);
+        self.sync_next_images(&slot);
         match verdict {
             Some(verdict) => self.handle_event(&slot, Event::Verdict(verdict)),
             None => self.handle_event(&slot, Event::Changed),
@@ -349,6 +353,7 @@ impl Manager {
         if let Some(wanted) = wanted.filter(|_| forget) {
             self.context.objects.unpin(&namespace, &wanted, &slot.uid);
             self.context.statuses.forget(&slot.uid);
+            self.context.next_images.lock().remove(&slot.uid);
             self.timers.set(&slot.uid, None);
             self.probes.set(&slot.uid, None);
             self.slots.remove(slot);

@@ -114,6 +114,8 @@ enum Violation {
     OtherLease,
     OtherPod,
     PodLabels,
+    /// The annotation that entitles a node to images.
+    NextImages,
     PodOperation,
     NoMirrorPod,
     MirrorNode,
@@ -132,6 +134,9 @@ impl Violation {
             Self::OtherLease => format!("node {node} can only access the lease with its own name"),
             Self::OtherPod => format!("node {node} can only change pods with spec.nodeName set to itself"),
             Self::PodLabels => format!("node {node} cannot update labels through pod status"),
+            Self::NextImages => {
+                format!("node {node} cannot update the annotation {}", sampan_api::next_images::ANNOTATION)
+            }
             Self::PodOperation => format!("node {node} can only create and delete mirror pods"),
             Self::NoMirrorPod => format!(
                 "pod does not have {} annotation, node {node} can only create mirror pods",
@@ -176,6 +181,9 @@ fn check(review: &Review<'_>, node: &str, object: &Value) -> Result<(), Violatio
             Err(Violation::OtherPod)
         }
         (Operation::Update, "status") if labels(object) != labels(old) => Err(Violation::PodLabels),
+        (Operation::Update, "status") if next_images(object) != next_images(old) => {
+            Err(Violation::NextImages)
+        }
         (Operation::Delete, "") | (Operation::Update, "status") => Ok(()),
         _ => Err(Violation::PodOperation),
     }
@@ -214,6 +222,10 @@ fn check_mirror(node: &str, pod: &Value) -> Result<(), Violation> {
         Some((plural, ..)) => Err(Violation::MirrorReference((*plural).to_owned())),
         None => Ok(()),
     }
+}
+
+fn next_images(pod: &Value) -> Option<&str> {
+    ObjectMeta::of(pod).annotation(sampan_api::next_images::ANNOTATION)
 }
 
 fn labels(object: &Value) -> Option<&Map<String, Value>> {

@@ -2,8 +2,9 @@
 //!
 //! Flow: a change of a cron job or of one of its jobs, or the time of the next one → [`plan`] (pure) → `act`.
 //! A job's name follows from its time, so that none is started twice, and however many times were missed, only the
-//! last is made up for.
+//! last is made up for. That includes the times at which all nodes for its pods were [`offline`].
 
+mod offline;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use sampan_api::sites::site_of;
 use sampan_api::time;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{
@@ -39,6 +42,8 @@ struct Controller {
     recorder: Recorder,
     cron_jobs: Reader<CronJob>,
     jobs: Reader<Job>,
+    nodes: Reader<Node>,
+    namespaces: Reader<Namespace>,
     expectations: Expectations,
     /// The last job that was made for each.
     made: parking_lot::Mutex<std::collections::HashMap<ObjectKey, WriteRevision>>,
@@ -63,11 +68,17 @@ pub(crate) fn run(
         client,
         cron_jobs: informers.reader(),
         jobs: informers.reader(),
+        nodes: informers.reader(),
+        namespaces: informers.reader(),
         expectations: Expectations::default(),
         made: parking_lot::Mutex::default(),
     });
     async move {
-        if !(controller.cron_jobs.synced().await && controller.jobs.synced().await) {
+        let synced = controller.cron_jobs.synced().await
+            && controller.jobs.synced().await
+            && controller.nodes.synced().await
+            && controller.namespaces.synced().await;
+        if !synced {
             return;
         }
         run_workers("cron-job", queue, WORKERS, shutdown, move |key: ObjectKey| {
@@ -92,7 +103,10 @@ impl Controller {
             return Ok(Next::After(CACHE_SYNC_RETRY));
         }
         let jobs = self.jobs.owned_by(cron_job.metadata.uid.as_deref().unwrap_or_default());
-        let plan = plan(Observed { cron_job: &cron_job, jobs, clock: self.clock.read() });
+        let namespace = self.namespaces.get(&ObjectKey::new("", &key.namespace));
+        let site = namespace.as_ref().and_then(|namespace| site_of(namespace.metadata.labels.as_ref()));
+        let nodes = &self.nodes.list();
+        let plan = plan(Observed { cron_job: &cron_job, jobs, nodes, site, clock: self.clock.read() });
         let again = plan.again;
         self.act(&key, &cron_job, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))

@@ -7,11 +7,12 @@ use std::time::Duration;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_api::cron::{Schedule, time_zone};
 use sampan_clock::{BUILT, Reading, is_set};
 
+use super::offline::awaited_node;
 use crate::pod_control::reference;
 
 /// The annotation of a job with the time that it was started for.
@@ -38,6 +39,9 @@ pub(super) struct Observed<'a> {
     pub(super) cron_job: &'a CronJob,
     /// The jobs that it controls.
     pub(super) jobs: Vec<Arc<Job>>,
+    pub(super) nodes: &'a [Arc<Node>],
+    /// The site to which its namespace is bound.
+    pub(super) site: Option<&'a str>,
     pub(super) clock: Reading,
 }
 
@@ -83,15 +87,15 @@ fn end(job: &Job) -> Option<&str> {
 }
 
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
-    let Observed { cron_job, jobs, clock } = observed;
+    let Observed { cron_job, jobs, clock, .. } = &observed;
     let now = clock.now();
     let Some(spec) = &cron_job.spec else { return Plan::default() };
     let mut plan = Plan::default();
     let mut status = cron_job.status.clone().unwrap_or_default();
-    follow(&jobs, &mut status, &mut plan, now);
-    plan.delete = history(spec, &jobs, now);
+    follow(jobs, &mut status, &mut plan, now);
+    plan.delete = history(spec, jobs, now);
     if cron_job.metadata.deletion_timestamp.is_none() && spec.suspend != Some(true) {
-        start(cron_job, spec, &jobs, &mut status, &mut plan, &clock);
+        start(&observed, spec, &mut status, &mut plan);
     }
     plan.status = (cron_job.status.as_ref() != Some(&status)).then_some(status);
     plan
@@ -170,14 +174,8 @@ fn history(spec: &CronJobSpec, jobs: &[Arc<Job>], now: Timestamp) -> Vec<Arc<Job
 }
 
 /// Decides whether a job's time has come.
-fn start(
-    cron_job: &CronJob,
-    spec: &CronJobSpec,
-    jobs: &[Arc<Job>],
-    status: &mut CronJobStatus,
-    plan: &mut Plan,
-    clock: &Reading,
-) {
+fn start(observed: &Observed<'_>, spec: &CronJobSpec, status: &mut CronJobStatus, plan: &mut Plan) {
+    let Observed { cron_job, jobs, nodes, site, clock } = observed;
     let now = clock.now();
     let zone = match &spec.time_zone {
         None => TimeZone::UTC,
@@ -209,6 +207,10 @@ fn start(
         return;
     };
     plan.again = until(schedule.next(due, &zone), now);
+    if let Some(node) = awaited_node(cron_job, *site, nodes) {
+        let text = format!("Not starting job because node {node} is offline and no other can run its pods");
+        return plan.event(true, "NodeOffline", text);
+    }
     let missed = std::iter::successors(schedule.next(earliest, &zone), |at| schedule.next(*at, &zone));
     if missed.take_while(|at| *at <= now).take(MANY_MISSED + 1).count() > MANY_MISSED {
         let text =

@@ -26,7 +26,7 @@ fn job(name: &str, end: Option<&str>, minute: u8) -> Arc<Job> {
 }
 
 fn decide(cron_job: &CronJob, jobs: Vec<Arc<Job>>, now: &str) -> Plan {
-    plan(Observed { cron_job, jobs, clock: now.parse::<Timestamp>().unwrap().into() })
+    plan(Observed { cron_job, jobs, nodes: &[], site: None, clock: now.parse::<Timestamp>().unwrap().into() })
 }
 
 fn at(text: &str) -> Option<Timestamp> {
@@ -129,7 +129,14 @@ fn no_job_runs_for_the_years_that_a_clock_jumps_and_none_waits_for_them() {
         let started = (0..60).find_map(|minute| {
             let passed = Duration::from_secs(60 * minute);
             timeline.observe(time(after) + passed, passed);
-            plan(Observed { cron_job: &hourly, jobs: vec![], clock: timeline.reading(Duration::ZERO) }).start
+            plan(Observed {
+                cron_job: &hourly,
+                jobs: vec![],
+                nodes: &[],
+                site: None,
+                clock: timeline.reading(Duration::ZERO),
+            })
+            .start
         });
         assert_eq!(started, first.map(time), "{last} {before} {after}");
     }
@@ -144,4 +151,23 @@ fn jobs_with_a_date_in_the_future_leave_the_history_first() {
         names(&decide(&cron_job(json!({}), json!({})), jobs, "2026-01-01T00:30:00Z").delete),
         ["future"]
     );
+}
+
+#[test]
+fn no_job_is_started_or_replaced_for_an_offline_node_and_one_when_it_is_back() {
+    let template = json!({"spec": {"template": {"spec": {"nodeName": "n", "containers": []}}}});
+    let hourly = cron_job(json!({"jobTemplate": template, "concurrencyPolicy": "Replace"}), json!({}));
+    let decide = |ready: &str| {
+        let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        let nodes = &[Arc::new(serde_json::from_value(node).unwrap())];
+        let clock = at("2026-01-01T05:30:00Z").unwrap().into();
+        plan(Observed { cron_job: &hourly, jobs: vec![job("old", None, 1)], nodes, site: None, clock })
+    };
+    let offline = decide("Unknown");
+    assert_eq!(
+        (offline.start, names(&offline.delete), reasons(&offline)),
+        (None, vec![], vec!["NodeOffline"])
+    );
+    assert_eq!(offline.again.unwrap().as_secs(), 60);
+    assert_eq!(decide("True").start, at("2026-01-01T05:00:00Z"));
 }

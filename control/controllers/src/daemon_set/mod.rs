@@ -25,11 +25,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
 use crate::history::{HASH_LABEL, History, Synced, hash_of};
+use crate::image_gate::{ImageGate, Update};
+use crate::node_lifecycle::plan::is_offline;
 use crate::ownership::{affected_owners, claim_all, selector};
 use crate::pod_control::{Expectations, Owner, PodControl};
 use crate::{pods, site_rules};
 use placement::{for_node, template_pod};
-use plan::{Failures, Observed, Plan, plan};
+use plan::{Failures, Observed, Plan, has_hash, plan, stops_pods_first};
 
 /// How many sets are worked on at the same time.
 const WORKERS: usize = 4;
@@ -46,6 +48,7 @@ struct Controller {
     nodes: Reader<Node>,
     namespaces: Reader<Namespace>,
     revisions: Reader<ControllerRevision>,
+    images: ImageGate,
     expectations: Expectations,
     /// By set and node.
     failures: Mutex<HashMap<ObjectKey, Failures>>,
@@ -84,6 +87,7 @@ pub(crate) fn run(
     });
     let controller = Arc::new(Controller {
         recorder: Recorder::new(client.clone(), "daemonset-controller", ""),
+        images: ImageGate::new(client.clone(), informers),
         client,
         sets: informers.reader(),
         pods: informers.reader(),
@@ -98,6 +102,7 @@ pub(crate) fn run(
             && controller.pods.synced().await
             && controller.nodes.synced().await
             && controller.namespaces.synced().await
+            && controller.images.synced().await
             && controller.revisions.synced().await;
         if !synced {
             return;
@@ -112,7 +117,7 @@ pub(crate) fn run(
 
 /// Whether a node takes the same pods as before: most changes are reports of its status.
 fn has_same_eligibility(old: &Node, new: &Node) -> bool {
-    old.metadata.labels == new.metadata.labels && old.spec == new.spec
+    old.metadata.labels == new.metadata.labels && old.spec == new.spec && is_offline(old) == is_offline(new)
 }
 
 impl Controller {
@@ -145,6 +150,10 @@ impl Controller {
             return Ok(Next::After(CACHE_SYNC_RETRY));
         };
         let Some(pod) = template_pod(&set, &hash) else { return Ok(Next::Wait) };
+        let replaces = |pod: &CachedPod| !has_hash(pod, &hash);
+        let next = spec.template.spec.as_ref().filter(|_| stops_pods_first(&set));
+        let update = next.map(|spec| Update { revision: &hash, spec, replaces: &replaces });
+        let waiting = self.images.sync(&self.recorder, set.as_ref(), update, &pods).await;
         let failures = self.failures.lock().get(&key).cloned().unwrap_or_default();
         let plan = plan(Observed {
             set: &set,
@@ -157,10 +166,11 @@ impl Controller {
                 pod.spec.as_ref(),
             ),
             pods,
+            waiting: &waiting,
             failures: &failures,
             now: Timestamp::now(),
         });
-        let again = plan.again;
+        let again = waiting.again(plan.again);
         self.act(&key, &set, &pod, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))
     }
@@ -207,6 +217,13 @@ impl Controller {
     ) -> Result<(), ControllerError> {
         let control = self.control(set);
         self.record_failures(key, &control, &plan);
+        if let [first, others @ ..] = plan.suspects.as_slice() {
+            let text = format!(
+                "Node {first} and {} more went offline right after their update, and count towards maxUnavailable",
+                others.len()
+            );
+            control.event(EventType::Warning, "UpdatedNodesOffline", text);
+        }
         let mut refused = None;
         if !plan.delete.is_empty() {
             let changed = control.delete(&plan.delete).await;

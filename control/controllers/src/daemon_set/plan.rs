@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -12,6 +12,8 @@ use sampan_client::CachedPod;
 
 use super::placement::{Eligibility, eligibility_by_node, target};
 use crate::history::HASH_LABEL;
+use crate::image_gate::Waiting;
+use crate::node_lifecycle::plan::{is_offline, is_unready_for_its_node, lost_since};
 use crate::pods::{self, Availability};
 use crate::replicas::seconds;
 use crate::share::share;
@@ -21,6 +23,8 @@ const BURST: usize = 250;
 /// The first pause before a failed pod is replaced; it doubles with each one on the same node.
 const PAUSE: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(900);
+/// A node that is lost so soon after it has got a new pod may be lost because of it. Noticing the loss takes minutes.
+const SUSPICION_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 
 /// How often pods failed on a node one after another, and when the last one was replaced.
 pub(super) type Failures = HashMap<String, (u32, Timestamp)>;
@@ -36,6 +40,8 @@ pub(super) struct Observed<'a> {
     pub(super) nodes: Vec<Arc<Node>>,
     /// The pods that it controls.
     pub(super) pods: Vec<Arc<CachedPod>>,
+    /// The old pods whose nodes lack the new images.
+    pub(super) waiting: &'a Waiting,
     pub(super) failures: &'a Failures,
     pub(super) now: Timestamp,
 }
@@ -58,6 +64,8 @@ pub(super) struct Plan {
     pub(super) create: Vec<String>,
     /// Nodes whose pod works, so that their earlier failures are forgotten.
     pub(super) healthy_nodes: Vec<String>,
+    /// Offline nodes that count as unavailable, because the new pod may have cut them off.
+    pub(super) suspects: Vec<String>,
     pub(super) status: DaemonSetStatus,
     /// When to run again although nothing changes.
     pub(super) again: Option<Duration>,
@@ -85,14 +93,39 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
     plan
 }
 
+/// Whether a pod was made from the template with this hash.
+pub(super) fn has_hash(pod: &CachedPod, hash: &str) -> bool {
+    pod.metadata.labels.as_ref().and_then(|labels| labels.get(HASH_LABEL)).is_some_and(|held| held == hash)
+}
+
+/// Whether an update deletes a node's old pod before it creates the new one.
+pub(super) fn stops_pods_first(set: &DaemonSet) -> bool {
+    let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let surge = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.max_surge.as_ref());
+    strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
+        && surge.is_none_or(|surge| share(surge, 1, 99) == 0)
+}
+
 /// What is on a node, and what should be.
 struct NodePods {
     eligibility: Eligibility,
+    is_offline: bool,
+    lost_since: Option<Timestamp>,
     /// The oldest first.
     pods: Vec<Arc<CachedPod>>,
 }
 
 impl NodePods {
+    /// Whether a rollout has anything to do or to wait for on this node.
+    fn takes_part(&self) -> bool {
+        let is_used = match self.eligibility {
+            Eligibility::Runs => true,
+            Eligibility::Keeps => !self.pods.is_empty(),
+            Eligibility::Avoids => false,
+        };
+        is_used && !self.is_offline
+    }
+
     fn active(&self) -> impl Iterator<Item = &Arc<CachedPod>> {
         self.pods.iter().filter(|pod| pods::is_active(pod))
     }
@@ -113,14 +146,22 @@ impl<'a> View<'a> {
         {
             nodes.insert(
                 node.metadata.name.clone().unwrap_or_default(),
-                NodePods { eligibility, pods: Vec::new() },
+                NodePods {
+                    eligibility,
+                    is_offline: is_offline(node),
+                    lost_since: lost_since(node),
+                    pods: Vec::new(),
+                },
             );
         }
         for pod in &observed.pods {
             let Some(node) = target(pod) else { continue };
-            let on_node = nodes
-                .entry(node.to_owned())
-                .or_insert_with(|| NodePods { eligibility: Eligibility::Avoids, pods: Vec::new() });
+            let on_node = nodes.entry(node.to_owned()).or_insert_with(|| NodePods {
+                eligibility: Eligibility::Avoids,
+                is_offline: false,
+                lost_since: None,
+                pods: Vec::new(),
+            });
             on_node.pods.push(pod.clone());
         }
         for on_node in nodes.values_mut() {
@@ -144,8 +185,7 @@ impl<'a> View<'a> {
     }
 
     fn is_new(&self, pod: &CachedPod) -> bool {
-        let hash = pod.metadata.labels.as_ref().and_then(|labels| labels.get(HASH_LABEL));
-        hash.map(String::as_str) == Some(self.observed.hash)
+        has_hash(pod, self.observed.hash)
     }
 
     /// How many nodes may have two pods during a rollout, and how many none.
@@ -242,34 +282,55 @@ impl<'a> View<'a> {
             |pod: &&Arc<CachedPod>| [new, old].into_iter().flatten().any(|kept| Arc::ptr_eq(kept, pod));
         plan.delete.extend(pods.by_ref().filter(|pod| !kept(pod)).cloned());
         if let (Some(new), Some(old)) = (new, old) {
-            let is_ready = self.availability(old) != Availability::NotReady;
+            let is_ready = self.availability(old) != Availability::NotReady || is_unready_for_its_node(old);
             if !is_ready || self.is_available(new) {
                 plan.delete.push(old.clone());
             }
         }
     }
 
-    /// Lets the newest template take over, node by node.
+    /// The offline nodes that hold up the rollout. Normally there are none. But if most nodes that have got the new pod fell
+    /// silent right afterwards, that pod may be the cause.
+    fn suspects(&self) -> Vec<String> {
+        let (mut suspects, mut updated) = (Vec::new(), 0);
+        for (node, on_node) in &self.nodes {
+            let new = on_node.active().find(|pod| self.is_new(pod));
+            let Some(created) = new.and_then(|pod| pod.metadata.creation_timestamp.as_ref()) else {
+                continue;
+            };
+            updated += 1;
+            let lasted = on_node.lost_since.map(|lost| lost.duration_since(created.0));
+            if lasted.is_some_and(|lasted| lasted.is_positive() && lasted < SUSPICION_PERIOD) {
+                suspects.push(node.clone());
+            }
+        }
+        if suspects.len() > 1 && suspects.len() * 2 > updated { suspects } else { Vec::new() }
+    }
+
+    /// Lets the newest template take over, node by node. An offline node keeps its pod until it is back.
     fn roll(&self, plan: &mut Plan) {
         let (surge, unavailable) = self.limits();
         let (mut busy, mut urgent, mut others) = (0, Vec::new(), Vec::new());
-        for (node, on_node) in
-            self.nodes.iter().filter(|(_, on_node)| on_node.eligibility != Eligibility::Avoids)
-        {
+        for (node, on_node) in self.nodes.iter().filter(|(_, on_node)| on_node.takes_part()) {
             let mut active = on_node.active();
             let (first, second) = (active.next(), active.next());
             match first {
+                Some(old) if second.is_none() && self.observed.waiting.contains(old) => {}
                 Some(old) if second.is_none() && !self.is_new(old) => {
                     // One that is not available can be replaced without making fewer available.
-                    let list = if self.is_available(old) { &mut others } else { &mut urgent };
+                    let works = self.is_available(old) || is_unready_for_its_node(old);
+                    let list = if works { &mut others } else { &mut urgent };
                     list.push((node, old));
                 }
                 Some(new) if second.is_none() && self.is_available(new) => {}
                 _ => busy += 1,
             }
         }
+        if !(urgent.is_empty() && others.is_empty()) {
+            plan.suspects = self.suspects();
+        }
         let limit = if surge > 0 { surge } else { unavailable };
-        others.truncate(limit.saturating_sub(busy));
+        others.truncate(limit.saturating_sub(busy + plan.suspects.len()));
         for (node, old) in urgent.into_iter().chain(others) {
             if surge > 0 { plan.create.push(node.clone()) } else { plan.delete.push(old.clone()) }
         }

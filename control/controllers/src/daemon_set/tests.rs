@@ -10,7 +10,7 @@ use sampan_client::CachedPod;
 use serde_json::{Value, json};
 
 use super::placement::{for_node, target, template_pod};
-use super::plan::{Failures, Observed, Plan, plan};
+use super::plan::{Failures, Observed, Plan, has_hash, plan};
 use crate::history::HASH_LABEL;
 
 struct World {
@@ -18,6 +18,8 @@ struct World {
     nodes: Vec<Node>,
     pods: Vec<CachedPod>,
     hash: &'static str,
+    /// The nodes that lack the newest images.
+    pulling: Vec<&'static str>,
     failures: Failures,
     now: Timestamp,
     made: usize,
@@ -41,14 +43,26 @@ impl World {
         }});
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
         let set = serde_json::from_value(set).unwrap();
-        Self { set, nodes, pods: Vec::new(), hash: "v1", failures: Failures::new(), now, made: 0 }
+        Self {
+            set,
+            nodes,
+            pods: Vec::new(),
+            hash: "v1",
+            pulling: Vec::new(),
+            failures: Failures::new(),
+            now,
+            made: 0,
+        }
     }
 
     /// Decides, and does what was decided; deleted pods disappear at once.
     fn step(&mut self) -> Plan {
         self.now += SignedDuration::from_secs(1);
         let pod = template_pod(&self.set, self.hash).unwrap();
+        let waits =
+            |pod: &&CachedPod| !has_hash(pod, self.hash) && self.pulling.contains(&target(pod).unwrap());
         let plan = plan(Observed {
+            waiting: &self.pods.iter().filter(waits).collect(),
             set: &self.set,
             hash: self.hash,
             pod: &pod,
@@ -97,6 +111,26 @@ impl World {
 
     fn ready(&self) -> usize {
         self.pods.iter().filter(|pod| pod.status.is_some()).count()
+    }
+
+    fn nodes_with(&self, hash: &str) -> Vec<&str> {
+        let mut nodes: Vec<_> =
+            self.pods.iter().filter(|pod| has_hash(pod, hash)).filter_map(target).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    /// Changes a node and its pods as the node controller does for a silent node.
+    fn cut_off(&mut self, name: &str) {
+        let lost = self.nodes.iter_mut().find(|node| node.metadata.name.as_deref() == Some(name)).unwrap();
+        *lost = tainted(name, "node.kubernetes.io/unreachable", "NoSchedule");
+        let status = json!({"conditions": [{"type": "Ready", "status": "Unknown", "lastTransitionTime": self.now.to_string()}]});
+        lost.status = Some(serde_json::from_value(status).unwrap());
+        for pod in self.pods.iter_mut().filter(|pod| target(pod) == Some(name)) {
+            if let Some(unready) = crate::node_lifecycle::plan::unready(pod, self.now) {
+                pod.status.as_mut().unwrap().conditions = Some(vec![unready]);
+            }
+        }
     }
 
     fn has_only(&self, hash: &str) -> bool {
@@ -186,4 +220,65 @@ fn a_pod_that_ends_is_replaced_after_a_pause_that_grows() {
     let plan = world.step();
     assert!(plan.delete.is_empty());
     assert_eq!(plan.again.unwrap().as_secs(), 15);
+}
+
+#[test]
+fn an_update_passes_offline_nodes_and_reaches_them_when_they_are_back() {
+    for (unavailable, surge) in [(1, 0), (0, 1)] {
+        let mut world = World::new(rolling(unavailable, surge), three());
+        world.settle(|_| {});
+        world.nodes.push(tainted("reserved", "app", "NoSchedule"));
+        world.cut_off("a");
+        world.hash = "v2";
+        let status = world.settle(|_| {});
+        assert_eq!((world.nodes_with("v1"), world.nodes_with("v2")), (vec!["a"], vec!["b", "c"]));
+        assert_eq!((status.desired_number_scheduled, status.updated_number_scheduled), (2, Some(2)));
+        world.nodes[0] = node("a", json!({}));
+        world.settle(|_| {});
+        assert_eq!((world.nodes_with("v1"), world.nodes_with("v2")), (vec![], vec!["a", "b", "c"]));
+    }
+}
+
+#[test]
+fn a_node_that_returns_does_not_get_a_version_at_which_the_update_has_stopped() {
+    let mut world = World::new(rolling(1, 0), three());
+    world.settle(|_| {});
+    world.cut_off("a");
+    world.hash = "v2";
+    (0..5).for_each(|_| drop(world.step()));
+    world.nodes[0] = node("a", json!({}));
+    (0..5).for_each(|_| drop(world.step()));
+    assert_eq!(world.nodes_with("v1"), ["a", "c"]);
+}
+
+#[test]
+fn an_update_stops_if_its_pods_take_their_nodes_offline() {
+    let mut world = World::new(rolling(1, 0), three());
+    world.settle(|_| {});
+    world.hash = "v2";
+    for name in ["a", "b"] {
+        (0..3).for_each(|_| drop(world.step()));
+        assert!(world.start_one());
+        world.cut_off(name);
+    }
+    assert_eq!(world.step().suspects, ["a", "b"]);
+    world.settle(|_| {});
+    assert_eq!(world.nodes_with("v1"), ["c"]);
+    // They came back, and went offline again on another day.
+    world.now += SignedDuration::from_hours(24);
+    ["a", "b"].into_iter().for_each(|name| world.cut_off(name));
+    world.settle(|_| {});
+    assert!(world.has_only("v2"));
+}
+
+#[test]
+fn a_node_that_lacks_the_images_keeps_its_pod_and_holds_up_no_other() {
+    let mut world = World::new(rolling(1, 0), three());
+    world.settle(|_| {});
+    (world.hash, world.pulling) = ("v2", vec!["a"]);
+    world.settle(|_| {});
+    assert_eq!(world.nodes_with("v1"), ["a"]);
+    world.pulling.clear();
+    world.settle(|_| {});
+    assert!(world.has_only("v2"));
 }

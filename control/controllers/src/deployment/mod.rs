@@ -28,9 +28,11 @@ use sampan_client::{
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
+use crate::image_gate::{self, ImageGate, Update, Waiting};
 use crate::ownership::{affected_owners, claim_all, controller_key, selector};
 use crate::pods;
-use plan::{Observed, plan};
+use limits::Limits;
+use plan::{Images, Observed, plan};
 
 /// How many deployments are worked on at the same time.
 const WORKERS: usize = 8;
@@ -53,6 +55,7 @@ struct Controller {
     deployments: Reader<Deployment>,
     sets: Reader<ReplicaSet>,
     pods: Reader<CachedPod>,
+    images: ImageGate,
     pending: Mutex<HashMap<ObjectKey, Pending>>,
 }
 
@@ -73,8 +76,8 @@ pub(crate) fn run(
     });
     let (sets, sender) = (informers.reader::<ReplicaSet>(), queue.clone());
     informers.on_change(move |change: &Change<CachedPod>| {
-        // `Recreate` waits until the last old pod is deleted.
-        if is_end(change) {
+        // `Recreate` waits until nodes have the new images, and then until the last old pod is deleted.
+        if is_end(change) || is_pull_result(change) {
             let set = controller_key::<ReplicaSet>(&change.object().metadata).and_then(|key| sets.get(&key));
             let deployment = set.and_then(|set| controller_key::<Deployment>(&set.metadata));
             deployment.into_iter().for_each(|key| sender.add(key));
@@ -83,6 +86,7 @@ pub(crate) fn run(
     let controller = Arc::new(Controller {
         clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "deployment-controller", ""),
+        images: ImageGate::new(client.clone(), informers),
         client,
         deployments: informers.reader(),
         sets: informers.reader(),
@@ -92,6 +96,7 @@ pub(crate) fn run(
     async move {
         let synced = controller.deployments.synced().await
             && controller.sets.synced().await
+            && controller.images.synced().await
             && controller.pods.synced().await;
         if !synced {
             return;
@@ -116,6 +121,11 @@ fn is_end(change: &Change<CachedPod>) -> bool {
         Change::Updated { old, new } => pods::has_ended(new) && !pods::has_ended(old),
         Change::Deleted(_) => true,
     }
+}
+
+/// Whether a pod's node has reported on the images of the pod's successor.
+fn is_pull_result(change: &Change<CachedPod>) -> bool {
+    matches!(change, Change::Updated { old, new } if image_gate::report(old) != image_gate::report(new))
 }
 
 impl Controller {
@@ -143,11 +153,41 @@ impl Controller {
             pods.iter().any(|pod| !pods::has_ended(pod))
         });
         let running: HashSet<String> = running.collect();
-        let plan = plan(Observed { deployment: &deployment, sets, running, clock: self.clock.read() });
-        let again = plan.again;
+        let (images, waiting) = self.await_images(&deployment, &sets).await;
+        let plan =
+            plan(Observed { deployment: &deployment, sets, running, images, clock: self.clock.read() });
+        let again = waiting.again(plan.again);
         let acted = self.act(&key, &deployment, plan).await;
         acted.inspect_err(|_| self.update_pending(&key, |pending| pending.is_unsure = true))?;
         Ok(again.map_or(Next::Wait, Next::After))
+    }
+
+    /// Asks the nodes of old pods for the new images, if the rollout would stop all these pods at once. `Recreate` waits
+    /// for each node, as it waits for the end of each pod; a rolling update waits for the first.
+    async fn await_images(&self, deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> (Images, Waiting) {
+        let limits = Limits::of(deployment);
+        let stops_all = limits.replicas > 0 && (!limits.rolling || limits.min_available() == 0);
+        let spec = deployment.spec.as_ref().filter(|spec| stops_all && spec.paused != Some(true));
+        let (mut all, mut old) = (Vec::new(), HashSet::new());
+        for set in sets {
+            let mut owned = self.pods.owned_by(set.metadata.uid.as_deref().unwrap_or_default());
+            owned.retain(|pod| pods::is_active(pod));
+            let held =
+                set.spec.as_ref().and_then(|spec| spec.template.as_ref()).filter(|_| !owned.is_empty());
+            if held.zip(spec).is_some_and(|(held, spec)| !template::same(held, &spec.template)) {
+                old.extend(owned.iter().map(|pod| pod.metadata.uid.clone()));
+            }
+            all.extend(owned);
+        }
+        let replaces = |pod: &CachedPod| old.contains(&pod.metadata.uid);
+        let next = spec.filter(|_| !old.is_empty()).map(|spec| &spec.template);
+        let revision = next.map(|next| template::hash(next, None)).unwrap_or_default();
+        let update = next.and_then(|next| next.spec.as_ref());
+        let update = update.map(|spec| Update { revision: &revision, spec, replaces: &replaces });
+        let waiting = self.images.sync(&self.recorder, deployment, update, &all).await;
+        let count = all.iter().filter(|pod| waiting.contains(pod)).count();
+        let is_awaited = count > 0 && (!limits.rolling || count == old.len());
+        (if is_awaited { Images::Awaited } else { Images::Present }, waiting)
     }
 
     /// Whether the caches show all that was written for a deployment.

@@ -22,7 +22,17 @@ pub(super) struct Observed<'a> {
     pub(super) sets: Vec<Arc<ReplicaSet>>,
     /// UIDs of those that have pods which have not ended.
     pub(super) running: HashSet<String>,
+    pub(super) images: Images,
     pub(super) clock: Reading,
+}
+
+/// Whether a rollout that stops all old pods at once may begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Images {
+    /// Nothing has to be pulled first.
+    Present,
+    /// The old pods keep running until their nodes have the new images.
+    Awaited,
 }
 
 /// What to do, in this order.
@@ -41,7 +51,7 @@ pub(super) struct Plan {
 }
 
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
-    let Observed { deployment, sets, running, clock } = observed;
+    let Observed { deployment, sets, running, images, clock } = observed;
     let Some(spec) = &deployment.spec else { return Plan::default() };
     let limits = Limits::of(deployment);
     let mut old: Vec<Set> = sets.into_iter().map(Set::of).collect();
@@ -80,7 +90,10 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
                 set.resize(0, limits.replicas, limits.surge);
                 set
             };
-            if limits.rolling {
+            if images == Images::Awaited {
+                // The empty set starts the rollout's deadline, and gives `kubectl rollout undo` a revision to leave.
+                newest.get_or_insert_with(make);
+            } else if limits.rolling {
                 scale::roll(newest.get_or_insert_with(make), &mut old, &limits);
             } else if scale::stop(&mut old, &running, &limits) {
                 let newest = newest.get_or_insert_with(make);

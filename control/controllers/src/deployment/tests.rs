@@ -39,7 +39,13 @@ impl World {
         let running: HashSet<String> =
             self.sets.iter().filter(running).filter_map(|set| set.metadata.uid.clone()).collect();
         let sets = self.sets.iter().cloned().map(Arc::new).collect();
-        let plan = plan(Observed { deployment: &self.deployment, sets, running, clock: self.now.into() });
+        let plan = plan(Observed {
+            deployment: &self.deployment,
+            sets,
+            running,
+            images: super::plan::Images::Present,
+            clock: self.now.into(),
+        });
         for set in &plan.write {
             self.write(set);
         }

@@ -9,6 +9,8 @@ use sampan_client::CachedPod;
 pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+/// The reason of a pod that is not ready because its node is not.
+const NODE_NOT_READY: &str = "NodeNotReady";
 
 /// Conditions that mean a taint when they hold.
 const PRESSURES: [(&str, &str); 4] = [
@@ -78,6 +80,11 @@ fn unknown_conditions(held: &[NodeCondition], now: Timestamp) -> Vec<NodeConditi
 pub(crate) fn readiness(node: &Node) -> Option<&str> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|condition| condition.type_ == "Ready").map(|condition| condition.status.as_str())
+}
+
+/// Whether a node is silent, or has reported that it cannot run pods, as it does when it shuts down.
+pub(crate) fn is_offline(node: &Node) -> bool {
+    readiness(node).is_some_and(|status| status != "True")
 }
 
 /// The taints that follow from a node's state: key and effect.
@@ -154,10 +161,18 @@ pub fn unready(pod: &CachedPod, now: Timestamp) -> Option<PodCondition> {
         conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
     Some(PodCondition {
         status: "False".to_owned(),
-        reason: Some("NodeNotReady".to_owned()),
+        reason: Some(NODE_NOT_READY.to_owned()),
         message: Some("the node is not ready".to_owned()),
         last_transition_time: Some(Time(now)),
         ..ready.clone()
+    })
+}
+
+/// Whether a pod was ready when its node was last heard, and the node has not reported it since.
+pub(crate) fn is_unready_for_its_node(pod: &CachedPod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|one| {
+        one.type_ == "Ready" && one.status != "True" && one.reason.as_deref() == Some(NODE_NOT_READY)
     })
 }
 

@@ -26,11 +26,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
 use crate::history::{HASH_LABEL, History, Synced, template_of};
+use crate::image_gate::{ImageGate, Update};
 use crate::ownership::{affected_owners, claim_all, selector};
 use crate::pod_control::{Expectations, PodControl};
 use claims::ClaimsByName;
 use identity::ordinal;
-use plan::{Observed, Revision, plan};
+use plan::{Observed, Revision, is_replaced, plan};
 
 /// How many sets are worked on at the same time.
 const WORKERS: usize = 8;
@@ -44,6 +45,7 @@ struct Controller {
     pods: Reader<CachedPod>,
     claims: Reader<PersistentVolumeClaim>,
     revisions: Reader<ControllerRevision>,
+    images: ImageGate,
     expectations: Expectations,
     /// The last write of a claim, by set.
     written_claims: Mutex<HashMap<ObjectKey, WriteRevision>>,
@@ -83,6 +85,7 @@ pub(crate) fn run(
     });
     let controller = Arc::new(Controller {
         recorder: Recorder::new(client.clone(), "statefulset-controller", ""),
+        images: ImageGate::new(client.clone(), informers),
         client,
         sets: informers.reader(),
         pods: informers.reader(),
@@ -94,6 +97,7 @@ pub(crate) fn run(
     async move {
         let synced = controller.sets.synced().await
             && controller.pods.synced().await
+            && controller.images.synced().await
             && controller.revisions.synced().await;
         if !synced {
             return;
@@ -136,10 +140,15 @@ impl Controller {
         let Some([current, update]) = self.sync_history(&key, &set, &pods).await? else {
             return Ok(Next::After(CACHE_SYNC_RETRY));
         };
+        let replaces = |pod: &CachedPod| is_replaced(&set, &update, pod);
+        let next = spec.template.spec.as_ref();
+        let next = next.map(|spec| Update { revision: &update.name, spec, replaces: &replaces });
+        let waiting = &self.images.sync(&self.recorder, set.as_ref(), next, &pods).await;
         let now = Timestamp::now();
         let claims = if has_claims { self.claims_by_name(&key.namespace) } else { ClaimsByName::new() };
-        let plan = plan(Observed { set: &set, current: &current, update: &update, pods, claims, now });
-        let again = plan.again;
+        let plan =
+            plan(Observed { set: &set, current: &current, update: &update, pods, waiting, claims, now });
+        let again = waiting.again(plan.again);
         self.act(&key, &set, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))
     }

@@ -12,6 +12,7 @@ use sampan_client::CachedPod;
 use super::claims::{self, Change, ClaimsByName};
 use super::identity::{self, ordinal};
 use crate::history::HASH_LABEL;
+use crate::image_gate::Waiting;
 use crate::pods::{self, Availability};
 use crate::replicas::seconds;
 use crate::share::share;
@@ -33,6 +34,8 @@ pub(super) struct Observed<'a> {
     pub(super) update: &'a Revision,
     /// The pods that it controls.
     pub(super) pods: Vec<Arc<CachedPod>>,
+    /// The old pods whose nodes lack the new images.
+    pub(super) waiting: &'a Waiting,
     pub(super) claims: ClaimsByName,
     pub(super) now: Timestamp,
 }
@@ -208,18 +211,8 @@ impl<'a> View<'a> {
         self.spec.update_strategy.as_ref()?.type_.as_deref()
     }
 
-    /// Numbers below this one keep the template that all pods had last.
-    fn partition(&self) -> u32 {
-        let rolling =
-            self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-        let partition =
-            rolling.and_then(|rolling| rolling.partition).and_then(|number| u32::try_from(number).ok());
-        let first = self.replicas.keys().next().copied().unwrap_or_default();
-        first.saturating_add(partition.unwrap_or_default())
-    }
-
     fn keeps_current(&self, ordinal: u32) -> bool {
-        self.strategy() != Some("OnDelete") && ordinal < self.partition()
+        self.strategy() != Some("OnDelete") && ordinal < partition(self.spec)
     }
 
     /// Lets the newest template take over from the highest number on, as many at a time as may be missing.
@@ -235,7 +228,7 @@ impl<'a> View<'a> {
         });
         let is_missing = |pod: &Option<Arc<CachedPod>>| pod.as_ref().is_none_or(|pod| !self.is_well(pod));
         let mut missing = self.replicas.values().filter(|pod| is_missing(pod)).count();
-        let old = self.replicas.range(self.partition()..).rev().filter_map(|(_, pod)| pod.as_ref());
+        let old = self.replicas.range(partition(self.spec)..).rev().filter_map(|(_, pod)| pod.as_ref());
         for pod in
             old.filter(|pod| pod.metadata.deletion_timestamp.is_none() && !has(pod, self.observed.update))
         {
@@ -246,7 +239,10 @@ impl<'a> View<'a> {
                 }
                 missing += 1;
             }
-            plan.delete.push(pod.clone());
+            // A pod that waits for images keeps its turn, so that the order holds.
+            if !self.observed.waiting.contains(pod) {
+                plan.delete.push(pod.clone());
+            }
         }
     }
 
@@ -282,6 +278,21 @@ impl<'a> View<'a> {
             conditions: set.status.as_ref().and_then(|status| status.conditions.clone()),
         }
     }
+}
+
+/// Numbers below this one keep the template that all pods had last.
+fn partition(spec: &StatefulSetSpec) -> u32 {
+    let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok()).unwrap_or_default();
+    let partition =
+        spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref()?.partition);
+    number(spec.ordinals.as_ref().and_then(|ordinals| ordinals.start)).saturating_add(number(partition))
+}
+
+/// Whether the rolling update to a revision is going to replace a pod.
+pub(super) fn is_replaced(set: &StatefulSet, update: &Revision, pod: &CachedPod) -> bool {
+    let Some(spec) = set.spec.as_ref().filter(|_| !has(pod, update)) else { return false };
+    let strategy = spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
+    strategy != Some("OnDelete") && ordinal(set, pod).is_some_and(|ordinal| ordinal >= partition(spec))
 }
 
 /// Whether a pod was made from a revision.

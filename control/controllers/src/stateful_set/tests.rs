@@ -59,6 +59,7 @@ impl World {
             current: &self.current,
             update: &self.update,
             pods: self.pods.iter().cloned().map(Arc::new).collect(),
+            waiting: &Default::default(),
             claims: held.collect(),
             now: self.now,
         });

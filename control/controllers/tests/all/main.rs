@@ -19,6 +19,7 @@ mod endpoints;
 mod garbage;
 mod jobs;
 mod load_balancers;
+mod next_images;
 mod nodes;
 mod quotas;
 mod replica_sets;

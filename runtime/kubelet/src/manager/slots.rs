@@ -38,6 +38,8 @@ pub(super) struct Inner {
     pub(super) reported: Option<PodStatus>,
     /// The containers that were running when the node's shutdown began.
     pub(super) interrupted: Vec<ContainerId>,
+    /// The pull of the images of the pod's successor.
+    pub(super) next_images: Option<super::next_images::Pull>,
 }
 
 impl Slot {
@@ -145,6 +147,7 @@ impl Slots {
                 cancels: HashMap::new(),
                 reported: None,
                 interrupted: Vec::new(),
+                next_images: None,
             }),
         });
         let mut tables = self.tables.write();

@@ -303,7 +303,7 @@ fn warn_about_refused_labels(wanted: &BTreeMap<String, String>, node: &Node) {
 }
 
 /// Waits until the connection to the API server is restored.
-async fn reconnected(link: &mut Option<watch::Receiver<ApiLink>>) {
+pub(crate) async fn reconnected(link: &mut Option<watch::Receiver<ApiLink>>) {
     if let Some(watched) = link {
         if watched.changed().await.is_ok() {
             return;

@@ -12,3 +12,4 @@ pub mod machine;
 pub mod reserved;
 
 pub use controller::NodeController;
+pub(crate) use controller::reconnected;

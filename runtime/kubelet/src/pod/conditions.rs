@@ -6,22 +6,22 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::resize;
 use super::spec::{self, Role};
-use super::state::{PodState, Sandbox, Verdict, VolumeStage};
+use super::state::{NextImagesResult, PodState, Sandbox, Verdict, VolumeStage};
 
 /// A condition without its times.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct Condition<'a> {
     /// Its type.
     pub type_: &'static str,
     /// Whether its status is `True`.
     pub is_true: bool,
-    /// The reason, one CamelCase word.
-    pub reason: &'static str,
+    /// The reason, one word.
+    pub reason: &'a str,
     /// The message.
     pub message: String,
 }
 
-impl Condition {
+impl Condition<'_> {
     fn yes(type_: &'static str) -> Self {
         Self { type_, is_true: true, reason: "", message: String::new() }
     }
@@ -32,13 +32,13 @@ impl Condition {
 }
 
 /// The conditions that the kubelet sets.
-pub fn conditions(
+pub fn conditions<'a>(
     pod: &Pod,
-    state: &PodState,
+    state: &'a PodState,
     init: &[ContainerStatus],
     main: &[ContainerStatus],
     phase: &str,
-) -> Vec<Condition> {
+) -> Vec<Condition<'a>> {
     let containers_ready = containers_ready(pod, init, main, phase);
     let mut list = vec![
         ready_to_start(state),
@@ -55,6 +55,15 @@ pub fn conditions(
         let reason = if failure.is_empty() { "" } else { "Error" };
         list.push(Condition { reason, message: failure.to_owned(), ..Condition::yes("PodResizeInProgress") });
     }
+    if let Some(NextImagesResult { revision, error }) = &state.next_images {
+        let (is_true, message) = (error.is_none(), error.clone().unwrap_or_default());
+        list.push(Condition {
+            type_: sampan_api::next_images::CONDITION,
+            is_true,
+            reason: revision,
+            message,
+        });
+    }
     if let Some(Verdict { reason, message, .. }) = &state.verdict
         && reason == Verdict::EVICTED
     {
@@ -68,7 +77,7 @@ pub fn conditions(
     list
 }
 
-fn ready_to_start(state: &PodState) -> Condition {
+fn ready_to_start(state: &PodState) -> Condition<'static> {
     const TYPE: &str = "PodReadyToStartContainers";
     let mounted = matches!(state.volumes.stage, VolumeStage::Mounted | VolumeStage::Syncing);
     if mounted && matches!(state.sandbox, Sandbox::Ready(_)) {
@@ -78,7 +87,12 @@ fn ready_to_start(state: &PodState) -> Condition {
     }
 }
 
-fn initialized(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], phase: &str) -> Condition {
+fn initialized(
+    pod: &Pod,
+    init: &[ContainerStatus],
+    main: &[ContainerStatus],
+    phase: &str,
+) -> Condition<'static> {
     const TYPE: &str = "Initialized";
     let (mut unknown, mut incomplete) = (Vec::new(), Vec::new());
     for (role, container) in spec::init_containers(pod) {
@@ -106,7 +120,12 @@ fn initialized(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], ph
     }
 }
 
-fn containers_ready(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], phase: &str) -> Condition {
+fn containers_ready(
+    pod: &Pod,
+    init: &[ContainerStatus],
+    main: &[ContainerStatus],
+    phase: &str,
+) -> Condition<'static> {
     const TYPE: &str = "ContainersReady";
     match phase {
         "Succeeded" => return Condition::no(TYPE, "PodCompleted", ""),
@@ -132,7 +151,7 @@ fn containers_ready(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus
     }
 }
 
-fn ready(pod: &Pod, containers: &Condition) -> Condition {
+fn ready(pod: &Pod, containers: &Condition<'static>) -> Condition<'static> {
     const TYPE: &str = "Ready";
     if !containers.is_true {
         return Condition { type_: TYPE, ..containers.clone() };
@@ -179,7 +198,7 @@ fn unready_message(unknown: &[&str], unready: &[&str], word: &str) -> Option<Str
 pub fn with_timestamps(
     pod: &Pod,
     before: Option<&PodStatus>,
-    wanted: Vec<Condition>,
+    wanted: Vec<Condition<'_>>,
     now: Timestamp,
 ) -> Vec<PodCondition> {
     let known =

@@ -419,6 +419,17 @@ pub struct PodState {
     pub settled: bool,
     /// The stage of its removal.
     pub removal: Removal,
+    /// The result of the last attempt to pull the images of its successor.
+    pub next_images: Option<NextImagesResult>,
+}
+
+/// The result of an attempt to pull the images of a pod's successor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NextImagesResult {
+    /// The revision that the request has named.
+    pub revision: String,
+    /// Why an image is missing; `None`: the node has all.
+    pub error: Option<String>,
 }
 
 impl PodState {
@@ -444,6 +455,7 @@ impl PodState {
             halting: None,
             settled: false,
             removal: Removal::None,
+            next_images: None,
         }
     }
 

@@ -47,8 +47,8 @@ pub fn patch(current: &Map<String, Value>, desired: &Map<String, Value>, uid: &s
     (!changes.is_empty()).then(|| json!({ "metadata": { "uid": uid }, "status": changes }))
 }
 
-/// The kubelet's conditions that exist only while they are true.
-const TRANSIENT: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+/// The kubelet's conditions that a pod has only for a time.
+const TRANSIENT: [&str; 3] = ["PodResizePending", "PodResizeInProgress", sampan_api::next_images::CONDITION];
 
 /// The conditions that differ: the server merges them by type, so that other components' conditions stay.
 fn conditions(before: Option<&Value>, after: Option<&Value>) -> Option<Value> {

@@ -19,6 +19,7 @@ mod devices;
 mod failures;
 mod lifecycle;
 mod logs;
+mod next_images;
 mod node;
 mod ports;
 mod pressure;

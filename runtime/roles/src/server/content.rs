@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, ListParams};
+use sampan_api::next_images::NextImages;
 use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_cri::PullCredentials;
 use sampan_distribution::{Error, Grants, Peer, Server, ServerConfig};
@@ -90,7 +91,7 @@ impl Grants for OwnPods {
     }
 }
 
-/// Whether a pod entitles its node to an image. A mirror pod does not, because the node can create any.
+/// Whether a pod entitles its node to an image, for itself or its successor. A mirror pod does not, because the node can create any.
 fn uses(pod: &Pod, name: &Reference, kind: ImageKind) -> bool {
     let is_mirror = pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(MIRROR));
     let Some(spec) = pod.spec.as_ref().filter(|_| !is_mirror) else { return false };
@@ -102,10 +103,12 @@ fn uses(pod: &Pod, name: &Reference, kind: ImageKind) -> bool {
             None => image.to_string() == name.to_string(),
         })
     };
+    let next = NextImages::of(pod.metadata.annotations.as_ref()).unwrap_or_default();
     match kind {
         ImageKind::Program => {
             let mut containers = spec.init_containers.iter().flatten().chain(&spec.containers);
             containers.any(|container| is_named(container.image.as_deref()))
+                || next.containers.iter().any(|next| is_named(Some(&next.image)))
                 || spec
                     .ephemeral_containers
                     .iter()
@@ -115,6 +118,7 @@ fn uses(pod: &Pod, name: &Reference, kind: ImageKind) -> bool {
         ImageKind::Volume => {
             let mut sources = spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref());
             sources.any(|source| is_named(source.reference.as_deref()))
+                || next.volumes.iter().any(|next| is_named(Some(&next.image)))
         }
     }
 }
@@ -128,7 +132,9 @@ mod tests {
     #[test]
     fn a_pod_grants_exactly_the_images_that_it_names_unless_it_is_a_mirror() {
         let (one, two) = (sampan_images::Digest::of(b"1"), sampan_images::Digest::of(b"2"));
-        let mut pod: Pod = serde_json::from_value(json!({"spec": {
+        let next = json!({"revision": "r", "containers": [{"name": "c", "image": "my/app:v3"}]});
+        let metadata = json!({"annotations": {sampan_api::next_images::ANNOTATION: next.to_string()}});
+        let mut pod: Pod = serde_json::from_value(json!({"metadata": metadata, "spec": {
             "initContainers": [{"name": "i", "image": "init"}],
             "containers": [{"name": "c", "image": "my/app:v1"}, {"name": "d", "image": format!("x.io/b:v1@{one}")}],
             "ephemeralContainers": [{"name": "e", "image": "debug"}],
@@ -141,6 +147,8 @@ mod tests {
             ("debug".to_owned(), ImageKind::Program, true),
             ("words".to_owned(), ImageKind::Volume, true),
             (format!("x.io/b@{one}"), ImageKind::Program, true),
+            ("my/app:v3".to_owned(), ImageKind::Program, true),
+            ("my/app:v3".to_owned(), ImageKind::Volume, false),
             ("words".to_owned(), ImageKind::Program, false),
             ("my/app:v2".to_owned(), ImageKind::Program, false),
             ("x.io/b:v1".to_owned(), ImageKind::Program, false),

@@ -1,0 +1,81 @@
+//! Whether a cron job's pods would have to wait for a node that is offline. Pure.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use sampan_api::sites::site_of;
+use sampan_scheduler::cache::{Cache, NodeInfo};
+use sampan_scheduler::framework::FilterPlugin as _;
+use sampan_scheduler::plugins::{NodeAffinity, tolerates_taint};
+use sampan_scheduler::pod::PodInfo;
+
+use crate::node_lifecycle::plan::is_offline;
+
+/// The prefix of the taints for a node's passing states.
+const STATE_TAINTS: &str = "node.kubernetes.io/";
+
+/// The name of one of the nodes on which a cron job's pods may run, if all of them are offline. `site` is the site to which
+/// its namespace is bound.
+pub(super) fn awaited_node(cron_job: &CronJob, site: Option<&str>, nodes: &[Arc<Node>]) -> Option<String> {
+    let spec = cron_job.spec.as_ref()?.job_template.spec.as_ref()?.template.spec.as_ref()?;
+    let pod = PodInfo::new(Arc::new(Pod { spec: Some(spec.clone()), ..Pod::default() }.into()));
+    let (affinity, nothing) = (NodeAffinity::default(), Cache::default());
+    let selects = affinity.prepare(&pod, &nothing).ok()?;
+    let repels = |taint: &Taint| {
+        taint.effect != "PreferNoSchedule"
+            && !taint.key.starts_with(STATE_TAINTS)
+            && !spec.tolerations.iter().flatten().any(|toleration| tolerates_taint(toleration, taint))
+    };
+    let fits = |node: &&Arc<Node>| match spec.node_name.as_ref().filter(|name| !name.is_empty()) {
+        Some(name) => node.metadata.name.as_ref() == Some(name),
+        None => {
+            site.is_none_or(|site| site_of(node.metadata.labels.as_ref()) == Some(site))
+                && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(repels)
+                && selects.as_ref().is_none_or(|selects| selects(&NodeInfo::new(Arc::clone(node))).is_ok())
+        }
+    };
+    let awaited = nodes.iter().filter(|node| is_offline(node)).find(fits)?;
+    let is_any_online = nodes.iter().filter(|node| !is_offline(node)).any(|node| fits(&node));
+    awaited.metadata.name.clone().filter(|_| !is_any_online)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_cron_job_waits_only_if_every_node_for_its_pods_is_offline() {
+        let node = |name: &str, site: &str, ready: &str, taint: &str| {
+            let node = json!({
+                "metadata": {"name": name, "labels": {sampan_api::sites::LABEL: site, "name": name}},
+                "spec": {"taints": [{"key": taint, "effect": "NoSchedule"}]},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            });
+            Arc::new(from_value::<Node>(node).unwrap())
+        };
+        let nodes = [
+            node("a1", "a", "Unknown", "node.kubernetes.io/unreachable"),
+            node("a2", "a", "True", "reserved"),
+            node("b1", "b", "False", "node.kubernetes.io/not-ready"),
+            node("b2", "b", "True", "node.kubernetes.io/disk-pressure"),
+        ];
+        for (site, mut spec, expected) in [
+            (None, json!({"nodeName": "a1"}), Some("a1")),
+            (None, json!({"nodeName": "a2"}), None),
+            (None, json!({"nodeName": "unknown"}), None),
+            (Some("b"), json!({"nodeSelector": {"name": "b1"}}), Some("b1")),
+            (Some("b"), json!({}), None),
+            (Some("a"), json!({}), Some("a1")),
+            (Some("a"), json!({"tolerations": [{"key": "reserved", "operator": "Exists"}]}), None),
+            (Some("c"), json!({}), None),
+        ] {
+            spec["containers"] = json!([]);
+            let job = json!({"spec": {"template": {"spec": spec}}});
+            let cron_job = from_value(json!({"spec": {"schedule": "@daily", "jobTemplate": job}})).unwrap();
+            assert_eq!(awaited_node(&cron_job, site, &nodes).as_deref(), expected, "{site:?} {spec}");
+        }
+    }
+}
