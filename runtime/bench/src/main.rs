@@ -29,7 +29,7 @@ mod start;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::node::BenchError;
 
@@ -39,7 +39,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Measures a built `sampan` and prints figures beside their budgets.
 #[derive(Debug, Parser)]
+#[command(args_conflicts_with_subcommands = true)]
 struct Args {
+    #[command(subcommand)]
+    tool: Option<Tool>,
     /// The binary to measure
     #[arg(long, default_value = "target/release/sampan")]
     sampan: PathBuf,
@@ -67,6 +70,9 @@ struct Args {
     /// Agents that are connected to one server
     #[arg(long, default_value_t = 1000)]
     agents: usize,
+    /// The numbers of simulated sites; the traffic of a site is compared with that at the first
+    #[arg(long, value_delimiter = ',', default_values_t = [10, 500])]
+    sites: Vec<usize>,
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
@@ -124,6 +130,13 @@ struct Args {
     no_agent: bool,
 }
 
+/// What the program does instead of measuring.
+#[derive(Debug, Subcommand)]
+enum Tool {
+    /// Sends requests with the key of a stopped agent, and prints their results
+    AsNode(link::as_node::Options),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Section {
     Start,
@@ -153,6 +166,8 @@ enum Section {
     Traffic,
     /// What the connections of many agents cost a server, and their return after its restart; needs root
     Agents,
+    /// A Release at many simulated sites: the server's memory and CPU, the time of an update, a site's traffic; needs root
+    Sites,
     /// Thousands of services (network namespaces; needs root)
     Services,
     /// The scheduler before 5,000 nodes that are only objects
@@ -172,6 +187,10 @@ async fn main() -> ExitCode {
     let args = Args::parse();
     // Fails only where one is installed already, which is as good.
     drop(rustls::crypto::ring::default_provider().install_default());
+    if let Some(Tool::AsNode(options)) = &args.tool {
+        let sent = link::as_node::run(options).await.inspect_err(|error| println!("failed: {error:?}"));
+        return sent.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     report::header();
     for section in &args.sections {
         let before = process::stolen();
@@ -235,6 +254,7 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Services => network::services::run(&args.sampan, args.services).await,
         Section::Traffic => link::traffic::run(&args.sampan, args.traffic_seconds).await,
         Section::Agents => link::agents::run(&args.sampan, args.agents, args.idle_seconds).await,
+        Section::Sites => link::sites::run(&args.sampan, &args.sites, args.idle_seconds).await,
         Section::Density => density::run(&args.sampan, &args.density).await,
         Section::Faults => {
             let (sampan, rounds, agent) = (args.sampan.clone(), args.faults, !args.no_agent);

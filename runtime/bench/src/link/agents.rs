@@ -1,7 +1,7 @@
 //! What many agents cost one server. The agents run in this process, without kubelets: each has its own identity, socket
 //! and link, a Node with a lease, and a node's watches, whose events it discards.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -11,8 +11,8 @@ use http::Request;
 use http_body_util::{BodyExt, Full};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sampan_agent::{ApiOverStreams, Link, LinkConfig, NodeRouter, Timing};
-use sampan_join::{Enrollment, MachineRole, enroll};
-use sampan_transport::{Credentials, Endpoint, EndpointConfig, Identity, SystemClock};
+use sampan_join::{Enrollment, Joined, MachineRole, enroll};
+use sampan_transport::{Credentials, Endpoint, EndpointConfig, Identity, Role, SystemClock};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -38,12 +38,17 @@ const WATCHES: [&str; 11] = [
 const LEASE_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(sampan: &Path, count: usize, seconds: u64) -> Result<(), BenchError> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(std::io::Error::from)?;
+    raise_file_limit()?;
     for link in ["metered", "unmetered"] {
         measure(&Site::new(sampan)?, link, count, seconds).await?;
     }
     Ok(())
+}
+
+/// Lets this process have a socket for each agent.
+pub(super) fn raise_file_limit() -> std::io::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
 }
 
 async fn measure(site: &Site, link: &str, count: usize, seconds: u64) -> Result<(), BenchError> {
@@ -55,13 +60,8 @@ async fn measure(site: &Site, link: &str, count: usize, seconds: u64) -> Result<
     for number in 0..count {
         agents.push(Box::pin(Agent::start(site, &token, format!("n{number}"), link, &stop)).await?);
     }
-    for agent in &agents {
-        for path in WATCHES {
-            let watch = follow(agent.api.clone(), path.replace("NODE", &agent.name), watching.clone());
-            tokio::spawn(stop.clone().run_until_cancelled_owned(Box::pin(watch)));
-        }
-    }
-    let all_watch = async || watching.load(Ordering::Relaxed) == count * WATCHES.len();
+    let watches: usize = agents.iter().map(|agent| agent.watch(|_| true, &watching, &stop)).sum();
+    let all_watch = async || watching.load(Ordering::Relaxed) == watches;
     until("the watches", &all_watch).await?;
     sleep(3 * LEASE_PERIOD).await;
     let before = server.cpu()?;
@@ -84,14 +84,51 @@ async fn measure(site: &Site, link: &str, count: usize, seconds: u64) -> Result<
     Ok(())
 }
 
-struct Agent {
-    name: String,
-    link: Link,
-    api: ApiOverStreams,
+/// A node's identity, socket and link.
+pub(super) struct Agent {
+    pub(super) name: String,
+    pub(super) link: Link,
+    pub(super) api: ApiOverStreams,
+    pub(super) router: NodeRouter,
+    endpoint: Endpoint,
 }
 
 impl Agent {
-    async fn start(
+    /// Connects to a server as a machine that has joined.
+    pub(super) async fn connect(
+        joined: &Joined,
+        server: String,
+        directory: PathBuf,
+        kind: &str,
+        stop: &CancellationToken,
+    ) -> Result<Self, BenchError> {
+        let name = joined.name.clone();
+        let own = joined.identity(MachineRole::Node).ok_or_else(|| failed("the node got no certificate"))?;
+        let credentials = Credentials::from_pem(&own.certificate_pem, &own.key_pem, &joined.client_pem);
+        let identity = credentials.and_then(Identity::new).map_err(failed)?;
+        let mut config =
+            EndpointConfig::new(([0, 0, 0, 0], 0).into(), identity, [0; 64], Arc::new(SystemClock));
+        let mut timing = Timing::default();
+        if kind == "metered" {
+            config.set_metered(None);
+            timing = Timing::METERED;
+        }
+        let (endpoint, router) = (Endpoint::bind(config).map_err(failed)?, NodeRouter::new(&name));
+        let config = LinkConfig {
+            endpoint: endpoint.clone(),
+            seeds: vec![server],
+            directory,
+            router: router.clone(),
+            timing,
+        };
+        let (link, _) = Link::start(config, stop.clone()).map_err(failed)?;
+        link.state().wait_for(|state| state.connected.is_some()).await.map(drop).map_err(failed)?;
+        let api = ApiOverStreams::new(link.clone());
+        Ok(Self { name, link, api, router, endpoint })
+    }
+
+    /// Joins the cluster, registers a ready Node, and keeps its lease.
+    pub(super) async fn start(
         site: &Site,
         token: &str,
         name: String,
@@ -109,24 +146,10 @@ impl Agent {
             dir: directory.join("tls"),
         };
         let joined = Box::pin(enroll(&wanted)).await.map_err(failed)?;
-        let own = joined.identity(MachineRole::Node).ok_or_else(|| failed("the node got no certificate"))?;
-        let credentials = Credentials::from_pem(&own.certificate_pem, &own.key_pem, &joined.client_pem);
-        let identity = credentials.and_then(Identity::new).map_err(failed)?;
-        let mut config =
-            EndpointConfig::new(([0, 0, 0, 0], 0).into(), identity, [0; 64], Arc::new(SystemClock));
-        let mut timing = Timing::default();
-        if kind == "metered" {
-            config.set_metered(None);
-            timing = Timing::METERED;
-        }
-        let (endpoint, router) = (Endpoint::bind(config).map_err(failed)?, NodeRouter::new(&name));
-        let is_delegated = router.lease_delegate();
-        let config = LinkConfig { endpoint, seeds: vec![site.address()], directory, router, timing };
-        let (link, _) = Link::start(config, stop.clone()).map_err(failed)?;
-        link.state().wait_for(|state| state.connected.is_some()).await.map(drop).map_err(failed)?;
-        let api = ApiOverStreams::new(link.clone());
+        let agent = Self::connect(&joined, site.address(), directory, kind, stop).await?;
+        let (api, is_delegated) = (&agent.api, agent.router.lease_delegate());
         let ready = json!({"type": "Ready", "status": "True"});
-        create(&api, "/api/v1/nodes", json!({"metadata": {"name": name}, "status": {"conditions": [ready]}}))
+        create(api, "/api/v1/nodes", json!({"metadata": {"name": name}, "status": {"conditions": [ready]}}))
             .await?;
         let lease =
             json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
@@ -141,7 +164,27 @@ impl Agent {
                 sleep(LEASE_PERIOD).await;
             }
         })));
-        Ok(Self { name, link, api })
+        Ok(agent)
+    }
+
+    /// Starts those of a node's watches that are `wanted`, and returns their number. `watching` counts the open ones.
+    pub(super) fn watch(
+        &self,
+        wanted: fn(&str) -> bool,
+        watching: &Arc<AtomicUsize>,
+        stop: &CancellationToken,
+    ) -> usize {
+        let paths: Vec<&str> = WATCHES.into_iter().filter(|path| wanted(path)).collect();
+        for path in &paths {
+            let watch = follow(self.api.clone(), path.replace("NODE", &self.name), watching.clone());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(Box::pin(watch)));
+        }
+        paths.len()
+    }
+
+    /// The bytes of all its IP packets so far.
+    pub(super) fn bytes(&self) -> u64 {
+        self.endpoint.traffic(Role::Server).iter().map(|(_, traffic)| traffic.sent + traffic.received).sum()
     }
 }
 

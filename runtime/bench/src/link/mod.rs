@@ -1,6 +1,9 @@
 //! The links between agents and a server: their traffic, and their cost to the server.
 
 pub(crate) mod agents;
+pub(crate) mod as_node;
+mod hollow;
+pub(crate) mod sites;
 pub(crate) mod traffic;
 
 use std::path::{Path, PathBuf};
@@ -59,6 +62,14 @@ impl Site {
             "server",
             &["--disable-agent", "--cluster-cidr=10.128.0.0/12", &kubeconfig],
         )
+    }
+
+    /// Runs a command of sampan on the server's machine, in this site's directory; returns its output.
+    fn command(&self, arguments: &[&str]) -> Result<String, BenchError> {
+        let (directory, sampan) =
+            (self.directory.path().display().to_string(), self.sampan.display().to_string());
+        let there = ["netns", "exec", &self.machine.namespace, "env", "-C", &directory, &sampan];
+        crate::process::run("ip", &[&there, arguments].concat())
     }
 
     /// Waits for the server; returns an administrator's client, and a token for agents.
