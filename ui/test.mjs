@@ -12,13 +12,14 @@ import { logs } from "./test/logs.mjs";
 import { permissions } from "./test/permissions.mjs";
 import { startRelay } from "./test/relay.mjs";
 import { eventually, openSession } from "./test/session.mjs";
+import { sites } from "./test/sites.mjs";
 import { views } from "./test/views.mjs";
 
 const [address, token] = process.argv.slice(2);
 const server = new URL(address);
 const relay = await startRelay(server);
 const cluster = { server, relay, token: token ?? server.hash.replace("#token=", "") };
-const groups = { views, lists, faults, logs, editing, rollouts, cronJobs, permissions, drain };
+const groups = { views, lists, faults, logs, editing, rollouts, cronJobs, permissions, drain, sites };
 const screens = /** @type {const} */ (["wide", "phone"]);
 
 const only = process.env.ONLY?.split(" ") ?? [];

@@ -4,12 +4,14 @@ import { UsageCharts } from "./chart";
 import { age } from "./figures";
 import { useClock } from "./hooks";
 import { Kept } from "./kept";
-import { configMaps, controllerOf, cronJobs, findKind, isKind, jobs, nodes, podSelector, pods } from "./kinds";
+import { SITE_LABEL, configMaps, controllerOf, cronJobs, findKind, isKind, jobs, nodes, podSelector, pods, sites } from "./kinds";
 import { Links, hasLinks, useNodeAddress } from "./links";
 import { List } from "./list";
 import { Card, type Fact, Facts, ObjectLink } from "./parts";
 import { Containers, Volumes, podState } from "./pod";
 import { Readiness, useVerdicts } from "./readiness";
+import { Rollout } from "./rollout";
+import { siteFacts } from "./sites";
 import { useUsage } from "./usage";
 
 function facts(kind: Kind, object: Json, all: Kind[]): Fact[] {
@@ -21,6 +23,7 @@ function facts(kind: Kind, object: Json, all: Kind[]): Fact[] {
   ));
   const lastRun = status?.lastScheduleTime ? `last run ${age(status.lastScheduleTime)} ago` : "";
   return [
+    ...(isKind(kind, sites) ? siteFacts(object) : []),
     ["Namespace", metadata.namespace],
     ["Age", age(metadata.creationTimestamp)],
     ["Deletion", metadata.deletionTimestamp && ["requested", ...(metadata.finalizers ?? []).map((name: string) => `waits for ${name}`)]],
@@ -48,6 +51,7 @@ export function About({ target, object, all }: { target: ObjectRef; object: Json
         {verdict?.cause && <div class="text-sm break-words">{verdict.cause}</div>}
         <Kept object={object} />
         <Facts facts={facts(kind, object, all)} />
+        {kind.group === "sampan.dev" && <Rollout status={object.status ?? {}} />}
         {hasLinks(kind) && <Links kind={kind} object={object} nodeAddress={nodeAddress} />}
       </Card>
       <UsageCharts usage={usage} />
@@ -55,6 +59,7 @@ export function About({ target, object, all }: { target: ObjectRef; object: Json
       {isPod && <Volumes pod={object} />}
       {labelSelector && <List kind={pods} namespace={namespace} labelSelector={labelSelector} usage={usage} />}
       {isKind(kind, nodes) && <List kind={pods} namespace="" fieldSelector={`spec.nodeName=${name}`} />}
+      {isKind(kind, sites) && <List kind={nodes} namespace="" labelSelector={`${SITE_LABEL}=${name}`} />}
       {isKind(kind, cronJobs) && <List kind={jobs} namespace={namespace} controller={object.metadata.uid} />}
       {conditions.length > 0 && (
         <Card title="Conditions">

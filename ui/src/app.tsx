@@ -4,11 +4,12 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Kind, discover, get, session, signOut } from "./api";
 import { Apply } from "./apply";
 import { usePoll, useWatch, useWatchError } from "./hooks";
-import { namespaces } from "./kinds";
+import { isKind, namespaces, sites } from "./kinds";
 import { List } from "./list";
 import { ObjectView } from "./object";
 import { Overview } from "./overview";
 import { Loading, Notice, Problem, Select, address } from "./parts";
+import { Sites } from "./sites";
 import { useUsage } from "./usage";
 
 const NAMESPACE_KEY = "sampan-namespace";
@@ -83,7 +84,8 @@ function closeDrawer() {
 }
 
 function Menu({ all, current }: { all: Kind[]; current: string }) {
-  const common = COMMON.flatMap((name) => all.filter((kind) => kind.plural === name).slice(0, 1));
+  const builtIn = COMMON.flatMap((name) => all.filter((kind) => kind.plural === name).slice(0, 1));
+  const common = [...all.filter((kind) => isKind(kind, sites)), ...builtIn];
   const others = all.filter((kind) => !common.includes(kind)).sort((a, b) => a.kind.localeCompare(b.kind));
   const entry = (kind: Kind) => (
     <li key={address.kind(kind)}>
@@ -153,6 +155,7 @@ function Cluster() {
   let content = <Overview all={all} namespace={namespace} />;
   if (view === "new") content = <Apply all={all} namespace={namespace} />;
   else if (view && !kind) content = <Problem error="The API does not have this kind any more." />;
+  else if (view === "list" && kind && isKind(kind, sites)) content = <Sites group={rest[0]} />;
   else if (view === "list" && kind) content = <ListView kind={kind} namespace={namespace} key={kindName} />;
   else if (view === "show" && kind) {
     const [within, name, tab] = rest;

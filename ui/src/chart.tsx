@@ -74,7 +74,7 @@ function Chart({ resource, samples }: { resource: keyof typeof RESOURCES; sample
 
 /** A card with both charts; nothing without a current sample. */
 export function UsageCharts({ usage }: { usage?: Usage }) {
-  if (!usage?.latest.size) return null;
+  if (!usage?.latest.size || !usage.history.length) return null;
   return (
     <Card title="Usage">
       <div class="grid gap-4 sm:grid-cols-2">

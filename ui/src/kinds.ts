@@ -24,6 +24,11 @@ export const cronJobs = builtIn("batch", "CronJob");
 export const ingresses = builtIn("networking.k8s.io", "Ingress", "ingresses");
 export const leases = builtIn("coordination.k8s.io", "Lease");
 export const releases = { ...builtIn("sampan.dev", "Release"), namespaced: false };
+export const plans = { ...builtIn("sampan.dev", "Plan"), namespaced: false };
+export const sites = { ...builtIn("sampan.dev", "Site"), namespaced: false };
+
+/** The label of a node that names its site. */
+export const SITE_LABEL = "sampan.dev/site";
 
 /** The workloads that roll out a pod template, and keep its revisions. */
 export const ROLLOUT_KINDS = [deployments, statefulSets, daemonSets];

@@ -1,4 +1,5 @@
 // A list of objects with the API's columns, which can be searched and sorted.
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { Json, Kind, Selectors } from "./api";
 import { useClock, useWatch } from "./hooks";
@@ -6,7 +7,7 @@ import { Kept } from "./kept";
 import { controllerOf, objectKey } from "./kinds";
 import { Links, hasLinks, useNodeAddress } from "./links";
 import { Loading, Problem, SearchField, Select, State, address } from "./parts";
-import { Readiness, type Verdict, useVerdicts } from "./readiness";
+import { Readiness, type Verdict, type Verdicts, useVerdicts } from "./readiness";
 import { type ListColumn, type Order, apiColumns, namespaceColumn, search, sort, usageColumns } from "./table";
 import type { Usage } from "./usage";
 
@@ -24,9 +25,6 @@ type ListProps = Selectors & {
 
 export function List({ controller, usage, ...source }: ListProps) {
   const { kind, namespace } = source;
-  const [words, setWords] = useState("");
-  const [chosenOrder, setOrder] = useState<Order>();
-  const [limit, setLimit] = useState(STEP);
   const { items, columns: definitions = [], error } = useWatch({ ...source, table: hasLinks(kind) ? "Object" : "Metadata" });
   const verdicts = useVerdicts(source, items);
   const nodeAddress = useNodeAddress(kind);
@@ -36,9 +34,33 @@ export function List({ controller, usage, ...source }: ListProps) {
     ...(usage ? usageColumns(usage) : []),
     ...(kind.namespaced && !namespace ? [namespaceColumn] : []),
   ];
+  const own = items?.filter((item) => !controller || controllerOf(item)?.uid === controller);
+  return <ObjectTable kind={kind} items={own} error={error} columns={columns} verdicts={verdicts} nodeAddress={nodeAddress} />;
+}
+
+type TableProps = {
+  kind: Kind;
+  /** Objects with a `row`; nothing while they are being loaded. */
+  items?: Json[];
+  error?: Error;
+  columns: ListColumn[];
+  verdicts?: Verdicts;
+  nodeAddress?: string;
+  /** A line below an object's name. */
+  remark?: (item: Json) => string | undefined;
+  filter?: (item: Json) => boolean;
+  /** The controls of the filter. */
+  children?: ComponentChildren;
+};
+
+export function ObjectTable({ items, error, verdicts, filter = () => true, children, ...row }: TableProps) {
+  const { kind, columns } = row;
+  const [words, setWords] = useState("");
+  const [chosenOrder, setOrder] = useState<Order>();
+  const [limit, setLimit] = useState(STEP);
   const order = chosenOrder ?? { column: columns[0]?.name, direction: "ascending" };
-  const all = (items ?? []).filter((item) => !controller || controllerOf(item)?.uid === controller);
-  const rows = sort(search(all, words), columns, order);
+  const all = items ?? [];
+  const rows = sort(search(all.filter(filter), words), columns, order);
   const sortBy = (column: string) =>
     setOrder({ column, direction: column === order.column && order.direction === "ascending" ? "descending" : "ascending" });
   const arrow = order.direction === "ascending" ? "↑" : "↓";
@@ -46,7 +68,7 @@ export function List({ controller, usage, ...source }: ListProps) {
     <section class="card card-border bg-base-100 mb-4">
       <div class="flex flex-wrap items-center gap-2 p-3">
         <h2 class="grow text-lg font-semibold">
-          {kind.kind} {items && <span class="text-sm font-normal opacity-60">{words ? `${rows.length} of ${all.length}` : all.length}</span>}
+          {kind.kind} {items && <span class="text-sm font-normal opacity-60">{words || rows.length < all.length ? `${rows.length} of ${all.length}` : all.length}</span>}
         </h2>
         {/* A phone shows rows as cards, without the table's head. */}
         {rows.length > 1 && (
@@ -57,6 +79,7 @@ export function List({ controller, usage, ...source }: ListProps) {
             </button>
           </div>
         )}
+        {children}
         <SearchField value={words} onInput={setWords} />
       </div>
       {!items && (error ? <Problem error={error} /> : <Loading />)}
@@ -76,7 +99,7 @@ export function List({ controller, usage, ...source }: ListProps) {
             </thead>
             <tbody>
               {rows.slice(0, limit).map((item) => (
-                <ListRow key={objectKey(item)} kind={kind} item={item} columns={columns} verdict={verdicts?.of(item)} nodeAddress={nodeAddress} />
+                <ListRow key={objectKey(item)} {...row} item={item} verdict={verdicts?.of(item)} />
               ))}
             </tbody>
           </table>
@@ -92,9 +115,9 @@ export function List({ controller, usage, ...source }: ListProps) {
   );
 }
 
-type RowProps = { kind: Kind; item: Json; columns: ListColumn[]; verdict?: Verdict; nodeAddress?: string };
+type RowProps = Pick<TableProps, "kind" | "columns" | "nodeAddress" | "remark"> & { item: Json; verdict?: Verdict };
 
-function ListRow({ kind, item, columns, verdict, nodeAddress }: RowProps) {
+function ListRow({ kind, item, columns, verdict, nodeAddress, remark }: RowProps) {
   const [first, ...others] = columns;
   const hasState = columns.some(({ name }) => STATES.includes(name.toLowerCase()));
   return (
@@ -108,17 +131,25 @@ function ListRow({ kind, item, columns, verdict, nodeAddress }: RowProps) {
             {!hasState && <Readiness verdict={verdict} />} <span class="opacity-70">{verdict.cause}</span>
           </div>
         )}
+        {remark?.(item) && <div class="max-w-md text-sm break-words opacity-70">{remark(item)}</div>}
         <Kept object={item} />
         <Links kind={kind} object={item} nodeAddress={nodeAddress} limit={3} />
       </td>
       {others.map((column) => (
-        <Cell key={column.name} column={column.name} text={column.text(item)} verdict={verdict} />
+        <Cell key={column.name} column={column.name} text={column.text(item)} badge={column.badge?.(item)} verdict={verdict} />
       ))}
     </tr>
   );
 }
 
-function Cell({ column, text, verdict }: { column: string; text: string; verdict?: Verdict }) {
+function Cell({ column, text, badge, verdict }: { column: string; text: string; badge?: string; verdict?: Verdict }) {
+  if (badge) {
+    return (
+      <td data-column={column}>
+        <span class={`badge badge-sm ${badge}`}>{text}</span>
+      </td>
+    );
+  }
   const isState = text && STATES.includes(column.toLowerCase());
   const isEventType = column === "Type" && ["Normal", "Warning"].includes(text);
   return <td data-column={column}>{isState ? <Readiness verdict={verdict} text={text} /> : isEventType ? <State text={text} /> : text}</td>;

@@ -5,10 +5,11 @@ import { newestFirst } from "./events";
 import { amount, bytes, cores } from "./figures";
 import { usePoll, useWatch } from "./hooks";
 import { KeptObjects } from "./kept";
-import { ROLLOUT_KINDS, events, findKind, isFinished, leases, nodes, objectKey, pods, releases } from "./kinds";
+import { ROLLOUT_KINDS, SITE_LABEL, events, findKind, isFinished, leases, nodes, objectKey, pods, releases, sites } from "./kinds";
 import { Bar, Card, Loading, Problem, address } from "./parts";
 import { Readiness, type Verdict, useVerdicts } from "./readiness";
 import { Releases } from "./releases";
+import { SiteCounts } from "./sites";
 import { useUsage } from "./usage";
 
 /** The largest number of workloads and pods that are listed as not ready. */
@@ -17,9 +18,9 @@ const WARNINGS = 8;
 /** Leases change every few seconds, so a watch would send more than this poll. */
 const TRAFFIC_INTERVAL = 30_000;
 
-function useObjects(kind: Kind, namespace: string) {
-  const { items, error } = useWatch({ kind, namespace });
-  return { kind, items, error, verdicts: useVerdicts({ kind, namespace }, items) };
+function useObjects(kind: Kind, namespace: string, labelSelector?: string) {
+  const { items, error } = useWatch({ kind, namespace, labelSelector });
+  return { kind, items, error, verdicts: useVerdicts({ kind, namespace, labelSelector }, items) };
 }
 
 export function Overview({ all, namespace }: { all: Kind[]; namespace: string }) {
@@ -27,6 +28,7 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
   // A workload that is not ready may have no pod that could show it.
   const workloads = ROLLOUT_KINDS.map((kind) => useObjects(kind, namespace));
   const releaseItems = useWatch({ kind: releases, namespace: "" }).items;
+  const siteItems = useWatch({ kind: sites, namespace: "" }).items;
   if (!items) return error ? <Problem error={error} /> : <Loading />;
   const ended = (pod: Json) => pod.status?.phase === "Succeeded";
   const notReady = [...workloads, { kind: pods, verdicts }].flatMap(({ kind, verdicts }) =>
@@ -48,6 +50,7 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
           </a>
         ))}
       </div>
+      <SiteCounts items={siteItems} />
       <Releases items={releaseItems} />
       <KeptObjects all={all} namespace={namespace} releases={releaseItems} />
       <NotReady objects={notReady} />
@@ -87,9 +90,9 @@ async function linkTraffic(signal: AbortSignal): Promise<Map<string, string>> {
   return traffic;
 }
 
-/** Nothing for a user who may not list nodes. */
+/** The nodes without a site; nothing for a user who may not list nodes. */
 function Nodes({ running }: { running: Json[] }) {
-  const { items, verdicts } = useObjects(nodes, "");
+  const { items, verdicts } = useObjects(nodes, "", `!${SITE_LABEL}`);
   const usage = useUsage({ kind: nodes, namespace: "" });
   const traffic = usePoll({ key: "traffic", load: linkTraffic, interval: () => TRAFFIC_INTERVAL }).value;
   if (!items?.length) return null;

@@ -1,8 +1,9 @@
-// The releases of the site: which version runs, which update is under way, and which ones failed and why.
+// The releases of the cluster: which version runs, which update is under way, and which ones failed and why.
 import type { Json } from "./api";
 import { releases } from "./kinds";
 import { Card, address } from "./parts";
 import { Readiness, useVerdicts } from "./readiness";
+import { Rollout } from "./rollout";
 
 /** The number of failures that are shown for a release. */
 const FAILURES = 3;
@@ -29,6 +30,7 @@ export function Releases({ items }: { items?: Json[] }) {
             {status.next && <span>next {status.next.version}</span>}
           </div>
           <div class="opacity-80">{status.message}</div>
+          <Rollout status={status} />
           {(status.failed ?? []).slice(0, FAILURES).map((failure: Json) => (
             <div key={failure.time} class="text-error">
               {failure.version} failed on {new Date(failure.time).toLocaleString()}: {failure.message}

@@ -6,7 +6,13 @@ import type { Column, Row } from "./reflector";
 import type { Usage } from "./usage";
 
 /** A column as it is shown. Rows are ordered by `number` where they have one, else by `text`. */
-export type ListColumn = { name: string; text: (item: Json) => string; number?: (item: Json) => number | undefined };
+export type ListColumn = {
+  name: string;
+  text: (item: Json) => string;
+  number?: (item: Json) => number | undefined;
+  /** Shows the text as a badge with this class. */
+  badge?: (item: Json) => string | undefined;
+};
 export type Order = { column: string; direction: "ascending" | "descending" };
 
 const AGE_COLUMNS = ["Age", "Last Seen", "Last Schedule"];

@@ -12,7 +12,8 @@ const INTERVAL = 10_000;
 /** Samples that are further apart have a time between them that was not measured. */
 export const MAX_GAP = 4 * INTERVAL;
 
-export type Sample = { time: number; cpu: number; memory: number };
+/** `measured` is the node's timestamp. */
+export type Sample = { time: number; cpu: number; memory: number; measured?: string };
 export type Usage = {
   /** The latest sample of each object, by `objectKey`. */
   latest: Map<string, Sample>;
@@ -24,7 +25,9 @@ export type Usage = {
 const histories = new Map<string, Sample[]>();
 
 function record(url: string, sample: Sample) {
-  histories.set(url, [...(histories.get(url) ?? []), sample]);
+  const history = histories.get(url) ?? [];
+  // The server repeats the measurement of a metered node for some minutes.
+  if (!sample.measured || sample.measured !== history.at(-1)?.measured) histories.set(url, [...history, sample]);
 }
 
 function expire(now: number) {
@@ -36,7 +39,9 @@ function expire(now: number) {
 }
 
 function metricsUrl({ kind, namespace, name, labelSelector }: Source): string {
-  return path({ ...kind, group: "metrics.k8s.io", version: "v1beta1" }, namespace, name) + query({ labelSelector });
+  // Only the page of one node or pod causes requests to a site or over a metered link.
+  const parameters = query({ labelSelector, sampanLocalOnly: name ? undefined : true });
+  return path({ ...kind, group: "metrics.k8s.io", version: "v1beta1" }, namespace, name) + parameters;
 }
 
 function sum(time: number, parts: Json[]): Sample {
@@ -50,7 +55,7 @@ async function measure(source: Source, signal: AbortSignal): Promise<Usage> {
   const now = Date.now();
   const latest = new Map<string, Sample>();
   for (const item of source.name ? [response] : (response.items ?? [])) {
-    const sample = sum(now, item.containers?.map((container: Json) => container.usage) ?? [item.usage]);
+    const sample = { ...sum(now, item.containers?.map((container: Json) => container.usage) ?? [item.usage]), measured: item.timestamp };
     latest.set(objectKey(item), sample);
     record(metricsUrl({ kind: source.kind, namespace: item.metadata.namespace ?? "", name: item.metadata.name }), sample);
   }

@@ -23,6 +23,8 @@ const { ingressEndpoints, serviceEndpoints } = await load("endpoints");
 const { deployments, podSelector, services } = await load("kinds");
 /** @type {typeof import("../src/table")} */
 const { apiColumns, sort } = await load("table");
+/** @type {typeof import("../src/site-table")} */
+const { matches, rolloutParts } = await load("site-table");
 
 test("the hunks of a diff turn one text into the other", () => {
   const texts = [""];
@@ -106,4 +108,15 @@ test("quantities and ages are ordered by their values", () => {
     const sorted = sort(items, apiColumns([{ name, priority: 0, type: "string" }], 0), { column: name, direction: "ascending" });
     assert.deepEqual(sorted.map(({ metadata }) => metadata.name), ordered);
   }
+});
+
+test("a site matches a filter by any of its releases and versions", () => {
+  const site = { status: { state: "Partial", health: "NotReady", release: "shop:10 till:2", version: "0.4.0 0.5.0" } };
+  for (const filter of [{}, { group: "Online" }, { group: "Not ready", release: "till:2", version: "0.4.0" }]) assert(matches(site, filter));
+  for (const filter of [{ group: "Offline" }, { release: "shop:1" }, { version: "0.5" }]) assert(!matches(site, filter));
+});
+
+test("the sites that a rollout does not count are waiting", () => {
+  const parts = rolloutParts({ total: 20, updated: 2, updating: 3, failed: 0, offline: 3 });
+  assert.deepEqual(parts, [["updated", 2], ["updating", 3], ["waiting", 12], ["offline", 3]]);
 });

@@ -41,6 +41,7 @@ mod server;
 mod site_traffic;
 mod state;
 pub mod stored;
+mod summaries;
 pub mod views;
 mod warnings;
 mod webhook;

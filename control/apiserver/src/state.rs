@@ -29,6 +29,7 @@ use crate::oidc::{IdTokenError, Oidc};
 use crate::openapi::Documents;
 use crate::remotes::Remotes;
 use crate::server::LocalService;
+use crate::summaries::SummaryCache;
 use crate::webhook::WebhookClient;
 
 /// More metrics, as Prometheus' text. Called for each scrape; must not block.
@@ -80,6 +81,8 @@ pub(crate) struct ServerState {
     pub(crate) oidc: Option<Oidc>,
     pub(crate) audit: Option<AuditLog>,
     pub(crate) nodes: Option<Arc<dyn NodeConnector>>,
+    /// The recent resource usage of metered nodes.
+    pub(crate) summaries: SummaryCache,
     pub(crate) documents: Documents,
     pub(crate) requests: RequestMetrics,
     /// More for `/metrics`.

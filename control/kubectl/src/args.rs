@@ -67,6 +67,9 @@ pub struct GetArgs {
     /// Add a column with the labels
     #[arg(long)]
     pub(crate) show_labels: bool,
+    /// Sort lists by a field: .metadata.creationTimestamp
+    #[arg(long, value_name = "JSONPATH", conflicts_with = "watch")]
+    pub(crate) sort_by: Option<String>,
 }
 
 /// The arguments of `describe`.

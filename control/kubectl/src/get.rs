@@ -6,6 +6,7 @@ use crate::args::GetArgs;
 use crate::discovery::Resource;
 use crate::error::Error;
 use crate::output;
+use crate::print::order::SortField;
 use crate::print::table::{Columns, Table};
 use crate::print::{Format, ObjectFormat, text};
 use crate::query::{self, Query};
@@ -20,14 +21,16 @@ pub(crate) async fn run(session: &Session, args: &GetArgs) -> Result<(), Error> 
     if args.objects.resources.is_empty() && args.objects.files.filename.is_empty() {
         return Err(Error::input("You must specify the type of resource to get, such as pods or all."));
     }
-    let queries = query::resolve(session, &args.objects).await?;
+    let order = args.sort_by.as_deref().map(SortField::parse).transpose().map_err(Error::Format)?;
+    let mut queries = query::resolve(session, &args.objects).await?;
+    queries.iter_mut().for_each(|query| query.has_objects = order.is_some());
     if args.watch {
         return watch(session, args, &format, &queries).await;
     }
     let mut responses = Vec::new();
     for query in &queries {
         match query.fetch(session, accept(&format)).await {
-            Ok(response) => responses.push((query, response)),
+            Ok(response) => responses.push((query, sorted(query, response, order.as_ref())?)),
             Err(error) if error.is_not_found() && args.objects.ignore_not_found => {}
             Err(error) => session.report(query.explain(session, error).await)?,
         }
@@ -52,6 +55,21 @@ pub(crate) async fn run(session: &Session, args: &GetArgs) -> Result<(), Error> 
         Some(list)
     };
     object.map_or(Ok(()), |object| output::write(format.render(object).map_err(Error::Format)?.as_bytes()))
+}
+
+/// A list or its table in the order of `--sort-by`.
+fn sorted(query: &Query, mut response: Value, order: Option<&SortField>) -> Result<Value, Error> {
+    let (list, object) =
+        if text(&response, "/kind") == "Table" { ("rows", "/object") } else { ("items", "") };
+    if let (None, Some(order), Some(Value::Array(items))) = (&query.name, order, response.get_mut(list))
+        && !order.sort(items, object)
+    {
+        return Err(Error::input(format!(
+            "none of the {} has the field of --sort-by",
+            query.resource.plural
+        )));
+    }
+    Ok(response)
 }
 
 /// The notice for queries without any result.

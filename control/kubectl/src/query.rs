@@ -23,6 +23,8 @@ pub(crate) struct Query {
     pub(crate) name: Option<String>,
     pub(crate) labels: String,
     pub(crate) fields: String,
+    /// Whether the rows of a list's table have whole objects, not only their metadata.
+    pub(crate) has_objects: bool,
     /// The file that names the object.
     pub(crate) file: Option<String>,
 }
@@ -110,7 +112,8 @@ impl Query {
 
     /// Reads the page of the list that follows a `continue` token; the first if the token is empty.
     pub(crate) async fn page(&self, session: &Session, accept: &str, token: &str) -> Result<Value, Error> {
-        session.get(&self.url(&[("limit", PAGE_SIZE), ("continue", token)]), accept).await.map_err(|error| {
+        let include = ("includeObject", if self.has_objects { "Object" } else { "" });
+        session.get(&self.url(&[("limit", PAGE_SIZE), ("continue", token), include]), accept).await.map_err(|error| {
             if error.reason() != "BadRequest" {
                 return error;
             }

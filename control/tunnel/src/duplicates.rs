@@ -1,50 +1,76 @@
-//! Detects two machines with one identity, which exist if someone has copied a data directory. Each machine keeps a
-//! connection open, and each new connection replaces the other machine's, so that the two connect in turn, from two
-//! addresses. A single machine never does this: all its connections come from one socket, or from its new address
-//! after it has moved.
+//! Detects two machines with one identity, which exist if someone has copied a data directory.
+//!
+//! A node that opens a second connection closes the first within seconds, or has lost it. So if both still respond when
+//! the server is about to close the older one, there are two machines. They take turns, and each turn renews a mark on
+//! the Node, which the node controller removes when it has expired.
 
-use std::collections::{HashMap, VecDeque};
-use std::net::SocketAddr;
+use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// How many connections are compared: enough for each of two machines to have reconnected once.
-const TURNS: usize = 4;
-/// The time within which these connections must have been opened.
-const WITHIN: Duration = Duration::from_secs(600);
+use http::Request;
+use http::header::CONTENT_TYPE;
+use jiff::Timestamp;
+use sampan_apiserver::{ApiServer, Body, UserInfo, http1};
+use sampan_transport::{Connection, Purpose};
+use tower::ServiceExt;
 
-/// The addresses from which each node has connected recently.
+const CLONED: &str = "sampan.dev/cloned";
+const CLONED_UNTIL: &str = "sampan.dev/cloned-until";
+
+/// How long a machine may take to respond.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A mark lasts this many times the interval between the last two turns, because agents back off.
+const GROWTH: u32 = 4;
+/// The shortest lifetime of a mark.
+const SHORTEST_MARK: Duration = Duration::from_secs(300);
+/// The longest lifetime of a mark. It exceeds the longest pause of an agent whose connection was replaced.
+const LONGEST_MARK: Duration = Duration::from_secs(45 * 60);
+
+/// When each node's clone was last seen.
 #[derive(Default)]
-pub(crate) struct ConnectionHistory(HashMap<String, VecDeque<(SocketAddr, Instant)>>);
+pub(crate) struct Sightings(HashMap<String, Instant>);
 
-impl ConnectionHistory {
-    /// Records a new connection of a node; `beside`: its previous connection was still open. Returns the two addresses
-    /// if the node connects from two addresses in turn.
-    pub(crate) fn record(
-        &mut self,
-        node: &str,
-        from: SocketAddr,
-        beside: bool,
-        now: Instant,
-    ) -> Option<(SocketAddr, SocketAddr)> {
-        let history = self.0.entry(node.to_owned()).or_default();
-        // If its previous connection had ended, the node has merely moved.
-        if !beside {
-            history.clear();
-        }
-        history.retain(|(_, at)| now.duration_since(*at) < WITHIN);
-        history.push_back((from, now));
-        if history.len() > TURNS {
-            history.pop_front();
-        }
-        let places: Vec<SocketAddr> = history.iter().map(|(place, _)| *place).collect();
-        match places[..] {
-            [a, b, c, d] if a == c && b == d && a != b => {
-                // Start anew, so that the same connections are not reported twice.
-                history.clear();
-                Some((a, b))
-            }
-            _ => None,
-        }
+impl Sightings {
+    /// Records that a node has a clone. Returns how long that is assumed without another sighting.
+    pub(crate) fn record(&mut self, node: &str, now: Instant) -> Duration {
+        self.0.retain(|_, at| now.duration_since(*at) < LONGEST_MARK);
+        let interval = self.0.insert(node.to_owned(), now).map(|before| now.duration_since(before));
+        (interval.unwrap_or_default() * GROWTH).clamp(SHORTEST_MARK, LONGEST_MARK)
+    }
+}
+
+/// The addresses of two connections, sorted, if a machine responds on each of them.
+pub(crate) async fn two_machines(older: &Connection, newer: &Connection) -> Option<[IpAddr; 2]> {
+    let probes = async {
+        responds(older).await?;
+        responds(newer).await
+    };
+    tokio::time::timeout(PROBE_TIMEOUT, probes).await.ok()??;
+    let mut addresses = [older, newer].map(|connection| connection.remote().ip().to_canonical());
+    addresses.sort();
+    Some(addresses)
+}
+
+/// Any response counts, whatever its status.
+async fn responds(connection: &Connection) -> Option<()> {
+    let stream = connection.open(Purpose::Node).await.ok()?;
+    http1::send(stream, Request::get("/healthz").body(Body::empty()).ok()?).await.ok().map(drop)
+}
+
+/// Marks a Node as cloned for `lifetime`. After a failure, the next turn tries again.
+pub(crate) async fn mark(api: &ApiServer, node: &str, [one, other]: [IpAddr; 2], lifetime: Duration) {
+    let until = Timestamp::now().saturating_add(lifetime).unwrap_or(Timestamp::MAX);
+    let annotations =
+        serde_json::json!({CLONED: format!("{one},{other}"), CLONED_UNTIL: format!("{until:.0}")});
+    let patch = serde_json::json!({"metadata": {"annotations": annotations}});
+    let request = Request::patch(format!("/api/v1/nodes/{node}"))
+        .header(CONTENT_TYPE, "application/merge-patch+json")
+        .body(Body::from(patch.to_string()));
+    let Ok(request) = request else { return };
+    let Ok(response) = api.service(UserInfo::component("system:apiserver")).oneshot(request).await;
+    if !response.status().is_success() {
+        tracing::warn!(node, status = %response.status(), "failed to mark a node as cloned");
     }
 }
 
@@ -53,26 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_that_come_in_turn_are_two() {
-        let place = |port: u16| SocketAddr::from(([10, 0, 0, 1], port));
-        let now = Instant::now();
-        // ports, whether the previous connection was still open, whether two machines are detected
-        let table: [(&[u16], bool, bool); 5] = [
-            (&[1, 2, 1, 2], true, true),
-            (&[1, 1, 1, 1], true, false),
-            (&[1, 2, 3, 4], true, false),
-            (&[1, 2, 2, 1], true, false),
-            (&[1, 2, 1, 2], false, false),
-        ];
-        for (ports, beside, two) in table {
-            let mut history = ConnectionHistory::default();
-            let found = ports.iter().filter_map(|port| history.record("n", place(*port), beside, now)).next();
-            assert_eq!(found, two.then(|| (place(1), place(2))), "{ports:?} {beside}");
-        }
-        let mut history = ConnectionHistory::default();
-        let late = now + WITHIN;
-        for (port, at) in [(1, now), (2, now), (1, late), (2, late)] {
-            assert_eq!(history.record("n", place(port), true, at), None, "too long ago");
-        }
+    fn a_mark_outlasts_the_growing_pauses_between_turns() {
+        let (mut sightings, start) = (Sightings::default(), Instant::now());
+        let mut minutes = |node, minute: u64| {
+            sightings.record(node, start + Duration::from_secs(60 * minute)).as_secs() / 60
+        };
+        assert_eq!([0, 1, 4, 14, 44].map(|minute| minutes("a", minute)), [5, 5, 12, 40, 45]);
+        assert_eq!(minutes("b", 50), 5, "each node has its own history");
+        assert_eq!(minutes("a", 1000), 5, "this is a new clone");
+        assert_eq!(sightings.0.len(), 1);
     }
 }

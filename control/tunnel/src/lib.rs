@@ -36,7 +36,7 @@ use sampan_resources::Consumer;
 use sampan_streaming::upgrade;
 use sampan_transport::{Connection, KeyId, PeerIdentity, Purpose, Role, Stream};
 
-use duplicates::ConnectionHistory;
+use duplicates::Sightings;
 use relay::NodeLocations;
 
 pub use local::LocalNode;
@@ -97,7 +97,7 @@ struct Nodes {
     /// The connections for pod traffic, by node name.
     lines: HashMap<String, Connection>,
     next_id: u64,
-    history: ConnectionHistory,
+    clones: Sightings,
 }
 
 impl Nodes {
@@ -296,34 +296,41 @@ impl TunnelServer {
         let entries = nodes.by_name.entry(peer.name.clone()).or_default();
         let older = entries.last().map(|old| (old.id, old.connection.clone()));
         entries.push(entry);
-        let same = older.as_ref().is_some_and(|(_, old)| old.peer().key == peer.key);
-        let beside = older.as_ref().is_some_and(|(_, old)| old.close_reason().is_none());
-        let two = nodes.history.record(&peer.name, connection.remote(), same && beside, Instant::now());
         drop(nodes);
-        if let Some((one, other)) = two {
-            tracing::error!(
-                node = peer.name,
-                %one,
-                %other,
-                "two machines have the identity of one node, as after a data directory was copied: start one of them with \
-                 an empty --data-dir and a new token"
-            );
-        }
         let Some((old, older)) = older else { return id };
         if older.peer().key == peer.key {
-            let (tunnels, name) = (self.clone(), peer.name.clone());
-            sampan_util::spawn(async move {
-                tokio::time::sleep(DRAIN_TIMEOUT).await;
-                // The node may have closed the newer connection at once.
-                if tunnels.shared.nodes.lock().current(&name).is_none_or(|current| current.id != old) {
-                    older.close("replaced by a newer connection of the same node");
-                }
-            });
+            sampan_util::spawn(self.clone().drain(old, older));
         } else {
             // The name has another key by now; a connection with the old one is closed.
             older.close("the node has another key now");
         }
         id
+    }
+
+    /// Closes a connection that a newer one with the same key has replaced, and reports if it is another machine's.
+    async fn drain(self, id: u64, older: Connection) {
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+        let node = &older.peer().name;
+        // The node may have closed the newer connection.
+        let successor = || {
+            let nodes = self.shared.nodes.lock();
+            nodes.current(node).filter(|current| current.id != id).map(|current| current.connection.clone())
+        };
+        let Some(newer) = successor() else { return };
+        let addresses = duplicates::two_machines(&older, &newer).await;
+        if successor().is_some() {
+            older.close("replaced by a newer connection of the same node");
+        }
+        let (Some([one, other]), Some(api)) = (addresses, self.shared.api.get()) else { return };
+        tracing::error!(
+            node,
+            %one,
+            %other,
+            "two machines have the identity of one node, as after a data directory was copied: start one of them with \
+             an empty --data-dir and a new token"
+        );
+        let lifetime = self.shared.nodes.lock().clones.record(node, Instant::now());
+        duplicates::mark(api, node, [one, other], lifetime).await;
     }
 
     fn unregister(&self, name: &str, id: u64) {

@@ -45,6 +45,8 @@ pub struct Context {
     pub node: RwLock<NodeView>,
     /// Notified when another component has set the node's status to `Unknown`.
     pub status_unknown: Notify,
+    /// Notified when the node's object says that the node is not ready, whoever has written that.
+    pub status_unready: Notify,
     /// Notified when the node's status must be written again.
     pub report: Notify,
     /// The resources that pods have reserved.

@@ -112,6 +112,7 @@ impl Kubelet {
             }),
             allocatable,
             status_unknown: Notify::new(),
+            status_unready: Notify::new(),
             report: Notify::new(),
             ledger: Mutex::default(),
             interrupted,
@@ -305,8 +306,10 @@ fn update_node_view(context: &Context, node: &Node) {
     view.labels = node.metadata.labels.clone().unwrap_or_default();
     view.taints = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown") {
-        context.status_unknown.notify_one();
+    match conditions.find(|condition| condition.type_ == "Ready").map(|ready| ready.status.as_str()) {
+        Some("Unknown") => context.status_unknown.notify_one(),
+        Some("False") => context.status_unready.notify_one(),
+        _ => {}
     }
 }
 

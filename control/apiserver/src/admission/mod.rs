@@ -29,6 +29,7 @@ mod service_account;
 mod service_ranges;
 mod shared_processes;
 mod sites;
+mod site_view;
 mod storage_protection;
 mod webhooks;
 mod write;
@@ -191,6 +192,7 @@ impl Admission {
                 Box::new(certificate_request::CertificateRequest::new(Arc::clone(roles))),
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
                 Box::new(shared_processes::SharedProcesses(is_wasm)),
+                Box::new(site_view::ReadOnlySites),
                 Box::new(role_escalation::RoleEscalation::new(Arc::clone(roles), objects.clone())),
                 Box::new(service_ranges::UsedRanges::new(objects.clone(), ranges.clone())),
                 Box::new(ParamRights::new(objects.clone(), Arc::clone(authorizer))),

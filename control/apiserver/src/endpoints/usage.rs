@@ -1,17 +1,16 @@
 //! `metrics.k8s.io`: what nodes and pods use now. Nothing is stored: the nodes concerned are asked, by
-//! their kubelets' `/stats/summary`, at each request.
+//! their kubelets' `/stats/summary`, at each request. Metered nodes are asked less often ([`crate::summaries`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::Duration;
 
 use futures::StreamExt;
-use http::{Request, Response, StatusCode};
+use http::Response;
 use jiff::Timestamp;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::quantity::Quantity;
 use sampan_api::scheme::{self, Resource};
 use sampan_api::status::Status;
-use sampan_api::time;
+use sampan_api::{sites, time};
 use serde_json::{Value, json};
 
 use super::unstored::{self, Columns};
@@ -20,18 +19,18 @@ use crate::body::Body;
 use crate::cacher::Page;
 use crate::call::{Call, Target};
 use crate::request::options::ListOptions;
+use crate::summaries::{self, Scope};
 use sampan_kinds::validation::view::{int, list as items, map, member, text, walk};
 
 /// The group of these resources.
 pub(super) const GROUP: &str = "metrics.k8s.io";
 
-const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
-/// How long a node may take; others are answered without it.
-const LIMIT: Duration = Duration::from_secs(10);
+/// The query parameter that leaves out metered nodes and those of sites, for clients that poll.
+const LOCAL_ONLY: &str = "sampanLocalOnly";
+const LINK: &str = "sampan.dev/link";
+const METERED: &str = "metered";
 /// How many nodes are asked at a time.
 const AT_ONCE: usize = 64;
-/// The longest summary that is read.
-const MAX_SUMMARY_BYTES: u64 = 64 << 20;
 
 /// Answers one object's usage or many.
 pub(super) async fn serve(call: &Call, resource: &Resource) -> Result<Response<Body>, Status> {
@@ -70,8 +69,9 @@ async fn usage_of(call: &Call, resource: &Resource, objects: Vec<Value>) -> Resu
         _ => text(member(object, "spec"), "nodeName").to_owned(),
     };
     let nodes: BTreeSet<String> = objects.iter().map(node).filter(|node| !node.is_empty()).collect();
-    let summaries = summaries(call, nodes).await?;
-    if resource.plural == "nodes" {
+    let scope = if resource.plural == "nodes" { Scope::Node } else { Scope::Pods };
+    let summaries = summaries(call, nodes, scope).await?;
+    if scope == Scope::Node {
         let usage = |object: &Value| Some(of_node(object, summaries.get(ObjectMeta::of(object).name())?));
         return Ok(objects.iter().filter_map(usage).collect());
     }
@@ -93,24 +93,45 @@ async fn usage_of(call: &Call, resource: &Resource, objects: Vec<Value>) -> Resu
     Ok(objects.iter().filter_map(usage).collect())
 }
 
+/// Where a node's usage comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Kubelet,
+    Cache,
+    /// The node is left out.
+    Nowhere,
+}
+
+fn source(call: &Call, node: &Value) -> Source {
+    let node = ObjectMeta::of(node);
+    let is_metered = node.label(LINK) == Some(METERED);
+    let has_site = node.label(sites::LABEL).is_some_and(|site| !site.is_empty());
+    // Autoscalers compute rates, and must see the effect of their changes. They set their own pace.
+    let is_autoscaler = call.user.component_name() == Some("kube-controller-manager");
+    if (is_metered || has_site) && call.query.flag(LOCAL_ONLY) {
+        Source::Nowhere
+    } else if is_metered && !is_autoscaler {
+        Source::Cache
+    } else {
+        Source::Kubelet
+    }
+}
+
 /// The summaries of nodes, by name. A node that does not answer is left out.
-async fn summaries(call: &Call, nodes: BTreeSet<String>) -> Result<BTreeMap<String, Value>, Status> {
-    let connector = pod_port::nodes(call)?;
-    let asked = nodes.into_iter().map(|node| {
-        let connector = connector.clone();
-        async move {
-            let ask = async {
-                let request = Request::get(SUMMARY).body(Body::empty()).ok()?;
-                let answer = connector.request(&node, request).await.ok()?;
-                let answer = Some(answer).filter(|answer| answer.status() == StatusCode::OK)?;
-                crate::memory::read_json(answer.into_body(), MAX_SUMMARY_BYTES).await.ok()
-            };
-            let summary = tokio::time::timeout(LIMIT, ask).await.ok().flatten();
-            if summary.is_none() {
-                tracing::debug!(node, "failed to get resource usage from a node");
-            }
-            summary.map(|summary| (node, summary))
-        }
+async fn summaries(
+    call: &Call,
+    nodes: BTreeSet<String>,
+    scope: Scope,
+) -> Result<BTreeMap<String, Value>, Status> {
+    let (connector, state) = (&pod_port::nodes(call)?, &call.state);
+    let asked = nodes.into_iter().map(|node| async move {
+        let source = source(call, &state.objects.core("nodes", "", &node).await.ok()?.unwrap_or_default());
+        let summary = match source {
+            Source::Kubelet => summaries::fetch(&**connector, &node, scope).await.ok(),
+            Source::Cache => state.summaries.get(connector, &state.memory.budget, &node, scope).await,
+            Source::Nowhere => None,
+        };
+        Some((node, summary?))
     });
     Ok(futures::stream::iter(asked)
         .buffer_unordered(AT_ONCE)
@@ -120,7 +141,7 @@ async fn summaries(call: &Call, nodes: BTreeSet<String>) -> Result<BTreeMap<Stri
 }
 
 fn of_node(node: &Value, summary: &Value) -> Value {
-    let mut usage = head(node, summary, member(summary, "node"));
+    let mut usage = head(node, summary);
     if let Some(members) = usage.as_object_mut() {
         members.insert("usage".to_owned(), amounts(member(summary, "node")));
     }
@@ -140,7 +161,7 @@ fn of_pod(pod: &Value, measured: &Value, summary: &Value) -> Value {
             usage
         })
         .collect();
-    let mut usage = head(pod, summary, measured);
+    let mut usage = head(pod, summary);
     if let Some(members) = usage.as_object_mut() {
         members.insert("containers".to_owned(), containers.into());
     }
@@ -148,9 +169,9 @@ fn of_pod(pod: &Value, measured: &Value, summary: &Value) -> Value {
 }
 
 /// Metadata, time and window.
-fn head(object: &Value, summary: &Value, measured: &Value) -> Value {
+fn head(object: &Value, summary: &Value) -> Value {
     let meta = ObjectMeta::of(object);
-    let at = time::parse(text(member(measured, "cpu"), "time")).unwrap_or_else(Timestamp::now);
+    let at = time::parse(text(walk(summary, &["node", "cpu"]), "time")).unwrap_or_else(Timestamp::now);
     let at = time::format_seconds(at);
     let mut metadata = json!({"name": meta.name(), "creationTimestamp": at});
     if let Some(members) = metadata.as_object_mut() {

@@ -273,6 +273,7 @@ impl ApiServer {
                 oidc,
                 audit,
                 nodes,
+                summaries: Default::default(),
                 documents: Documents::new(config.budget.capacity() / 6),
                 memory: Arc::new(Memory::new(config.budget)),
                 requests: metrics::RequestMetrics::default(),

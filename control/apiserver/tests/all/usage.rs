@@ -1,5 +1,6 @@
 //! `metrics.k8s.io` as `kubectl top` asks it.
 
+use sampan_apiserver::UserInfo;
 use serde_json::json;
 
 use crate::harness::{Cluster, cluster};
@@ -67,4 +68,37 @@ async fn usage_is_shown_in_tables_and_missed_by_name() {
     let text = c.get(&format!("{ROOT}/nodes/silent")).await.refusal(404, "NotFound");
     assert_eq!(text, r#"nodemetrics.metrics.k8s.io "silent" not found"#);
     c.delete(&format!("{ROOT}/nodes/n1"), &json!(null)).await.refusal(405, "MethodNotAllowed");
+}
+
+#[tokio::test]
+async fn a_metered_node_is_asked_once_for_all_users_and_anew_for_autoscalers() {
+    let c = measured().await;
+    let labels = json!({"metadata": {"labels": {"sampan.dev/link": "metered"}}});
+    c.patch("/api/v1/nodes/n1", "merge-patch", &labels).await.expect(200);
+    let requests = || c.nodes.asked.lock().iter().filter(|(node, _)| node == "n1").count();
+    for _ in 0..3 {
+        assert_eq!(c.get(&format!("{ROOT}/nodes")).await.expect(200)["items"][0]["usage"]["cpu"], "1500m");
+        let web = c.get(&format!("{ROOT}/namespaces/default/pods/web")).await.expect(200);
+        assert_eq!(web["timestamp"], "2026-01-01T00:00:00Z");
+    }
+    assert_eq!(requests(), 2, "one for the node, and one for its pods");
+    let autoscaler = c.acting_as(UserInfo::component("system:kube-controller-manager"));
+    autoscaler.get(&format!("{ROOT}/namespaces/default/pods")).await.expect(200);
+    assert_eq!(requests(), 3);
+}
+
+#[tokio::test]
+async fn a_client_can_leave_out_metered_nodes_and_sites() {
+    for labels in [json!({"sampan.dev/link": "metered"}), json!({"sampan.dev/site": "shop"})] {
+        let c = measured().await;
+        c.patch("/api/v1/nodes/n1", "merge-patch", &json!({"metadata": {"labels": labels}}))
+            .await
+            .expect(200);
+        for plural in ["nodes", "pods"] {
+            let list = c.get(&format!("{ROOT}/{plural}?sampanLocalOnly=true")).await.expect(200);
+            assert_eq!(list["items"], json!([]));
+        }
+        let asked: Vec<String> = c.nodes.asked.lock().iter().map(|(node, _)| node.clone()).collect();
+        assert_eq!(asked, ["silent", "silent"]);
+    }
 }

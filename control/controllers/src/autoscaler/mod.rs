@@ -21,7 +21,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale as WrittenScale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
-use k8s_openapi::api::core::v1::{ObjectReference, Service};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use parking_lot::Mutex;
 use sampan_api::selector::LabelSelector;
@@ -43,6 +43,9 @@ const COMPONENT: &str = "horizontal-pod-autoscaler";
 
 /// How often each autoscaler looks.
 const PERIOD: Duration = Duration::from_secs(15);
+
+/// The same for one with a pod at a site with a metered link, over which each reading travels.
+const METERED_PERIOD: Duration = Duration::from_secs(120);
 
 /// How many look at the same time.
 const WORKERS: usize = 5;
@@ -71,6 +74,7 @@ pub(crate) fn run(
         client,
         autoscalers: informers.reader(),
         pods: informers.reader(),
+        nodes: informers.reader(),
         services: informers.reader(),
         waiting,
         histories: Mutex::default(),
@@ -95,6 +99,7 @@ struct Controller {
     recorder: Recorder,
     autoscalers: Reader<HorizontalPodAutoscaler>,
     pods: Reader<CachedPod>,
+    nodes: Reader<Node>,
     services: Reader<Service>,
     waiting: from_zero::WaitingServices,
     histories: Mutex<HashMap<ObjectKey, History>>,
@@ -125,6 +130,16 @@ impl Target {
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}});
         self.api.patch_scale(&self.name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
     }
+}
+
+/// The time until an autoscaler whose pods run on these nodes looks again.
+fn period(mut nodes: impl Iterator<Item = Arc<Node>>) -> Duration {
+    let is_metered_site = |node: Arc<Node>| {
+        let labels = node.metadata.labels.as_ref();
+        sampan_api::sites::site_of(labels).is_some()
+            && labels.and_then(|labels| labels.get("sampan.dev/link")).is_some_and(|link| link == "metered")
+    };
+    if nodes.any(is_metered_site) { METERED_PERIOD } else { PERIOD }
 }
 
 /// Turns counts of requests into the rate since the last reading; other readings stay as they are.
@@ -200,7 +215,11 @@ impl Controller {
             },
         };
         self.histories.lock().insert(key.clone(), history);
-        self.write(key, &autoscaler, &status).await
+        self.write(key, &autoscaler, &status).await?;
+        let node = |pod: &Arc<CachedPod>| {
+            self.nodes.get(&ObjectKey::new("", pod.spec.as_ref()?.node_name.as_ref()?))
+        };
+        Ok(Next::After(period(pods.iter().filter_map(node))))
     }
 
     /// Marks the services of a target that may have no pods, and starts its first pod if a client waits. `None` if the
@@ -305,6 +324,24 @@ impl Controller {
             result => result
                 .map(|_| Next::After(PERIOD))
                 .map_err(ControllerError::api(format!("writing the status of autoscaler {key}"))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_metered_site_slows_an_autoscaler_down() {
+        let (site, link) = (sampan_api::sites::LABEL, "sampan.dev/link");
+        for (labels, expected) in [
+            (json!({site: "shop"}), PERIOD),
+            (json!({link: "metered"}), PERIOD),
+            (json!({site: "shop", link: "metered"}), METERED_PERIOD),
+        ] {
+            let node = serde_json::from_value(json!({"metadata": {"labels": labels}})).unwrap();
+            assert_eq!(period([Arc::default(), Arc::new(node)].into_iter()), expected);
         }
     }
 }

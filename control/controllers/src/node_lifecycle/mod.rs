@@ -1,6 +1,7 @@
 //! The health of nodes: a node's reports determine its conditions, the conditions its taints, and the
 //! taints which pods it gets and keeps.
 
+pub(crate) mod clones;
 pub mod eviction;
 mod evictions;
 mod heartbeats;
@@ -37,8 +38,9 @@ pub(crate) fn run(
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
     let nodes = nodes::run(client.clone(), config.grace, informers, shutdown.clone());
+    let clones = clones::run(client.clone(), informers, shutdown.clone());
     let evictions = evictions::run(client, config, informers, shutdown);
     async move {
-        tokio::join!(nodes, evictions);
+        tokio::join!(nodes, clones, evictions);
     }
 }

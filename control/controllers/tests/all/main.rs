@@ -25,5 +25,6 @@ mod quotas;
 mod replica_sets;
 mod simulation;
 mod site_rules;
+mod site_view;
 mod stateful_sets;
 mod volumes;

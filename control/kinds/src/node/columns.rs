@@ -11,6 +11,7 @@ use crate::validation::view::{is_set, list, map, member, text};
 
 const ADDRESSES: &str = "List of addresses reachable to the node. Queried from cloud provider, if available. More info: https://kubernetes.io/docs/reference/node/node-status/#addresses Note: This field is declared as mergeable, but the merge key is not sufficiently unique, which can cause data corruption when it is merged. Callers should instead use a full-replacement patch. See https://pr.k8s.io/79391 for an example. Consumers should assume that addresses can change during the lifetime of a Node. However, there are some exceptions where this may not be possible, such as Pods that inherit a Node's address in its own status or consumers of the downward API (status.hostIP).";
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
+const CLONED: &str = "sampan.dev/cloned";
 const ROLE: &str = "kubernetes.io/role";
 
 /// The columns of nodes.
@@ -65,11 +66,9 @@ fn conditions(node: &Value) -> String {
         Some(_) => "NotReady",
         None => "Unknown",
     };
-    if is_set(member(node, "spec"), "unschedulable") {
-        format!("{ready},SchedulingDisabled")
-    } else {
-        ready.to_owned()
-    }
+    let cordoned = is_set(member(node, "spec"), "unschedulable").then_some("SchedulingDisabled");
+    let cloned = map(member(node, "metadata"), "annotations").contains_key(CLONED).then_some("Cloned");
+    Vec::from_iter([ready].into_iter().chain(cordoned).chain(cloned)).join(",")
 }
 
 fn roles(node: &Value) -> Value {
@@ -91,6 +90,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_cloned_node_says_so() {
+        let node = json!({"metadata": {"annotations": {CLONED: "192.0.2.1,192.0.2.2"}},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        assert_eq!(conditions(&node), "Ready,Cloned");
+    }
 
     #[test]
     fn a_node_in_full() {

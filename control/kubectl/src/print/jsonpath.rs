@@ -112,7 +112,7 @@ fn unquoted(source: &str) -> Vec<(usize, char)> {
     found
 }
 
-fn path(source: &str) -> Result<JsonPath, TemplateError> {
+pub(super) fn path(source: &str) -> Result<JsonPath, TemplateError> {
     let mut is_in_brackets = false;
     for (_, c) in unquoted(source) {
         match c {

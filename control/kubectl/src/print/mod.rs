@@ -2,6 +2,7 @@
 
 pub(crate) mod description;
 mod jsonpath;
+pub(crate) mod order;
 mod outline;
 pub(crate) mod table;
 mod yaml;

@@ -199,6 +199,12 @@ impl NodeController {
                 () = tokio::time::sleep(pause) => {}
                 // Another component has set the status to `Unknown`; the node is alive and overwrites it.
                 () = self.context.status_unknown.notified() => written = None,
+                // A clone of this machine reports its own shutdown in this node's name.
+                () = self.context.status_unready.notified() => {
+                    if known.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True") {
+                        written = None;
+                    }
+                }
                 () = self.context.report.notified() => {}
                 () = reconnected(&mut link) => {
                     // The servers may have an old object of the node, or none.

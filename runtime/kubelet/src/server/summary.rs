@@ -12,12 +12,22 @@ use crate::manager::Manager;
 use crate::node::machine;
 use crate::volumes::usage;
 
-/// With `only_cpu_and_memory=true` disks are not measured.
+/// With `only_cpu_and_memory=true` disks are not measured. `sampanView=node` and `sampanView=pods` leave out all that
+/// `metrics.k8s.io` does not need, because the response may cross a metered link.
 pub(super) async fn get(State(manager): State<Arc<Manager>>, RawQuery(query): RawQuery) -> Response {
-    let briefly = query.is_some_and(|query| query.split('&').any(|part| part == "only_cpu_and_memory=true"));
+    let has = |parameter: &str| query.iter().flat_map(|query| query.split('&')).any(|part| part == parameter);
+    let briefly = has("only_cpu_and_memory=true");
     let usage = manager.rates.measure(&manager).await;
     let context = manager.context();
     let now = usage.at.to_string();
+    let window = u64::try_from(usage.window.as_nanos()).unwrap_or(u64::MAX);
+    let with_pods = has("sampanView=pods");
+    if with_pods || has("sampanView=node") {
+        let mut node = present_usage(usage.node_nano_cores, usage.node.memory_bytes);
+        set(&mut node, "/cpu", "time", now.into());
+        let pods: Vec<Value> = usage.pods.iter().filter(|_| with_pods).map(present_pod_usage).collect();
+        return super::json(&json!({ "node": node, "pods": pods, "windowNanoSeconds": window }));
+    }
     let mut pods = Vec::with_capacity(usage.pods.len());
     for pod in &usage.pods {
         let mut stats = pod_stats(pod, &now);
@@ -48,9 +58,25 @@ pub(super) async fn get(State(manager): State<Arc<Manager>>, RawQuery(query): Ra
         set(&mut node, "", "fs", file_system);
         set(&mut node, "", "rlimit", json!({ "time": now, "maxpid": most, "curproc": taken }));
     }
-    let window = u64::try_from(usage.window.as_nanos()).unwrap_or(u64::MAX);
     // `window` is an addition to Kubernetes' format: the time over which `usageNanoCores` was measured.
     super::json(&json!({ "node": node, "pods": pods, "windowNanoSeconds": window }))
+}
+
+fn present_usage(nano_cores: u64, bytes: u64) -> Value {
+    json!({ "cpu": { "usageNanoCores": nano_cores }, "memory": { "workingSetBytes": bytes } })
+}
+
+fn present_pod_usage(pod: &PodUsage) -> Value {
+    let container = |container: &ContainerUsage| {
+        let mut stats = present_usage(container.nano_cores, container.stats.memory_bytes);
+        set(&mut stats, "", "name", container.name.as_str().into());
+        if let Some(count) = container.stats.requests {
+            set(&mut stats, "", "userDefinedMetrics", json!([{ "value": count }]));
+        }
+        stats
+    };
+    let containers: Vec<Value> = pod.containers.iter().map(container).collect();
+    json!({ "podRef": { "name": pod.name, "namespace": pod.namespace }, "containers": containers })
 }
 
 fn cpu(now: &str, nano_cores: u64, nanos: u64) -> Value {

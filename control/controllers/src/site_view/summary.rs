@@ -1,0 +1,225 @@
+//! The labels and the status of a Site, from what is known about the site. Pure.
+//!
+//! The result has nothing that changes with time alone, or with heartbeats, so that a quiet site causes no writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan as _};
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use kube::ResourceExt as _;
+use kube::api::DynamicObject;
+use sampan_api::time::format_seconds;
+use sampan_readiness::Readiness;
+use serde_json::{Map, Value, json};
+
+use super::health::Problem;
+use crate::node_lifecycle::clones::clone_warning;
+use crate::node_lifecycle::plan::{lost_since, readiness};
+
+const MONTH_BYTES: &str = "sampan.dev/month-bytes";
+const MONTH_BEGINS: &str = "sampan.dev/month-begins";
+const MONTH_CAP: &str = "sampan.dev/month-cap";
+const HOLD: &str = "sampan.dev/hold-updates";
+const PIN_PREFIX: &str = "pin.sampan.dev/";
+/// The label that every namespace has, which says nothing about its site.
+const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+/// The longest message, in characters.
+const MAX_MESSAGE: usize = 400;
+
+/// What is known about a site.
+pub(super) struct Observed<'a> {
+    pub(super) nodes: &'a [Arc<Node>],
+    /// Its own namespace.
+    pub(super) namespace: Option<&'a Namespace>,
+    /// Its SiteReleases, after [`trim_release`].
+    pub(super) releases: &'a [Arc<DynamicObject>],
+    pub(super) problems: Vec<Problem>,
+    /// The Site's status so far.
+    pub(super) before: &'a Value,
+    /// The time from a node's last sign of life until it is lost.
+    pub(super) grace: Duration,
+    pub(super) now: Timestamp,
+}
+
+/// What a Site should have.
+pub(super) struct Summary {
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) status: Value,
+    /// The time until a node's month ends.
+    pub(super) valid_for: Option<Duration>,
+}
+
+/// Whether a node reports, ready or not.
+pub(super) fn is_online(node: &Node) -> bool {
+    readiness(node).is_some_and(|status| status != "Unknown")
+}
+
+pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
+    let Observed { nodes, now, .. } = *observed;
+    let online = nodes.iter().filter(|node| is_online(node)).count();
+    let clone = nodes.iter().find_map(|node| clone_warning(node));
+    let state = match online {
+        _ if nodes.is_empty() => "Empty",
+        0 => "Offline",
+        _ if clone.is_some() => "Cloned",
+        _ if online < nodes.len() => "Partial",
+        _ => "Online",
+    };
+    let (health, cause) = match state {
+        "Empty" => ("Unknown", Some("it has no node".to_owned())),
+        "Offline" => ("Unknown", Some("it is offline".to_owned())),
+        _ => health(&observed.problems),
+    };
+    let cause: Option<String> = cause.map(|cause| cause.chars().take(MAX_MESSAGE).collect());
+    let data_cap =
+        nodes.iter().filter(|node| month(node, now).is_some()).filter_map(|node| data_cap(node)).max();
+    let failure = observed.releases.iter().find_map(|release| failure(release));
+    let message =
+        [clone, cause.clone(), failure, data_cap.map(|(_, text)| text.to_owned())].into_iter().flatten();
+    let months: Vec<(u64, Timestamp)> = nodes.iter().filter_map(|node| month(node, now)).collect();
+    let bytes = months.iter().map(|(bytes, _)| *bytes).reduce(u64::saturating_add);
+    let versions: BTreeSet<&str> = nodes.iter().filter_map(|node| sampan_version(node)).collect();
+    let running = |one: &Arc<DynamicObject>| Some(format!("{}:{}", one.name_any(), running_version(one)?));
+    let status = [
+        ("state", json!(state)),
+        ("lastSeen", json!(last_seen(observed).filter(|_| online == 0).map(format_seconds))),
+        ("nodes", json!(format!("{online}/{}", nodes.len()))),
+        ("health", json!(health)),
+        ("message", joined(message, "; ")),
+        ("release", joined(observed.releases.iter().filter_map(running), " ")),
+        ("update", joined(updates(observed), ", ")),
+        ("version", joined(versions.into_iter().map(str::to_owned), " ")),
+        ("monthBytes", json!(bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)))),
+        ("month", json!(bytes.map(|bytes| describe_month(bytes, nodes)))),
+        ("dataCap", json!(data_cap.map(|(level, _)| level))),
+        ("conditions", conditions(health, cause.as_deref(), observed)),
+    ];
+    let present = status.into_iter().filter(|(_, value)| !value.is_null());
+    let mut labels = observed.namespace.map(|namespace| namespace.labels().clone()).unwrap_or_default();
+    labels.remove(NAMESPACE_NAME);
+    Summary {
+        labels,
+        status: present.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>().into(),
+        valid_for: months.iter().map(|(_, end)| end.duration_since(now).unsigned_abs()).min(),
+    }
+}
+
+/// Null if there are no parts.
+fn joined(parts: impl Iterator<Item = String>, separator: &str) -> Value {
+    json!(parts.reduce(|all, part| all + separator + &part))
+}
+
+/// The worst verdict, and its cause.
+fn health(problems: &[Problem]) -> (&'static str, Option<String>) {
+    let failed = problems.iter().find(|problem| matches!(problem.verdict, Readiness::Failed(_)));
+    let Some(worst) = failed.or(problems.first()) else { return ("Ready", None) };
+    let cause = format!("{}: {}", worst.object, worst.verdict.cause().unwrap_or_default());
+    (if failed.is_some() { "Failed" } else { "NotReady" }, Some(cause))
+}
+
+/// The health by the conventions that `kubectl wait` and `sampan_readiness` follow.
+fn conditions(health: &str, cause: Option<&str>, observed: &Observed<'_>) -> Value {
+    let condition = |kind: &str, status: &str| {
+        let mut held = observed.before.get("conditions").and_then(Value::as_array).into_iter().flatten();
+        let same = held.find(|one| text(one, "/type") == Some(kind) && text(one, "/status") == Some(status));
+        let since = same.and_then(|same| text(same, "/lastTransitionTime"));
+        let since = since.map_or_else(|| format_seconds(observed.now), str::to_owned);
+        let message = cause.unwrap_or_default();
+        json!({"type": kind, "status": status, "reason": health, "message": message, "lastTransitionTime": since})
+    };
+    match health {
+        "Ready" => json!([condition("Ready", "True")]),
+        "Unknown" => json!([condition("Ready", "Unknown")]),
+        "Failed" => json!([condition("Ready", "False"), condition("Stalled", "True")]),
+        _ => json!([condition("Ready", "False")]),
+    }
+}
+
+/// By the servers' clock: a node's own may be wrong, and its lease does not survive a restart of the servers.
+fn last_seen(observed: &Observed<'_>) -> Option<Timestamp> {
+    let has_reported = |node: &&Arc<Node>| sampan_version(node).is_some();
+    let lost = observed.nodes.iter().filter(has_reported).filter_map(|node| lost_since(node)).max()?;
+    lost.checked_sub(observed.grace).ok()
+}
+
+fn sampan_version(node: &Node) -> Option<&str> {
+    let version = node.status.as_ref()?.node_info.as_ref()?.kubelet_version.as_str();
+    Some(version.split_once("+sampan.").map_or(version, |(_, own)| own)).filter(|own| !own.is_empty())
+}
+
+/// A node's bytes and the end of their month, unless that has passed, as it may while the node is offline.
+fn month(node: &Node, now: Timestamp) -> Option<(u64, Timestamp)> {
+    let begins: Date = node.annotations().get(MONTH_BEGINS)?.parse().ok()?;
+    let end = begins.checked_add(1.month()).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp();
+    Some((node.annotations().get(MONTH_BYTES)?.parse().ok()?, end)).filter(|_| end > now)
+}
+
+/// In the decimal unit of data plans, and with the sum of the caps if each node has one.
+fn describe_month(bytes: u64, nodes: &[Arc<Node>]) -> String {
+    let cap = |node: &Arc<Node>| Some(node.annotations().get(MONTH_CAP)?.parse::<u64>().ok()? as f64);
+    let cap =
+        nodes.iter().map(cap).sum::<Option<f64>>().map(|cap| format!("/{}", (cap / 1e5).round() / 10.0));
+    format!("{:.1}{}MB", bytes as f64 / 1e6, cap.unwrap_or_default())
+}
+
+/// How close a node is to its cap, as a word and as a message. The closer one sorts last.
+fn data_cap(node: &Node) -> Option<(&'static str, &'static str)> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    let condition =
+        conditions.find(|condition| condition.type_ == "DataCap" && condition.status == "True")?;
+    Some(match condition.reason.as_deref() {
+        Some("DataCapReached") => ("Reached", "a node has reached its data cap"),
+        _ => ("Near", "a node is near its data cap"),
+    })
+}
+
+fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
+    object.pointer(pointer)?.as_str()
+}
+
+/// Drops what this controller does not read of a SiteRelease.
+pub(super) fn trim_release(release: &mut DynamicObject) {
+    release.metadata.managed_fields = None;
+    let field = |pointer: &str| release.data.pointer(pointer).cloned();
+    let has_failed = field("/status/lastUpdateFailed") == Some(true.into());
+    let failure = field("/status/rejected/0").or(field("/status/failed/0").filter(|_| has_failed));
+    let failure = failure.map(|one| json!({"version": one.get("version"), "message": one.get("message")}));
+    release.data = json!({"status": {
+        "running": field("/status/current/version"),
+        "next": field("/status/next/version"),
+        "failure": failure,
+        "phase": field("/status/phase"),
+        "conditions": field("/status/conditions").filter(|_| field("/status/current/version").is_none()),
+    }});
+}
+
+pub(super) fn running_version(release: &DynamicObject) -> Option<&str> {
+    text(&release.data, "/status/running")
+}
+
+/// Why an update has failed while the previous version runs on. Without one, that is a matter of health.
+fn failure(release: &DynamicObject) -> Option<String> {
+    running_version(release)?;
+    let version = text(&release.data, "/status/failure/version")?;
+    let why: String = text(&release.data, "/status/failure/message")?.chars().take(MAX_MESSAGE).collect();
+    Some(format!("{}:{version} failed: {why}", release.name_any()))
+}
+
+/// The updates that are in progress or have failed, and what keeps updates away.
+fn updates<'a>(observed: &Observed<'a>) -> impl Iterator<Item = String> + use<'a> {
+    let of_release = |release: &Arc<DynamicObject>| {
+        let version =
+            text(&release.data, "/status/next").or(text(&release.data, "/status/failure/version"))?;
+        Some(format!("{}:{version} {}", release.name_any(), text(&release.data, "/status/phase")?))
+    };
+    let annotations = observed.namespace.into_iter().flat_map(|namespace| namespace.annotations());
+    let restrictions = annotations.filter_map(|(name, value)| match name.strip_prefix(PIN_PREFIX) {
+        Some(release) => Some(format!("{release}:{value} Pinned")),
+        None => (name == HOLD && value == "true").then(|| "Held".to_owned()),
+    });
+    observed.releases.iter().filter_map(of_release).chain(restrictions)
+}
