@@ -7,8 +7,12 @@ use sampan_api::codec::yaml;
 use sampan_api::custom::Definition;
 
 /// The definitions. Nothing fills in defaults: they must state `singular` and `listKind`.
-const SOURCES: &[&str] =
-    &[include_str!("plans.yaml"), include_str!("releases.yaml"), include_str!("sitereleases.yaml"), include_str!("sites.yaml")];
+const SOURCES: &[&str] = &[
+    include_str!("plans.yaml"),
+    include_str!("releases.yaml"),
+    include_str!("sitereleases.yaml"),
+    include_str!("sites.yaml"),
+];
 
 /// Reads the definitions.
 pub(super) fn definitions() -> Vec<Definition> {
