@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::black_hole;
 use crate::error::TransportError;
 use crate::identity::{PeerIdentity, Role};
 use crate::keep_alive::{KeepAlive, LinkKind};
@@ -22,7 +23,7 @@ use crate::mux;
 use crate::purpose::Purpose;
 use crate::quic;
 use crate::stream::{RawRead, RawWrite, Stream};
-use crate::traffic::{Account, Traffic};
+use crate::traffic::{Account, Payload, Traffic};
 
 /// How long the side that opens a stream may take to send its purpose.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,8 +46,8 @@ pub(crate) struct Shared {
     usage: Usage,
     /// The traffic that is in the account already.
     recorded: parking_lot::Mutex<Traffic>,
-    /// Ends the task of QUIC's keep-alives, which would keep the connection open.
-    _keeping: Option<DropGuard>,
+    /// Ends the tasks that watch a QUIC connection, which would keep it open.
+    _keeping: DropGuard,
 }
 
 /// Held by a connection and by each half of its streams. It is set when a stream begins.
@@ -135,12 +136,17 @@ impl Connection {
             quic::widen_between_servers(connection);
         }
         let EndpointHooks { keep_alive, account } = upkeep;
-        let mut keeping = None;
+        let dropped = CancellationToken::new();
         if let (Link::Quic(connection), Some(keep_alive)) = (&link, &keep_alive) {
-            let (dropped, run) =
-                (CancellationToken::new(), quic::run_keep_alive(connection.clone(), keep_alive.clone()));
+            let run = quic::run_keep_alive(connection.clone(), keep_alive.clone());
             sampan_util::spawn(dropped.clone().run_until_cancelled_owned(run));
-            keeping = Some(dropped.drop_guard());
+        }
+        if let Link::Quic(connection) = &link
+            && own != peer.role
+        {
+            sampan_util::spawn(
+                dropped.clone().run_until_cancelled_owned(black_hole::watch(connection.clone())),
+            );
         }
         let (unnamed, recorded) = (Mutex::default(), parking_lot::Mutex::default());
         let shared = Arc::new(Shared {
@@ -154,7 +160,7 @@ impl Connection {
             account,
             usage: Usage::default(),
             recorded,
-            _keeping: keeping,
+            _keeping: dropped.drop_guard(),
         });
         shared.account.register(Arc::downgrade(&shared));
         Self(shared)
@@ -163,6 +169,10 @@ impl Connection {
     pub(crate) fn usage(&self) -> Usage {
         self.0.usage.store(true, Ordering::Relaxed);
         Arc::clone(&self.0.usage)
+    }
+
+    pub(crate) fn payload(&self, purpose: Purpose) -> Payload {
+        self.0.account.payload(purpose)
     }
 
     /// Waits until the connection has had no stream for at least `time`. Only one task may wait for this.
@@ -215,7 +225,7 @@ impl Connection {
         let raw = self.0.link.open().await?;
         Stream::open(raw, purpose)
             .await
-            .map(|stream| stream.carried_by(self))
+            .map(|stream| stream.carried_by(self, purpose))
             .map_err(|error| TransportError::Closed(self.close_reason().unwrap_or_else(|| error.to_string())))
     }
 
@@ -240,7 +250,7 @@ impl Connection {
                     }));
                 }
                 Some(named) = unnamed.next(), if !unnamed.is_empty() => match named {
-                    Ok((purpose, stream)) => return Ok((purpose, stream.carried_by(self))),
+                    Ok((purpose, stream)) => return Ok((purpose, stream.carried_by(self, purpose))),
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                         tracing::warn!(peer = %peer, %error, "a stream was refused");
                     }

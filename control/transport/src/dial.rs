@@ -18,7 +18,7 @@ use futures::{Stream, StreamExt};
 use rustls::pki_types::ServerName;
 use sampan_http::BoxedStream;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -45,6 +45,9 @@ const HANDSHAKE_RETRY: Duration = Duration::from_millis(1000);
 const SERVER_AGAIN: Duration = Duration::from_millis(250);
 /// How long a name may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The segment size of a node's TCP connections. TCP stands in on paths that are too narrow for QUIC, and those often lose
+/// the ICMP messages by which the server would learn their MTU.
+const NODE_MSS: u32 = 1024;
 /// Machines have no DNS names; the handshake needs one all the same, and does not send it.
 const NO_NAME: &str = "sampan";
 
@@ -263,7 +266,14 @@ async fn dial_tcp(
     expected: ExpectedPeer,
 ) -> Result<Connection, TransportError> {
     let unreachable = |error: std::io::Error| TransportError::Unreachable(format!("{name}: TCP: {error}"));
-    let socket = TcpStream::connect(address).await.map_err(unreachable)?;
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    let socket = socket.map_err(unreachable)?;
+    if core.config.identity.own().role == Role::Node
+        && let Err(error) = socket2::SockRef::from(&socket).set_tcp_mss(NODE_MSS)
+    {
+        tracing::debug!(%error, "failed to limit the size of TCP segments");
+    }
+    let socket = socket.connect(address).await.map_err(unreachable)?;
     socket.set_nodelay(true).map_err(unreachable)?;
     establish(core, name, address, expected, Box::new(socket), None).await
 }

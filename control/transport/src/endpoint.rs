@@ -1,5 +1,6 @@
 //! The endpoint: one UDP socket, everything that is dialled and accepted.
 
+use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::incoming;
 use crate::keep_alive::{self, KeepAlive, LinkKind};
 use crate::mux::{self, Side};
 use crate::nat::{Intervals, Transport};
+use crate::purpose::Purpose;
 use crate::quic;
 use crate::traffic::{Accounts, Traffic};
 
@@ -252,6 +254,13 @@ impl Endpoint {
     #[must_use]
     pub fn traffic(&self, role: Role) -> Vec<(String, Traffic)> {
         self.0.core.accounts.totals(role)
+    }
+
+    /// The bytes in the streams of each purpose with all peers of this role, in both directions. They are a part of
+    /// [`Self::traffic`].
+    #[must_use]
+    pub fn payload(&self, role: Role) -> HashMap<Purpose, u64> {
+        self.0.core.accounts.payloads(role)
     }
 
     /// Adapts the interval of a metered connection's keep-alives to the NAT, with probes to `server`. This takes some

@@ -8,6 +8,7 @@
 //! another key) is for the caller to decide, with [`Connection::close`].
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
+mod black_hole;
 mod certificate;
 mod chunk;
 mod clock;

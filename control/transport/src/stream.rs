@@ -11,6 +11,7 @@ use crate::identity::Role;
 use crate::mux;
 use crate::purpose::{Purpose, UnknownPurpose};
 use crate::quic;
+use crate::traffic::Payload;
 
 /// The acceptor's first byte: whether it serves the stream.
 const SERVED: u8 = 0;
@@ -34,6 +35,7 @@ pub struct ReadHalf {
     /// The opener waits for the acceptor's answer before the first byte.
     answer_due: Option<Purpose>,
     _usage: Option<Usage>,
+    payload: Option<Payload>,
 }
 
 /// What is written to a stream. Over TCP, when only this half is dropped, the other side may notice it
@@ -42,6 +44,7 @@ pub struct ReadHalf {
 pub struct WriteHalf {
     raw: RawWrite,
     _usage: Option<Usage>,
+    payload: Option<Payload>,
 }
 
 #[derive(Debug)]
@@ -69,8 +72,8 @@ impl Stream {
         write.write_all(&purpose.number().to_be_bytes()).await?;
         write.flush().await?;
         Ok(Self {
-            read: ReadHalf { raw: read, answer_due: Some(purpose), _usage: None },
-            write: WriteHalf { raw: write, _usage: None },
+            read: ReadHalf { raw: read, answer_due: Some(purpose), _usage: None, payload: None },
+            write: WriteHalf { raw: write, _usage: None, payload: None },
             on: None,
         })
     }
@@ -88,8 +91,11 @@ impl Stream {
             Ok(purpose) if purpose.permitted(opener, acceptor) => {
                 write.write_all(&[SERVED]).await?;
                 write.flush().await?;
-                let read = ReadHalf { raw: read, answer_due: None, _usage: None };
-                return Ok((purpose, Self { read, write: WriteHalf { raw: write, _usage: None }, on: None }));
+                let read = ReadHalf { raw: read, answer_due: None, _usage: None, payload: None };
+                return Ok((
+                    purpose,
+                    Self { read, write: WriteHalf { raw: write, _usage: None, payload: None }, on: None },
+                ));
             }
             Ok(purpose) => {
                 (NOT_PERMITTED, format!("a {opener} may not open {purpose} streams to a {acceptor}"))
@@ -102,7 +108,9 @@ impl Stream {
         Err(io::Error::new(io::ErrorKind::Unsupported, reason))
     }
 
-    pub(crate) fn carried_by(mut self, connection: &Connection) -> Self {
+    pub(crate) fn carried_by(mut self, connection: &Connection, purpose: Purpose) -> Self {
+        let payload = connection.payload(purpose);
+        (self.read.payload, self.write.payload) = (Some(payload.clone()), Some(payload));
         (self.read._usage, self.write._usage) = (Some(connection.usage()), Some(connection.usage()));
         self.on = Some(connection.clone());
         self
@@ -149,13 +157,18 @@ impl AsyncRead for ReadHalf {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         ready!(this.poll_answer(cx))?;
-        Pin::new(&mut this.raw).poll_read(cx, buf)
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut this.raw).poll_read(cx, buf))?;
+        this.payload.iter().for_each(|payload| payload.add(buf.filled().len() - before));
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for WriteHalf {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.raw).poll_write(cx, buf)
+        let written = ready!(Pin::new(&mut self.raw).poll_write(cx, buf))?;
+        self.payload.iter().for_each(|payload| payload.add(written));
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

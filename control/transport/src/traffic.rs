@@ -1,6 +1,7 @@
 //! Counts the bytes that an endpoint has exchanged with each peer, over all its connections.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::connection::Shared;
 use crate::identity::{PeerIdentity, Role};
+use crate::purpose::Purpose;
 
 /// After this time without a connection, a peer's counters may be dropped.
 const RETENTION: Duration = Duration::from_secs(31 * 86_400);
@@ -29,6 +31,16 @@ impl std::ops::Add for Traffic {
     }
 }
 
+/// The bytes that were read from the streams of one purpose, and written to them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Payload(Arc<AtomicU64>);
+
+impl Payload {
+    pub(crate) fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+}
+
 /// The traffic with one peer.
 #[derive(Default)]
 pub(crate) struct Account(Mutex<AccountState>);
@@ -38,6 +50,7 @@ struct AccountState {
     total: Traffic,
     updated: Option<Instant>,
     connections: Vec<Weak<Shared>>,
+    payloads: HashMap<Purpose, Payload>,
 }
 
 impl Account {
@@ -45,6 +58,10 @@ impl Account {
         let connections = &mut self.0.lock().connections;
         connections.retain(|connection| connection.strong_count() > 0);
         connections.push(connection);
+    }
+
+    pub(crate) fn payload(&self, purpose: Purpose) -> Payload {
+        self.0.lock().payloads.entry(purpose).or_default().clone()
     }
 
     /// Adds the growth of a connection's traffic from `before` to `now`.
@@ -78,6 +95,16 @@ impl Accounts {
             accounts.retain(|_, account| Arc::strong_count(account) > 1 || account.is_recent());
         }
         Arc::clone(accounts.entry(key).or_default())
+    }
+
+    pub(crate) fn payloads(&self, role: Role) -> HashMap<Purpose, u64> {
+        let mut sums = HashMap::new();
+        for (_, account) in self.0.lock().iter().filter(|((of, _), _)| *of == role) {
+            for (purpose, payload) in &account.0.lock().payloads {
+                *sums.entry(*purpose).or_default() += payload.0.load(Ordering::Relaxed);
+            }
+        }
+        sums
     }
 
     pub(crate) fn totals(&self, role: Role) -> Vec<(String, Traffic)> {

@@ -9,6 +9,7 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use kube::api::Api;
 use sampan_client::ApiLink;
+use sampan_meter::Retries;
 use sampan_transport::{Clock, Endpoint, Skew};
 use sampan_util::backoff::Backoff;
 use sampan_util::file;
@@ -43,6 +44,10 @@ pub struct AgentConfig {
     pub timing: Timing,
     /// Whether traffic to the servers costs money. By default as the endpoint is configured.
     pub metered: bool,
+    /// The back-offs that outlast restarts.
+    pub retries: Retries,
+    /// The pause before the first attempt to connect.
+    pub first_pause: Duration,
 }
 
 impl AgentConfig {
@@ -64,6 +69,8 @@ impl AgentConfig {
             mirror_limit: 32 << 20,
             timing: if metered { Timing::METERED } else { Timing::default() },
             metered,
+            retries: Retries::default(),
+            first_pause: Duration::ZERO,
         }
     }
 }
@@ -121,7 +128,7 @@ impl Agent {
             router: router.clone(),
             timing: config.timing,
         };
-        let (link, keeper) = match Link::start(link, shutdown.clone()) {
+        let (link, keeper) = match Link::resume(link, config.retries, config.first_pause, shutdown.clone()) {
             Ok(started) => started,
             Err(error) => {
                 // Stops the tasks of the failed start.

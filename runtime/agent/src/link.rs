@@ -13,6 +13,7 @@
 //!
 //! On a metered link the node stays with its server when another one leads, and dials less often.
 
+mod reconnect;
 mod timing;
 
 use std::net::SocketAddr;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
+use sampan_meter::Retries;
 use sampan_transport::{Connection, Endpoint, KeyId, Purpose, Target, TransportError};
 use sampan_tunnel::ServersView;
 use sampan_tunnel::control::Listener;
@@ -116,6 +118,16 @@ impl Link {
         config: LinkConfig,
         shutdown: CancellationToken,
     ) -> Result<(Self, JoinHandle<()>), AgentError> {
+        Self::resume(config, Retries::default(), Duration::ZERO, shutdown)
+    }
+
+    /// The same with the back-offs of earlier runs, and a pause before the first attempt.
+    pub(crate) fn resume(
+        config: LinkConfig,
+        retries: Retries,
+        pause: Duration,
+        shutdown: CancellationToken,
+    ) -> Result<(Self, JoinHandle<()>), AgentError> {
         let known = KnownServers::load(&config.directory, config.seeds.clone());
         if known.order(|| 0).is_empty() {
             return Err(AgentError::NoServers);
@@ -142,8 +154,9 @@ impl Link {
             event_receiver,
             next_id: 0,
             quic_failures: 0,
+            retries,
         };
-        Ok((link, sampan_util::spawn(keeper.run(shutdown))))
+        Ok((link, sampan_util::spawn(keeper.run(pause, shutdown))))
     }
 
     /// The current connection.
@@ -189,10 +202,19 @@ struct LinkManager {
     next_id: u64,
     /// The failed attempts to replace the current connection by one over QUIC.
     quic_failures: u32,
+    retries: Retries,
 }
 
 impl LinkManager {
-    async fn run(mut self, shutdown: CancellationToken) {
+    async fn run(mut self, pause: Duration, shutdown: CancellationToken) {
+        let pause = pause.max(reconnect::remaining(&self.retries));
+        if !pause.is_zero() {
+            tracing::info!(
+                seconds = pause.as_secs(),
+                "an earlier run has begun a pause; connecting after it"
+            );
+            shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+        }
         let timing = self.config.timing;
         let mut backoff = Backoff::new(timing.retry, timing.retry_max);
         let mut said = Instant::now() + WARN_AFTER;
@@ -206,12 +228,12 @@ impl LinkManager {
                 Ok(connection) => {
                     backoff.reset();
                     said = Instant::now() + WARN_AFTER;
-                    if self.maintain(connection, &shutdown).await {
-                        return;
-                    }
+                    let (opened, is_metered) = (Instant::now(), connection.is_metered());
+                    let Some(why) = self.maintain(connection, &shutdown).await else { return };
+                    let ended = reconnect::Ended { why, age: opened.elapsed(), is_metered };
                     offline_since = Instant::now();
                     // The next server is tried immediately, but not by all nodes at the same moment.
-                    jitter(timing.retry)
+                    jitter(timing.retry).max(ended.record(&self.retries))
                 }
                 Err(error) => {
                     tracing::debug!(error = &error as &dyn std::error::Error, "no server can be used");
@@ -272,9 +294,9 @@ impl LinkManager {
         }
     }
 
-    /// Manages a connection and its successors until none is left. Returns whether
-    /// `shutdown` was the reason.
-    async fn maintain(&mut self, connection: Connection, shutdown: &CancellationToken) -> bool {
+    /// Manages a connection and its successors until none is left. Returns why the last one ended; `None` after
+    /// `shutdown`.
+    async fn maintain(&mut self, connection: Connection, shutdown: &CancellationToken) -> Option<String> {
         let mut active = self.adopt(connection);
         let mut moving = Migration::Settled;
         let doubt = self.link.doubt();
@@ -284,12 +306,12 @@ impl LinkManager {
                 () = shutdown.cancelled() => {
                     self.lost("the node is stopping");
                     active.connection.close("the node is stopping");
-                    return true;
+                    return None;
                 }
                 event = self.event_receiver.recv() => match event {
                     Some(LinkEvent::Ended(id, why)) if id == active.id => {
                         self.lost(&why);
-                        return false;
+                        return Some(why);
                     }
                     Some(LinkEvent::Servers(id, view)) if id == active.id => {
                         if view.leader.is_none() {
@@ -301,15 +323,16 @@ impl LinkManager {
                     Some(LinkEvent::QuorumChecked(id, good)) => {
                         asking = false;
                         if id == active.id && !good {
-                            self.lost("the server has no quorum any more");
+                            let why = "the server has no quorum any more";
+                            self.lost(why);
                             active.connection.close("this server has no quorum");
-                            return false;
+                            return Some(why.to_owned());
                         }
                     }
                     // The message is from a connection that was replaced.
                     Some(_) => {}
                     // Impossible: this task holds a sender.
-                    None => return false,
+                    None => return Some(String::new()),
                 },
                 () = doubt.notified(), if !asking => {
                     asking = true;

@@ -8,6 +8,7 @@
 //! agent/       the node's mirror            snapshots/ scheduled snapshots
 //! manifests/   objects that the server applies
 //! runtime/registry/  the images that were pushed to `sampan dev`, and its registry's port
+//! runtime/meter/  the bytes of the node's month, and back-offs
 //! runtime/upgrade/  the control socket, the journal of upgrades
 //! runtime/bundles/, runtime/releases/  verified bundles, and the files of their releases
 //! replaced-…/  keys and databases that were replaced by those of a snapshot

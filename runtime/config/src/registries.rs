@@ -35,8 +35,10 @@ impl RegistriesFile {
         &self,
         images: Arc<dyn ImageService>,
         data_dir: &Path,
+        meter: &sampan_meter::Meter,
     ) -> Arc<dyn ImageService> {
-        Arc::new(SignedImages::new(images, self.client(), &self.path, &data_dir.join("images/signatures")))
+        let client = self.client().with_meter(meter.clone());
+        Arc::new(SignedImages::new(images, client, &self.path, &data_dir.join("images/signatures")))
     }
 
     fn read(&self) -> Result<Registries, RegistriesError> {

@@ -73,6 +73,8 @@ pub struct NodeSettings {
     pub heartbeat: Duration,
     /// Whether traffic to the servers costs money.
     pub metered: bool,
+    /// The data plan in the flags.
+    pub data_plan: sampan_meter::Plan,
     /// The level of `--emulated-version`.
     emulated: Option<Level>,
     /// A level, or a filter in the syntax of `RUST_LOG`.
@@ -132,6 +134,7 @@ impl NodeSettings {
             stand_ins: args.stand_ins,
             heartbeat: args.node_status_update_frequency,
             metered: false,
+            data_plan: sampan_meter::Plan { cap: args.data_cap, reset_day: args.data_cap_reset_day },
             emulated: args.emulated_version,
             log_level: args.log_level.unwrap_or_else(|| level.to_owned()),
             otlp: args.otlp,

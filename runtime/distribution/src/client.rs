@@ -16,6 +16,7 @@ use sampan_images::{
     Cluster, Digest, ImageDescription, ImageKind, ImageRequest, Libraries, ModuleBytes, ModuleSource,
     PullOrder, Scope, durable,
 };
+use sampan_meter::Meter;
 use sampan_util::backoff::{FailureStreak, exponential};
 use sampan_wasm::artifact::{CodeSource, CodeSourceError, Target};
 use tokio::sync::Semaphore;
@@ -85,6 +86,7 @@ impl<'a> Retry<'a> {
     async fn after(&mut self, error: Error) -> Result<(), Error> {
         let received = self.downloads.received();
         let failures = self.streak.record(received);
+        self.downloads.meter.allowance()?;
         match error {
             // Only a download that has made progress is retried.
             Error::Unavailable(_) if received > self.received && failures <= ATTEMPTS => {
@@ -102,6 +104,13 @@ impl Client {
     pub fn new(images: Libraries, routes: Routes, order: PullOrder) -> Self {
         let downloads = Downloads::new(images.downloads(), Arc::default());
         Self { images, routes, order, downloads, streams: Semaphore::new(MAX_STREAMS) }
+    }
+
+    /// The same client whose downloads wait at the cap of a node's month.
+    #[must_use]
+    pub fn with_meter(mut self, meter: Meter) -> Self {
+        self.downloads.meter = meter;
+        self
     }
 
     /// Downloads a file that a server grants to this node (see [`crate::Grants`]). `output` is replaced atomically, after
@@ -130,6 +139,7 @@ impl Client {
         request: &Request,
         stage: &Stage,
     ) -> Result<(Session, Response), Error> {
+        self.downloads.meter.allowance()?;
         let begin = async {
             let mut session = Session::new(route.await.map_err(interrupted)?);
             session.send(request).await?;
@@ -232,6 +242,7 @@ impl Client {
         module: Option<&Arc<File>>,
         download: &Download<'_>,
     ) -> Result<(), Error> {
+        self.downloads.meter.admit_download(&download.part.hex())?;
         let mut retry = Retry::new(&self.downloads);
         loop {
             let mut failure = Error::NotFound;

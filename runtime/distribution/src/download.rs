@@ -15,6 +15,7 @@ use std::time::Duration;
 use sampan_cri::Progress;
 use sampan_images::single_flight::Stage;
 use sampan_images::{Digest, durable};
+use sampan_meter::Meter;
 use sampan_util::disk::available_space;
 use sampan_util::file::{AtomicFile, Durability, Mode, parent};
 use tokio::io::AsyncWriteExt as _;
@@ -55,6 +56,8 @@ pub(crate) struct Downloads {
     link: Mutex<()>,
     parts: PartLocks,
     received: AtomicU64,
+    /// The data plan of the link, which counts the bytes itself.
+    pub(crate) meter: Meter,
 }
 
 /// A part to receive.
@@ -72,7 +75,7 @@ pub(crate) struct Download<'a> {
 impl Downloads {
     /// Downloads that keep incomplete files in `directory`.
     pub(crate) fn new(directory: PathBuf, parts: PartLocks) -> Self {
-        Self { directory, link: Mutex::new(()), parts, received: AtomicU64::new(0) }
+        Self { directory, link: Mutex::new(()), parts, received: AtomicU64::new(0), meter: Meter::default() }
     }
 
     /// The number of bytes of all parts that were received.
@@ -87,6 +90,7 @@ impl Downloads {
 
     /// Selects a part that the session has opened, and receives it.
     pub(crate) async fn fetch(&self, session: &mut Session, download: &Download<'_>) -> Result<(), Error> {
+        self.meter.admit_download(&download.part.hex())?;
         let (part, base) = (download.part, download.base.map(Path::to_owned));
         let base = blocking(move || {
             let file = base.and_then(|base| File::open(base).ok());
@@ -125,13 +129,16 @@ impl Downloads {
         let filled = self.fill(session, &mut file, offset, transfer.encoded.size, download.stage).await;
         file.flush().await?;
         filled?;
-        let output = download.output.to_owned();
+        let (output, part, meter) = (download.output.to_owned(), download.part, self.meter.clone());
         blocking(move || {
             let _lock = lock;
             let finished = finish(&path, &transfer, base.as_ref(), &output);
             // A lack of space or memory is no reason to download it again.
             let shortages = [io::ErrorKind::StorageFull, io::ErrorKind::OutOfMemory];
             if !finished.as_ref().is_err_and(|error| shortages.contains(&error.kind())) {
+                if finished.is_err() {
+                    meter.discard_download(&part.hex(), transfer.encoded.size);
+                }
                 durable::remove(&path)?;
             }
             Ok(finished?)
@@ -159,8 +166,9 @@ impl Downloads {
         let (mut buffer, mut chunk) = (vec![0; BUFFER], CHUNK.0);
         while offset < total {
             stage.set(Progress::Fetching { done: offset, total });
-            let length = u32::try_from(total - offset).map_or(chunk, |left| left.min(chunk));
             let _turn = self.link.lock().await;
+            let wanted = (total - offset).min(self.meter.allowance()?.max(CHUNK.0.into()));
+            let length = u32::try_from(wanted).map_or(chunk, |wanted| wanted.min(chunk));
             session.send(&Request::Read { offset, length }).await?;
             let (mut left, mut first) = (length as usize, None);
             while left > 0 {

@@ -53,6 +53,12 @@ impl From<std::io::Error> for Error {
     }
 }
 
+impl From<sampan_meter::Wait> for Error {
+    fn from(wait: sampan_meter::Wait) -> Self {
+        Self::Unavailable(wait.to_string())
+    }
+}
+
 impl From<LibraryError> for Error {
     fn from(error: LibraryError) -> Self {
         Self::Failed(error.full())

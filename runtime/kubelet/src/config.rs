@@ -190,6 +190,8 @@ pub struct Config {
     pub lease_delegate: Option<LeaseDelegate>,
     /// The traffic of the node's link, for metrics.
     pub link_traffic: Option<LinkTraffic>,
+    /// The count of the node's month, which the kubelet reports, and to which it passes the annotated cap.
+    pub meter: sampan_meter::Meter,
     /// The time limit for all pods together to end when the node stops.
     pub shutdown_grace: Duration,
     /// The part of that time that is reserved for critical pods; they end last.
@@ -260,6 +262,7 @@ impl Config {
             certificate_expiry: None,
             lease_delegate: None,
             link_traffic: None,
+            meter: sampan_meter::Meter::default(),
             shutdown_grace: Duration::from_secs(30),
             shutdown_grace_critical: Duration::from_secs(10),
             version: format!("v1.35.0+sampan.{}", env!("CARGO_PKG_VERSION")),

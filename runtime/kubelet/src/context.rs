@@ -49,6 +49,8 @@ pub struct Context {
     pub status_unready: Notify,
     /// Notified when the node's status must be written again.
     pub report: Notify,
+    /// The node's data plan in the API.
+    pub data_plan: Mutex<crate::node::data_plan::View>,
     /// The resources that pods have reserved.
     pub ledger: Mutex<Ledger>,
     /// Containers that ended only because the node was shut down.

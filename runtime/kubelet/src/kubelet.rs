@@ -21,7 +21,7 @@ use crate::devices::{Devices, registration};
 use crate::eviction::manager::EvictionManager;
 use crate::eviction::storage;
 use crate::manager::{Inventory, Manager, Slot};
-use crate::node::{NodeController, describe, extended, lease};
+use crate::node::{NodeController, data_plan, describe, extended, lease};
 use crate::objects::Objects;
 use crate::orphans::Leftovers;
 use crate::paths::Paths;
@@ -114,6 +114,7 @@ impl Kubelet {
             status_unknown: Notify::new(),
             status_unready: Notify::new(),
             report: Notify::new(),
+            data_plan: Mutex::default(),
             ledger: Mutex::default(),
             interrupted,
             former_addresses: Mutex::new(former),
@@ -229,6 +230,7 @@ impl Kubelet {
         };
         sampan_util::spawn(lease::run(client, node.clone(), period, is_delegated, background.clone()));
         sampan_util::spawn(self.node_informer().run(background.clone()));
+        sampan_util::spawn(background.clone().run_until_cancelled_owned(data_plan::run(context.clone())));
         if let Some(link) = config.link.clone() {
             let follow = watch_api_link(self.manager.clone(), link);
             sampan_util::spawn(background.clone().run_until_cancelled_owned(follow));
@@ -301,6 +303,7 @@ impl Kubelet {
 /// Updates the node's data for admission from its object.
 fn update_node_view(context: &Context, node: &Node) {
     extended::observe(context, node);
+    data_plan::observe(context, node);
     let mut view = context.node.write();
     view.uid = node.metadata.uid.clone().unwrap_or_default();
     view.labels = node.metadata.labels.clone().unwrap_or_default();

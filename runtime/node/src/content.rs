@@ -6,13 +6,18 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use sampan_agent::NodeRouter;
 use sampan_distribution::{ByteStream, Client, Route};
 use sampan_images::{Libraries, PullOrder};
+use sampan_meter::Meter;
 use sampan_tunnel::content::Upstream;
 
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::NodeSettings;
 
 /// The client with which this machine's node gets images, code and files from servers.
-pub fn client(settings: &NodeSettings, router: &NodeRouter) -> Result<Arc<Client>, CommandError> {
+pub fn client(
+    settings: &NodeSettings,
+    router: &NodeRouter,
+    meter: &Meter,
+) -> Result<Arc<Client>, CommandError> {
     let images = Libraries::open(&settings.data_dir.join("images"))
         .with_context(|| "the images cannot be used".to_owned())?;
     // An agent's router has its upstream before the node starts; a server's may get it later.
@@ -22,11 +27,10 @@ pub fn client(settings: &NodeSettings, router: &NodeRouter) -> Result<Arc<Client
         Some(Upstream::Peers(..)) | None => PullOrder::OwnNode,
     };
     let router = router.clone();
-    Ok(Arc::new(Client::new(
-        images,
-        Arc::new(move || router.upstream().map(routes).unwrap_or_default()),
-        order,
-    )))
+    let client =
+        Client::new(images, Arc::new(move || router.upstream().map(routes).unwrap_or_default()), order);
+    // The traffic between servers is not counted.
+    Ok(Arc::new(if order == PullOrder::OwnNode { client } else { client.with_meter(meter.clone()) }))
 }
 
 /// A route to each server that this machine can download from.

@@ -5,6 +5,7 @@ pub mod content;
 pub mod linux;
 mod local_ports;
 pub mod node;
+mod paced_images;
 pub mod ranges;
 mod releases;
 mod resolver;

@@ -17,6 +17,7 @@ use sampan_wasm::WasmRuntime;
 use sampan_wasm::engine::Engines;
 use tokio::sync::watch;
 
+use crate::paced_images::PacedImages;
 use crate::ranges::NodeRanges;
 use crate::releases::WasmParts;
 use crate::services::{self, ClusterNetwork};
@@ -167,7 +168,8 @@ async fn start_runtimes_and_kubelet(
         &policies,
     )
     .await?;
-    let images = settings.registries.require_signatures(images, &settings.data_dir);
+    let images = settings.registries.require_signatures(images, &settings.data_dir, &process.meter);
+    let images: Arc<dyn sampan_cri::ImageService> = Arc::new(PacedImages::new(images, process.meter.clone()));
     if images.has_linux() {
         cluster.expect_linux_pods();
         guard_linux_pods(components, &policies, &cluster);
@@ -291,6 +293,7 @@ fn configure(
     config.certificate_expiry = Some(Arc::new(move || router.certificate_expiry()));
     config.periods.lease = settings.heartbeat;
     config.metered = settings.metered;
+    config.meter = process.meter.clone();
     config.lease_delegate = Some(node_router.lease_delegate());
     let router = node_router.clone();
     config.link_traffic = Some(Arc::new(move || router.traffic().map(|bytes| (bytes.sent, bytes.received))));
@@ -385,10 +388,11 @@ fn wasm_runtime(
     let images =
         ImageStore::open(&settings.data_dir.join("images"), engines.clone(), settings.compiler.clone())
             .with_context(|| "the images cannot be used".to_owned())?;
-    let servers = crate::content::client(settings, node_router)?;
+    let servers = crate::content::client(settings, node_router, &process.meter)?;
     images.set_code_source(servers.clone());
     process.plans.set_client(&servers);
-    let images = Arc::new(images.with_registry(settings.registries.client()).with_cluster(servers.clone()));
+    let registry = settings.registries.client().with_meter(process.meter.clone());
+    let images = Arc::new(images.with_registry(registry).with_cluster(servers.clone()));
     let mut config = sampan_wasm::RuntimeConfig::new(settings.data_dir.join("runtime"));
     config.network = network;
     let shared = Arc::clone(overflow);

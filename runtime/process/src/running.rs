@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use sampan_meter::Meter;
 use sampan_network::LoopbackRanges;
 use sampan_plans::{Executor, ExecutorConfig};
 
@@ -25,6 +26,8 @@ pub struct RunningServices {
     pub plans: Executor,
     /// The addresses of pods and services if the machine cannot have the cluster's.
     pub loopback: LoopbackRanges,
+    /// The bytes of the node's month, and the back-offs that outlast restarts.
+    pub meter: Meter,
 }
 
 impl RunningServices {
@@ -35,7 +38,19 @@ impl RunningServices {
             health: Health::default(),
             plans: executor(mode, settings),
             loopback: LoopbackRanges::new(settings.data_dir.join("agent/loopback.json")),
+            meter: Meter::default(),
         }
+    }
+
+    /// Starts the services that have files, once the data directory exists: the meter, and the diagnosis.
+    pub fn start(&self, settings: &NodeSettings) {
+        self.meter.open(sampan_meter::Options {
+            directory: settings.data_dir.join("runtime/meter"),
+            flags: settings.data_plan,
+            is_metered: settings.metered,
+        });
+        sampan_util::spawn(self.meter.clone().run());
+        diagnosis::start(settings, &self.supervisor, &self.meter);
     }
 
     /// Starts logging and the async runtime, runs `serve` on this thread, and writes the rest of the log.
@@ -51,6 +66,9 @@ impl RunningServices {
         let runtime = sampan_base::runtime::multi_thread()?;
         let outcome = runtime.block_on(serve);
         runtime.block_on(diagnosis::finish(&outcome, &settings.data_dir));
+        let meter = self.meter.clone();
+        let saved = runtime.spawn_blocking(move || meter.save());
+        runtime.block_on(async { drop(tokio::time::timeout(Duration::from_secs(2), saved).await) });
         // Blocked disk operations must not keep the process from ending.
         runtime.shutdown_timeout(Duration::from_secs(2));
         outcome

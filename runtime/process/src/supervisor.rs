@@ -37,6 +37,12 @@ impl Supervisor {
         matches!(self, Self::System)
     }
 
+    /// Whether systemd or OpenRC runs this process as a service, and so starts it again when it ends.
+    pub fn is_service(&self) -> bool {
+        self.owns_process()
+            && ["NOTIFY_SOCKET", "RC_SVCNAME"].iter().any(|name| std::env::var_os(name).is_some())
+    }
+
     /// Starts the components that concern the process as a whole.
     pub fn start_components(&self, components: &mut Components, liveness: Liveness) {
         if self.owns_process() {

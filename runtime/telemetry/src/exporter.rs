@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sampan_kubelet::unsent_logs;
+use sampan_meter::Meter;
 use sampan_util::bounded;
 use sampan_util::file;
 use serde::{Deserialize, Serialize};
@@ -20,13 +21,10 @@ use crate::inbox::{FLUSH_THRESHOLD, Inbox, Telemetry};
 use crate::otlp;
 use crate::pace::Pace;
 use crate::pod_logs::{Cursors, Files, Log, PodLogs, Position};
-use crate::sender::{Outcome, Sender};
+use crate::sender::{FIRST_BATCH, LARGEST_BATCH, Outcome, SMALLEST_BATCH, Sender};
 use crate::spool::Spool;
 
 const STATE_FILE: &str = "state.json";
-/// The size of a batch in bytes: small enough to pass a slow link within the default timeout.
-const BATCH: u64 = 64 << 10;
-const SMALLEST_BATCH: u64 = 4 << 10;
 /// How many batches of one class are handled before the other classes have their turn.
 const BATCHES_PER_TURN: usize = 16;
 /// The stored usage is ahead of the real one by up to this fraction of the limit for each class, so that a crash
@@ -51,6 +49,8 @@ pub struct Options {
     pub daily_limit: Option<u64>,
     /// The size limit of the spool in bytes.
     pub spool_size: u64,
+    /// The node's month, at whose cap the export waits.
+    pub meter: Meter,
 }
 
 /// The running exporter.
@@ -147,6 +147,7 @@ pub(crate) struct Worker {
     active: Vec<Class>,
     lanes: Vec<ClassQueue>,
     logs: PodLogs,
+    /// The largest batch that the daily limit allows.
     batch_size: usize,
     usage: Usage,
     /// The bytes that the stored usage has in addition.
@@ -174,8 +175,8 @@ impl Worker {
     pub(crate) fn new(config: Config, options: Options, inbox: Arc<Inbox>, abort: CancellationToken) -> Self {
         let stored = bounded::read_small(options.directory.join(STATE_FILE)).ok();
         let state: State = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        let batch_size =
-            options.daily_limit.map_or(BATCH, |limit| (limit / 64).clamp(SMALLEST_BATCH, BATCH)) as usize;
+        let share = options.daily_limit.and_then(|limit| usize::try_from(limit / 64).ok());
+        let batch_size = share.map_or(LARGEST_BATCH, |share| share.clamp(SMALLEST_BATCH, LARGEST_BATCH));
         let active: Vec<Class> = Class::ALL.into_iter().filter(|class| inbox.exports(*class)).collect();
         let lane = |class: &Class| ClassQueue {
             class: *class,
@@ -192,7 +193,9 @@ impl Worker {
         let endpoints = [(Signal::Logs, config.logs), (Signal::Metrics, config.metrics)].into_iter();
         let worker = Self {
             senders: endpoints
-                .filter_map(|(signal, endpoint)| Some((signal, Sender::new(endpoint?))))
+                .filter_map(|(signal, endpoint)| {
+                    Some((signal, Sender::new(endpoint?, signal, options.meter.clone())))
+                })
                 .collect(),
             logs: PodLogs::new(options.log_roots.clone(), state.cursors),
             options,
@@ -259,6 +262,11 @@ impl Worker {
                 Class::PodLogs => self.export_pod_logs(lane).await,
                 _ => self.export_queue(lane, round).await,
             };
+            if round == Round::Last
+                && let Err(error) = lane.spool.close()
+            {
+                tracing::debug!(%error, "failed to shorten the OTLP spool; some records will be sent again");
+            }
         }
         self.lanes = lanes;
         if !self.unreported.is_empty() && (round == Round::Last || self.reports.allows(now)) {
@@ -277,19 +285,31 @@ impl Worker {
 
     fn can_send(&self, lane: &ClassQueue) -> bool {
         !self.abort.is_cancelled()
+            && self.options.meter.allowance().is_ok()
             && lane.limited_until.is_none_or(|until| until <= Instant::now())
             && self.senders.get(&lane.class.signal()).is_some_and(Sender::is_ready)
     }
 
+    /// The size of the next batch that is sent.
+    fn send_size(&self, class: Class) -> usize {
+        self.senders.get(&class.signal()).map_or(FIRST_BATCH, Sender::batch_size).min(self.batch_size)
+    }
+
+    /// The size of a batch in the spool, which may have to pass a slow link later.
+    fn spool_size(&self) -> usize {
+        FIRST_BATCH.min(self.batch_size)
+    }
+
     async fn send_spool(&mut self, lane: &mut ClassQueue) -> bool {
         for _ in 0..BATCHES_PER_TURN {
-            let Some(batch) = self.can_send(lane).then(|| lane.spool.oldest()).flatten() else {
+            let size = self.send_size(lane.class);
+            let Some(front) = self.can_send(lane).then(|| lane.spool.front(size)).flatten() else {
                 return false;
             };
-            if !self.deliver(lane, &batch).await {
+            if !self.deliver(lane, &front.batch).await {
                 return false;
             }
-            lane.spool.remove_oldest();
+            lane.spool.remove(&front);
         }
         true
     }
@@ -300,14 +320,14 @@ impl Worker {
         self.record_loss(class.name(), "the queue was full", self.inbox.take_overflow(class));
         let mut batch = std::mem::take(&mut lane.held);
         for _ in 0..BATCHES_PER_TURN {
-            batch.extend(self.inbox.take(class, self.batch_size.saturating_sub(batch.len())));
+            batch.extend(self.inbox.take(class, self.send_size(class).saturating_sub(batch.len())));
             if batch.is_empty() || !lane.spool.is_empty() || !self.deliver(lane, &batch).await {
                 break;
             }
             batch.clear();
         }
         if batch.is_empty() && round == Round::Ordinary {
-            return self.inbox.waiting(class) >= self.batch_size;
+            return self.inbox.waiting(class) >= self.send_size(class);
         }
         if round == Round::Ordinary
             && self.inbox.waiting(class) < FLUSH_THRESHOLD
@@ -317,13 +337,14 @@ impl Worker {
             return false;
         }
         // What arrives meanwhile waits for the next round.
+        batch.extend(self.inbox.take(class, self.spool_size().saturating_sub(batch.len())));
         let mut rest = self.inbox.waiting(class);
         loop {
             self.spool_dropping_oldest(lane, &batch);
             if rest == 0 {
                 return false;
             }
-            batch = self.inbox.take(class, self.batch_size);
+            batch = self.inbox.take(class, self.spool_size());
             rest = rest.saturating_sub(batch.len().max(1));
         }
     }
@@ -333,10 +354,10 @@ impl Worker {
             return;
         }
         while lane.spool.is_full()
-            && let Some(oldest) = lane.spool.oldest()
+            && let Some(oldest) = lane.spool.front(usize::MAX)
         {
-            self.drop_batch(lane.class, &oldest, "the spool was full");
-            lane.spool.remove_oldest();
+            self.drop_batch(lane.class, &oldest.batch, "the spool was full");
+            lane.spool.remove(&oldest);
         }
         if let Err(error) = lane.spool.append(batch) {
             self.drop_batch(lane.class, batch, &format!("failed to write the spool: {error}"));
@@ -359,7 +380,8 @@ impl Worker {
             .unwrap_or_default();
         let mut sent = 0;
         while sent < BATCHES_PER_TURN && lane.spool.is_empty() && self.can_send(lane) {
-            let (batch, positions) = self.read_logs(logs.iter().collect(), Files::All);
+            let (batch, positions) =
+                self.read_logs(logs.iter().collect(), Files::All, self.send_size(lane.class));
             if positions.is_empty() {
                 return false;
             }
@@ -373,14 +395,15 @@ impl Worker {
     }
 
     /// Moves the lines of files that are about to be deleted into the spool. A full spool takes no more, because replacing
-    /// its content would wear the flash. At the daily limit it takes no rotated files, because the backlog of one chatty
-    /// pod would use up the next days' budget.
+    /// its content would wear the flash. At the daily limit or the data cap it takes no rotated files, because the backlog of
+    /// one chatty pod would use up the next budget.
     fn spool_closed_logs(&mut self, lane: &mut ClassQueue, logs: &[Log]) -> bool {
         for _ in 0..BATCHES_PER_TURN {
             let is_full = lane.spool.is_full();
-            let takes_rotated = !is_full && lane.limited_until.is_none();
+            let takes_rotated =
+                !is_full && lane.limited_until.is_none() && self.options.meter.allowance().is_ok();
             let logs = logs.iter().filter(|log| takes_rotated || !log.is_live).collect();
-            let (batch, positions) = self.read_logs(logs, Files::Closed);
+            let (batch, positions) = self.read_logs(logs, Files::Closed, self.spool_size());
             if positions.is_empty() {
                 return false;
             }
@@ -394,15 +417,15 @@ impl Worker {
         true
     }
 
-    fn read_logs(&mut self, mut logs: Vec<&Log>, files: Files) -> (Vec<u8>, Vec<Position>) {
+    fn read_logs(&mut self, mut logs: Vec<&Log>, files: Files, size: usize) -> (Vec<u8>, Vec<Position>) {
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn.checked_rem(logs.len()).unwrap_or(0);
         logs.rotate_left(first);
         let (mut batch, mut positions) = (Vec::new(), Vec::new());
         for log in logs {
-            if batch.len() < self.batch_size
+            if batch.len() < size
                 && let Some((request, position)) =
-                    self.logs.read(log, files, self.batch_size - batch.len(), &self.inbox.common())
+                    self.logs.read(log, files, size - batch.len(), &self.inbox.common())
             {
                 batch.extend(request);
                 positions.push(position);

@@ -1,7 +1,8 @@
 //! The batches of one class that wait on disk.
 //!
-//! A segment is a file of gzip members, and becomes one request. Only the process that began a segment appends to it, so
-//! a crash or a full disk can tear only its last member. A segment is removed when it has been delivered.
+//! A segment is a file of gzip members, of which one request takes as many as fit the link. Only the process that began a
+//! segment appends to it, so a crash or a full disk can tear only its last member. A segment is removed when it has been
+//! delivered.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -28,6 +29,15 @@ pub(crate) struct Spool {
     segments: VecDeque<(u64, u64)>,
     /// The uncompressed size of the newest segment, while it takes batches.
     open: Option<usize>,
+    /// How many bytes of the oldest segment are done with.
+    consumed: usize,
+}
+
+/// Batches from the front of the spool.
+pub(crate) struct Front {
+    pub(crate) batch: Vec<u8>,
+    /// Where they end in their segment; `None` if nothing follows them there.
+    end: Option<usize>,
 }
 
 pub(crate) fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {
@@ -46,7 +56,7 @@ impl Spool {
             })
             .collect();
         segments.sort_unstable();
-        Self { directory, capacity, segment_size, segments: segments.into(), open: None }
+        Self { directory, capacity, segment_size, segments: segments.into(), open: None, consumed: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -83,13 +93,16 @@ impl Spool {
         Ok(())
     }
 
-    /// The batches of the oldest segment, up to the first damaged one.
-    pub(crate) fn oldest(&self) -> Option<Vec<u8>> {
+    /// The oldest batches of one segment, until they have `size` bytes or one is damaged.
+    pub(crate) fn front(&self, size: usize) -> Option<Front> {
         let packed = bounded::read_file(self.path(self.segments.front()?.0), MAX_SEGMENT)
             .inspect_err(|error| tracing::warn!(%error, "failed to read a segment of the OTLP spool"))
             .unwrap_or_default();
-        let (mut rest, mut batches) = (packed.as_slice(), Vec::new());
+        let (mut rest, mut batches) = (packed.get(self.consumed..).unwrap_or_default(), Vec::new());
         while !rest.is_empty() {
+            if batches.len() >= size {
+                return Some(Front { batch: batches, end: Some(packed.len() - rest.len()) });
+            }
             match bounded::read_to_end(GzDecoder::new(&mut rest), MAX_SEGMENT - batches.len() as u64) {
                 Ok(batch) => batches.extend(batch),
                 Err(error) => {
@@ -98,10 +111,29 @@ impl Spool {
                 }
             }
         }
-        Some(batches)
+        Some(Front { batch: batches, end: None })
     }
 
-    pub(crate) fn remove_oldest(&mut self) {
+    /// Removes what [`Self::front`] has just returned.
+    pub(crate) fn remove(&mut self, front: &Front) {
+        self.consumed = front.end.unwrap_or(0);
+        if front.end.is_none() {
+            self.remove_oldest();
+        }
+    }
+
+    /// Cuts what is done with from its segment, so that the next run does not send it again. Nothing may be appended
+    /// afterwards.
+    pub(crate) fn close(&mut self) -> io::Result<()> {
+        let Some((number, _)) = self.segments.front().filter(|_| self.consumed > 0) else { return Ok(()) };
+        let path = self.path(*number);
+        let packed = bounded::read_file(&path, MAX_SEGMENT)?;
+        sampan_util::file::replace_private(&path, packed.get(self.consumed..).unwrap_or_default())?;
+        self.consumed = 0;
+        Ok(())
+    }
+
+    fn remove_oldest(&mut self) {
         if let Some((number, _)) = self.segments.pop_front()
             && let Err(error) = fs::remove_file(self.path(number))
         {
@@ -132,9 +164,28 @@ mod tests {
         spool.append(b"three").unwrap();
         assert!(spool.is_full());
         for wanted in ["one two ", "three"] {
-            assert_eq!(spool.oldest().unwrap(), wanted.as_bytes());
-            spool.remove_oldest();
+            let front = spool.front(100).unwrap();
+            assert_eq!(front.batch, wanted.as_bytes());
+            spool.remove(&front);
         }
-        assert!(spool.oldest().is_none() && open().is_empty());
+        assert!(spool.front(100).is_none() && open().is_empty());
+    }
+
+    #[test]
+    fn a_segment_is_sent_in_parts_and_none_again_after_a_stop() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Spool::open(directory.path().to_owned(), 2 * BLOCK, 100);
+        let mut spool = open();
+        for batch in ["one ", "two ", "three"] {
+            spool.append(batch.as_bytes()).unwrap();
+        }
+        for wanted in ["one ", "two ", "three"] {
+            let front = spool.front(1).unwrap();
+            assert_eq!(front.batch, wanted.as_bytes());
+            spool.remove(&front);
+            spool.close().unwrap();
+            spool = open();
+        }
+        assert!(spool.is_empty());
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message as _;
 use sampan_kubelet::unsent_logs;
+use sampan_meter::{Cap, Meter, Plan};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +58,7 @@ struct Node {
     received: Arc<Mutex<Received>>,
     daily_limit: Option<u64>,
     spool_size: u64,
+    meter: fn() -> Meter,
 }
 
 impl Node {
@@ -73,7 +75,7 @@ impl Node {
         });
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("otlp")).unwrap();
-        Self { directory, url, received, daily_limit: None, spool_size: 1 << 20 }
+        Self { directory, url, received, daily_limit: None, spool_size: 1 << 20, meter: Meter::default }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -92,6 +94,7 @@ impl Node {
             log_roots: vec![self.path("logs")],
             daily_limit: self.daily_limit,
             spool_size: self.spool_size,
+            meter: (self.meter)(),
         };
         let inbox = inbox(&mut config, &options);
         (Worker::new(config, options, Arc::clone(&inbox), CancellationToken::new()), Telemetry(inbox))
@@ -178,6 +181,33 @@ async fn a_refused_batch_is_counted_and_does_not_block_the_next() {
     node.write("web", "0.log", 0..6);
     finish(node.start(200).0).await;
     assert_eq!((node.numbers("web"), node.dropped("pod-logs")), (vec![4, 5], 4));
+}
+
+#[tokio::test]
+async fn an_expired_token_keeps_the_backlog() {
+    let node = Node::new();
+    node.write("job", "0.log", 0..3000);
+    node.delete("job");
+    finish(node.start(401).0).await;
+    finish(node.start(403).0).await;
+    finish(node.start(200).0).await;
+    assert_eq!((node.numbers("job"), node.dropped("pod-logs")), (Vec::from_iter(0..3000), 0));
+}
+
+#[tokio::test]
+async fn at_the_data_cap_the_export_waits_and_loses_nothing() {
+    let mut node = Node::new();
+    node.meter = || {
+        let meter = Meter::default();
+        meter.set_annotated(Plan { cap: Some(Cap::Bytes(10_000)), reset_day: None });
+        meter
+    };
+    node.write("web", "0.log", 0..20_000);
+    finish(node.start(200).0).await;
+    assert!((1..20_000).contains(&node.numbers("web").len()) && node.received.lock().bytes < 20_000);
+    node.meter = Meter::default;
+    finish(node.start(200).0).await;
+    assert_eq!(node.numbers("web"), Vec::from_iter(0..20_000));
 }
 
 #[tokio::test]

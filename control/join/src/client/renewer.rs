@@ -18,7 +18,7 @@ use crate::JoinError;
 /// The longest time between two checks.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two attempts of a machine that has lost a file.
+/// The time between two attempts of a machine that has lost a file, unless its link is metered.
 const INCOMPLETE: Duration = Duration::from_secs(10);
 /// The first pause while certificates are due even after a check; it doubles up to the usual one.
 const INITIAL_RETRY: Duration = Duration::from_secs(10);
@@ -192,7 +192,8 @@ impl Renewer {
         let base = Duration::try_from(self.joined.life / 24)
             .unwrap_or(MAX_INTERVAL)
             .clamp(MIN_INTERVAL, self.longest);
-        let base = if self.joined.is_complete() { base } else { base.min(INCOMPLETE) };
+        let is_metered = self.longest > MAX_INTERVAL;
+        let base = if self.joined.is_complete() || is_metered { base } else { base.min(INCOMPLETE) };
         // So that machines which started together do not ask together.
         base.mul_f64(rand::rng().random_range(0.75..1.25))
     }

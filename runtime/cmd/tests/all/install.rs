@@ -89,6 +89,45 @@ fn a_machine_gets_a_service_whose_flags_change_and_whose_data_outlive_it() {
 }
 
 #[test]
+fn a_second_installation_keeps_the_variables_of_the_first() {
+    let machine = tempfile::tempdir().unwrap();
+    let file = machine.path().join("etc/sampan/sampan.env");
+    let install = |variables: &[(&str, &str)], options: &[&str]| {
+        let mut command = sampan();
+        command.env_remove("SAMPAN_DATA_DIR").envs(variables.iter().copied());
+        let said = ok(&command
+            .args(["install", "--root"])
+            .arg(machine.path())
+            .arg("agent")
+            .args(options)
+            .output()
+            .unwrap());
+        (std::fs::read_to_string(&file).unwrap(), said)
+    };
+    let variables = [
+        ("SAMPAN_URL", "https://a:6443"),
+        ("SAMPAN_LINK", "metered"),
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4318"),
+        ("OTEL_SERVICE_NAME", "shop"),
+    ];
+    let (first, _) = install(&variables, &["--token", "K1.secret", "--data-dir", "/srv/sampan"]);
+    let first = first + "# By hand.\nSSL_CERT_FILE=\"/etc/my ca.pem\"\n";
+    std::fs::write(&file, &first).unwrap();
+    let (second, _) = install(&[], &["--node-name", "other"]);
+    let lines = |text: &str| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
+    assert_eq!((lines(&second), second.len()), (lines(&first), first.len()));
+
+    let (third, said) = install(&[("OTEL_SERVICE_NAME", "")], &["--link=unmetered", "--token-file=/token"]);
+    for name in ["OTEL_SERVICE_NAME", "SAMPAN_LINK=", "SAMPAN_TOKEN="] {
+        assert!(!third.contains(name) && said.contains(name.trim_end_matches('=')), "{name}: {third}{said}");
+    }
+    assert!(
+        third.contains("SAMPAN_URL=") && third.contains("/srv/sampan") && third.contains("collector"),
+        "{third}"
+    );
+}
+
+#[test]
 fn a_purge_leaves_only_the_files_of_other_programs() {
     let machine = tempfile::tempdir().unwrap();
     let root = machine.path();

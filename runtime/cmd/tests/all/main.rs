@@ -21,6 +21,7 @@ mod command_line;
 mod containerd;
 mod damage;
 mod dashboard;
+mod data_plan;
 mod dev_clusters;
 mod diagnosis;
 mod distribution;

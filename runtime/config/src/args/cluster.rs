@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use ipnet::IpNet;
 use sampan_controllers::Addresses;
+use sampan_kubelet::node::data_plan;
 use sampan_network::{Cidrs, ProxyMode};
 use sampan_store::Level;
 
@@ -85,6 +86,13 @@ pub struct NodeArgs {
     /// The public key with which this machine verifies the binaries of Plans
     #[arg(long, value_name = "FILE", default_value = "/etc/sampan/bundle.pub")]
     pub upgrade_key: PathBuf,
+    /// Most bytes of this node's month, such as 500M: at this cap, telemetry and downloads wait. The node's annotation
+    /// sampan.dev/data-cap takes precedence [default: none]
+    #[arg(long, env = "SAMPAN_DATA_CAP", value_name = "SIZE", value_parser = data_plan::parse_cap)]
+    pub data_cap: Option<sampan_meter::Cap>,
+    /// Day from 1 to 31 on which this node's month begins, in UTC [default: 1]
+    #[arg(long, env = "SAMPAN_DATA_CAP_RESET_DAY", value_name = "DAY", value_parser = data_plan::parse_reset_day)]
+    pub data_cap_reset_day: Option<i8>,
     #[command(flatten)]
     pub otlp: super::OtlpArgs,
     #[command(flatten)]

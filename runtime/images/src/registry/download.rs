@@ -13,10 +13,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use http::StatusCode;
 use sampan_http::download::{DownloadError, Interruption, append, body_offset};
+use sampan_meter::Meter;
 use sampan_util::backoff::FailureStreak;
 use tokio::io::BufWriter;
 
 use super::Failure;
+use super::http::Http;
 use super::session::Session;
 use crate::Digest;
 
@@ -39,8 +41,8 @@ pub struct BlobRequest {
 /// A server that has a blob.
 #[async_trait]
 pub(super) trait BlobSource: Sync {
-    /// The shortest pause before a retry.
-    fn retry_pause(&self) -> Duration;
+    /// The client that fetches from it.
+    fn client(&self) -> &Http;
 
     /// Fetches the missing bytes over one connection.
     async fn resume(&self, wanted: BlobRequest, part: &Part, here: &Report<'_>) -> Result<(), Failure>;
@@ -51,8 +53,8 @@ pub(super) type Report<'a> = dyn Fn(u64) + Send + Sync + 'a;
 
 #[async_trait]
 impl BlobSource for Session {
-    fn retry_pause(&self) -> Duration {
-        self.http().timeouts().pause
+    fn client(&self) -> &Http {
+        self.http()
     }
 
     async fn resume(&self, wanted: BlobRequest, part: &Part, here: &Report<'_>) -> Result<(), Failure> {
@@ -66,15 +68,17 @@ pub(super) struct Part {
     /// Its path between pulls.
     home: PathBuf,
     whole: bool,
+    digest: String,
+    meter: Meter,
 }
 
 impl Part {
     /// Takes the part that an earlier pull fetched, if there is one.
-    fn take(parts: &Path, wanted: &BlobRequest, to: &Path) -> Self {
+    fn take(parts: &Path, wanted: &BlobRequest, to: &Path, meter: &Meter) -> Self {
         let (path, home) = (to.with_extension("part"), parts.join(wanted.digest.hex()));
         // Usually there is none.
         let _ = fs::rename(&home, &path);
-        Self { path, home, whole: false }
+        Self { path, home, whole: false, digest: wanted.digest.hex(), meter: meter.clone() }
     }
 
     /// Opens it for appending.
@@ -88,6 +92,7 @@ impl Part {
     }
 
     fn clear(&self) {
+        self.meter.discard_download(&self.digest, self.len());
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -109,20 +114,24 @@ pub(super) async fn fetch(
     to: &Path,
     here: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<(), Failure> {
-    let mut part = Part::take(parts, &wanted, to);
+    let mut part = Part::take(parts, &wanted, to, source.client().meter());
     check_room(&part, wanted.size)?;
-    let mut streak = FailureStreak::new(part.len());
+    let mut furthest = part.len();
+    let mut streak = FailureStreak::new(furthest);
     while part.len() != wanted.size || wanted.size == 0 {
         if part.len() > wanted.size {
             part.clear();
         }
+        part.meter.admit_download(&part.digest).map_err(|wait| Failure::RateLimited(wait.to_string()))?;
         let broken = match source.resume(wanted, &part, here).await {
             Ok(()) => break,
             Err(Failure::Unreachable(why)) => why,
             Err(other) => return Err(other),
         };
         let now = part.len();
-        let tries = streak.record(now);
+        // Where each attempt begins anew, only one that gets further than all before has made progress.
+        furthest = furthest.max(now);
+        let tries = streak.record(furthest);
         if tries >= TRIES {
             let megabytes = |bytes: u64| bytes as f64 / 1e6;
             return Err(Failure::Unreachable(format!(
@@ -131,7 +140,7 @@ pub(super) async fn fetch(
                 megabytes(wanted.size)
             )));
         }
-        tokio::time::sleep(source.retry_pause().saturating_mul(tries)).await;
+        tokio::time::sleep(source.client().timeouts().pause.saturating_mul(tries)).await;
     }
     let path = part.path.clone();
     let found = tokio::task::spawn_blocking(move || Digest::of_reader(&mut fs::File::open(path)?)).await;

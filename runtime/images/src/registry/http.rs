@@ -23,6 +23,7 @@ use sampan_cri::PullCredentials;
 use sampan_http::BoxedStream;
 use sampan_http::connect::{Connector, Origin};
 use sampan_http::tls::{Authorities, ClientIdentity, Trust, client_config};
+use sampan_meter::Meter;
 use sampan_util::error::chain;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio_rustls::rustls::{self, ClientConfig};
@@ -30,7 +31,7 @@ use url::Url;
 
 use super::config::{Registries, Tls, host_of};
 use super::config_error::TlsConfigError;
-use super::{Failure, Timeouts};
+use super::{Failure, Registry, Timeouts, counted};
 use crate::import;
 
 /// How many redirects of a request are followed.
@@ -100,17 +101,28 @@ async fn next_chunk((mut file, moved): Upload) -> io::Result<Option<(Frame<Bytes
 pub(super) struct Http {
     registries: Registries,
     timeouts: Timeouts,
+    meter: Meter,
     access: Access,
     clients: Mutex<HashMap<url::Origin, HttpClient>>,
 }
 
 impl Http {
-    pub(super) fn new(registries: Registries, timeouts: Timeouts, access: Access) -> Self {
-        Self { registries, timeouts, access, clients: Mutex::default() }
+    pub(super) fn new(registries: Registries, client: &Registry, access: Access) -> Self {
+        Self {
+            registries,
+            timeouts: client.timeouts,
+            meter: client.meter.clone(),
+            access,
+            clients: Mutex::default(),
+        }
     }
 
     pub(super) fn registries(&self) -> &Registries {
         &self.registries
+    }
+
+    pub(super) fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     /// The time limits for registries.
@@ -181,7 +193,7 @@ impl Http {
         let tls = tls_config(&self.registries.tls(url), &self.access).map_err(|error| {
             Failure::Refused(format!("{settings} of {}: {}", host_of(url), chain(&error)))
         })?;
-        let dial = Dial(Connector::new(tls, self.timeouts.connect));
+        let dial = Dial(Connector::new(tls, self.timeouts.connect), self.meter.clone());
         let client: HttpClient = Client::builder(TokioExecutor::new()).build(dial);
         self.clients.lock().insert(url.origin(), client.clone());
         Ok(client)
@@ -190,7 +202,7 @@ impl Http {
 
 /// Opens the connections of hyper's client.
 #[derive(Clone)]
-struct Dial(Connector);
+struct Dial(Connector, Meter);
 
 impl tower::Service<Uri> for Dial {
     type Response = TokioIo<BoxedStream>;
@@ -202,11 +214,11 @@ impl tower::Service<Uri> for Dial {
     }
 
     fn call(&mut self, url: Uri) -> Self::Future {
-        let connector = self.0.clone();
+        let Self(connector, meter) = self.clone();
         Box::pin(async move {
             let origin =
                 Origin::of(&url).ok_or_else(|| io::Error::other(format!("{url} is not an HTTP URL")))?;
-            connector.connect(&origin).await.map(TokioIo::new)
+            counted::connect(&connector, &origin, meter).await.map(TokioIo::new)
         })
     }
 }

@@ -9,6 +9,7 @@ mod auth;
 mod config;
 mod config_error;
 mod cosign;
+mod counted;
 mod download;
 mod http;
 mod linux;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use sampan_cri::{ImageError, Progress, PullCredentials};
+use sampan_meter::Meter;
 use sampan_util::error::chain;
 use serde_json::json;
 use tokio::sync::Semaphore;
@@ -69,6 +71,7 @@ pub struct Registry {
     read: ReadRegistries,
     pull_slots: Semaphore,
     timeouts: Timeouts,
+    meter: Meter,
 }
 
 /// The store to which pulled images are added. It also decides which blobs of an image are fetched.
@@ -101,7 +104,7 @@ pub(super) trait Destination: Send + Sync + 'static {
 enum Failure {
     /// It cannot be reached, or the connection broke.
     Unreachable(String),
-    /// It refuses requests for the time being (429).
+    /// It refuses requests for the time being (429), or the node's data plan does.
     RateLimited(String),
     /// It responds without TLS.
     NoTls,
@@ -170,13 +173,24 @@ impl Registry {
     /// A client that reads `registries.yaml` again for each pull.
     #[must_use]
     pub fn new(read: ReadRegistries) -> Self {
-        Self { read, pull_slots: Semaphore::new(MAX_PULLS), timeouts: Timeouts::default() }
+        Self {
+            read,
+            pull_slots: Semaphore::new(MAX_PULLS),
+            timeouts: Timeouts::default(),
+            meter: Meter::default(),
+        }
     }
 
     /// The same client with other time limits.
     #[must_use]
     pub fn with_timeouts(self, timeouts: Timeouts) -> Self {
         Self { timeouts, ..self }
+    }
+
+    /// The same client whose traffic counts towards a node's month, and waits at its cap.
+    #[must_use]
+    pub fn with_meter(self, meter: Meter) -> Self {
+        Self { meter, ..self }
     }
 
     /// Fetches an image, unless the store already has the version that the registry has.
@@ -196,7 +210,7 @@ impl Registry {
         // The semaphore is never closed.
         let _turn = self.pull_slots.acquire().await;
         stage.set(Progress::Fetching { done: 0, total: 0 });
-        let http = Arc::new(Http::new(registries, self.timeouts, Access::default()));
+        let http = Arc::new(Http::new(registries, self, Access::default()));
         // An image that needs a signature is never reported as unreachable: an unchecked copy would stand in for it.
         let signed =
             if D::STORES { cosign::check(&http, image, credentials).boxed().await } else { Ok(None) };

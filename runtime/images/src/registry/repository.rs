@@ -135,7 +135,7 @@ impl Registry {
     /// A client with the current `registries.yaml`.
     pub(super) fn http(&self, access: &Access) -> Result<Arc<Http>, TransferError> {
         let registries = (self.read)().map_err(|error| TransferError::Refused(chain(&error)))?;
-        Ok(Arc::new(Http::new(registries, self.timeouts, access.clone())))
+        Ok(Arc::new(Http::new(registries, self, access.clone())))
     }
 
     /// A client that reads from the repository of a reference, and from its mirrors. It sends no request yet.

@@ -4,7 +4,6 @@
 //! later parts, so parts that are requested in order cost one pass.
 
 use std::path::Path;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use url::Url;
 
 use super::config::{Endpoint, is_loopback};
 use super::download::{self, BlobRequest, BlobSource, Part, Report};
-use super::http::{Access, Payload};
+use super::http::{Access, Http, Payload};
 use super::session::Session;
 use super::{Failure, Registry, TransferError, auth};
 
@@ -206,8 +205,8 @@ fn header<'a>(response: &'a Response<Incoming>, name: &HeaderName) -> Option<&'a
 
 #[async_trait]
 impl BlobSource for Slice<'_> {
-    fn retry_pause(&self) -> Duration {
-        self.0.session.http().timeouts().pause
+    fn client(&self) -> &Http {
+        self.0.session.http()
     }
 
     async fn resume(&self, wanted: BlobRequest, part: &Part, here: &Report<'_>) -> Result<(), Failure> {

@@ -5,6 +5,7 @@
 
 pub mod conditions;
 pub mod controller;
+pub mod data_plan;
 pub mod describe;
 pub(crate) mod extended;
 pub mod lease;

@@ -60,6 +60,14 @@ pub(super) async fn agent(State(manager): State<Arc<Manager>>) -> Response {
         text.family("sampan_link_received_bytes_total", Counter, "Bytes of IP packets from servers");
         text.sample(&[], received);
     }
+    if let Some(month) = config.meter.reports().borrow().clone() {
+        text.family("sampan_month_bytes", Gauge, "Bytes of the data plan's current month, by their use");
+        month.used.iter().for_each(|(used_by, bytes)| text.sample(&[("use", used_by.name())], bytes));
+        if let Some(cap) = month.cap {
+            text.family("sampan_month_cap_bytes", Gauge, "The cap of the data plan's month");
+            text.sample(&[], cap);
+        }
+    }
     text.family("kubernetes_build_info", Gauge, "The version of the node. The value is always 1.");
     let mut numbers = config.version.trim_start_matches('v').split('.');
     let (major, minor) = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());

@@ -16,6 +16,7 @@ use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_client::event_tap::{self, Tap};
 use sampan_kubelet::paths::{Paths, remove_tree};
 use sampan_kubelet::{Kubelet, LogStorage, unsent_logs};
+use sampan_meter::Meter;
 use sampan_support::{EVENT_LOG, OWN_LOG, Process};
 use sampan_telemetry::{Config, Exporter, Options, Telemetry};
 use tokio::sync::watch;
@@ -46,7 +47,7 @@ pub(crate) fn record_log(message: &str) {
 }
 
 /// Begins, once the data directory exists.
-pub fn start(settings: &NodeSettings, supervisor: &Supervisor) {
+pub(crate) fn start(settings: &NodeSettings, supervisor: &Supervisor, meter: &Meter) {
     if !supervisor.owns_process() {
         return;
     }
@@ -73,7 +74,7 @@ pub fn start(settings: &NodeSettings, supervisor: &Supervisor) {
         }
     }
     if let Some(config) = config {
-        export(config, settings, &directory, &log_roots);
+        export(config, settings, &directory, &log_roots, meter);
     }
     let exports = TELEMETRY.get().is_some_and(Telemetry::exports_logs);
     if !exports {
@@ -94,13 +95,14 @@ fn open_files(directory: &Path, node: &str, log_roots: &[PathBuf]) -> std::io::R
     Process::record(directory, node, log_roots.to_vec())
 }
 
-fn export(config: Config, settings: &NodeSettings, directory: &Path, log_roots: &[PathBuf]) {
+fn export(config: Config, settings: &NodeSettings, directory: &Path, log_roots: &[PathBuf], meter: &Meter) {
     let options = Options {
         node: settings.name.clone(),
         directory: directory.join("otlp"),
         log_roots: log_roots.to_vec(),
         daily_limit: settings.otlp.otlp_daily_limit,
         spool_size: settings.otlp.otlp_spool_size,
+        meter: meter.clone(),
     };
     let log_delay = config.log_delay();
     match Exporter::start(config, options) {

@@ -7,25 +7,26 @@ use std::time::{Duration, Instant};
 
 use sampan_join::{Enrollment, JoinError, JoinToken, Joined, UniqueName, enroll_as, joined, renew};
 use sampan_pki::MachineRole;
-use sampan_util::backoff::equal_jitter;
 use sampan_util::bounded;
 
+use super::data_plan::JoinBackoff;
 use crate::machine;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::{AgentSettings, Join};
 use sampan_process::supervisor::Supervisor;
 
-/// The shortest pause between two attempts to join.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// The longest one.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The time after which an unchanged reason for waiting is logged again.
 const LOG_AGAIN: Duration = Duration::from_secs(600);
 /// The file in the machine's directory with the id of the token with which it joined.
 const TOKEN_FILE: &str = "joined-with";
 
 /// Returns this machine's identity and settings in its cluster; joins the cluster first if it has not joined yet.
-pub(super) async fn join(settings: &AgentSettings, supervisor: &Supervisor) -> Result<Joined, CommandError> {
+pub(super) async fn join(
+    settings: &AgentSettings,
+    supervisor: &Supervisor,
+    backoff: &JoinBackoff<'_>,
+) -> Result<Joined, CommandError> {
+    backoff.resume().await;
     let tls = settings.node.data_dir.join("tls");
     let known = joined(&tls).map_err(|error| match error {
         JoinError::File { .. } => CommandError::caused("this machine's keys cannot be used", error),
@@ -33,9 +34,9 @@ pub(super) async fn join(settings: &AgentSettings, supervisor: &Supervisor) -> R
     })?;
     match (known, &settings.join) {
         (Some(known), _) => {
-            ensure_cluster_settings(check_identity(known, settings)?, settings, supervisor).await
+            ensure_cluster_settings(check_identity(known, settings)?, settings, supervisor, backoff).await
         }
-        (None, Some(join)) => enroll(settings, supervisor, join, &tls).await,
+        (None, Some(join)) => enroll(settings, supervisor, backoff, join, &tls).await,
         (None, None) => Err(CommandError::new(
             "this machine has not joined a cluster yet: name one with --server https://HOST:6443 and --token; \
              'sampan token create --role agent' on a server creates one",
@@ -74,6 +75,7 @@ async fn ensure_cluster_settings(
     mut known: Joined,
     settings: &AgentSettings,
     supervisor: &Supervisor,
+    backoff: &JoinBackoff<'_>,
 ) -> Result<Joined, CommandError> {
     if known.is_complete() || !known.settings.is_empty() {
         return Ok(known);
@@ -86,20 +88,25 @@ async fn ensure_cluster_settings(
         return Err(CommandError::new(format!("{lost}; name a server with --server, which sends it again")));
     }
     loop {
-        let Err(error) = renew(&mut known, &servers, &[]).await else { return Ok(known) };
+        let Err(error) = renew(&mut known, &servers, &[]).await else {
+            backoff.succeeded();
+            return Ok(known);
+        };
         let why = format!("{lost}, and no server has sent it again: {}", sampan_util::error::chain(&error));
         if !error.may_pass() {
+            backoff.refused();
             return Err(lost_identity_error(settings, &why));
         }
         tracing::warn!("{why}");
         supervisor.waiting(&why);
-        tokio::time::sleep(ASK_AGAIN).await;
+        backoff.pause().await;
     }
 }
 
 async fn enroll(
     settings: &AgentSettings,
     supervisor: &Supervisor,
+    backoff: &JoinBackoff<'_>,
     join: &Join,
     tls: &Path,
 ) -> Result<Joined, CommandError> {
@@ -121,8 +128,7 @@ async fn enroll(
         addresses: Vec::new(),
         dir: tls.to_owned(),
     };
-    let (mut urls, begun) = (server_urls::candidates(&join.url), Instant::now());
-    let mut logged = (String::new(), begun);
+    let (mut urls, mut logged) = (server_urls::candidates(&join.url), (String::new(), Instant::now()));
     loop {
         let outcome = attempt(&mut wanted, &mut urls, &settings.unique_name).await;
         if !outcome.as_ref().is_err_and(JoinError::is_denial) {
@@ -130,19 +136,18 @@ async fn enroll(
         }
         match outcome {
             Err(error) if error.may_pass() => {
-                // A gateway may start long before its servers, or before it is approved.
                 let why = sampan_util::error::chain(&error);
                 supervisor.waiting(&format!("cannot join yet: {why}"));
                 if why != logged.0 || logged.1.elapsed() >= LOG_AGAIN {
                     tracing::warn!(why, "cannot join yet; retrying");
                     logged = (why, Instant::now());
                 }
-                // Each attempt costs traffic, and many devices may have started together.
-                let pause = (begun.elapsed() / 10).clamp(ASK_AGAIN, LONGEST_PAUSE);
-                tokio::time::sleep(equal_jitter(pause)).await;
+                backoff.pause().await;
             }
             outcome => {
+                let outcome = outcome.inspect_err(|_| backoff.refused());
                 let joined = outcome.with_context(|| format!("cannot join {}", join.url))?;
+                backoff.succeeded();
                 record_token(tls, &wanted.token)?;
                 server_urls::store(data_dir, &urls);
                 return Ok(joined);

@@ -1,6 +1,7 @@
 //! `sampan agent`: this machine as a node of a cluster whose servers are on other machines. After it has
 //! joined, it can start without them.
 
+mod data_plan;
 mod enrollment;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,9 +16,11 @@ use sampan_agent::{Agent, AgentConfig, LinkState};
 use sampan_join::{Joined, RenewFrom, Renewer, joined};
 use sampan_pki::MachineRole;
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
+use sampan_util::backoff::Backoff;
 use sampan_util::bounded;
 use tokio::sync::watch;
 
+use self::data_plan::JoinBackoff;
 use self::enrollment::{forget_removed, join, server_urls};
 use crate::cluster_cidrs::ClusterCidrs;
 use crate::machine;
@@ -37,7 +40,7 @@ use sampan_process::{disk, mounts};
 
 /// How long a component may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a node that a server refuses checks whether it was removed from the cluster.
+/// The first pause between the checks of a node that a server refuses, whether it was removed from the cluster.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs an agent until it is stopped or fails.
@@ -53,16 +56,19 @@ async fn serve(settings: &AgentSettings, process: &RunningServices) -> Result<Ex
         return Ok(ExitCode::SUCCESS);
     }
     data_dir::prepare(&settings.node.data_dir)?;
-    sampan_process::diagnosis::start(&settings.node, &process.supervisor);
+    // This machine's own clock does not begin a month.
+    process.meter.set_clock(|| None);
+    process.start(&settings.node);
     let _control =
         sampan_process::health::ControlSocket::start(&settings.node, &process.health, &process.supervisor);
     let manifests = settings.node.data_dir.join(sampan_manifests::DIRECTORY);
     if manifests.exists() {
         tracing::warn!(path = %manifests.display(), "manifests are ignored: only servers apply them");
     }
+    let backoff = JoinBackoff::new(process, settings);
     loop {
         let joined = tokio::select! {
-            joined = join(settings, &process.supervisor) => joined?,
+            joined = join(settings, &process.supervisor, &backoff) => joined?,
             () = stop.requested() => return Ok(ExitCode::SUCCESS),
         };
         // The name may have got an ID.
@@ -72,7 +78,7 @@ async fn serve(settings: &AgentSettings, process: &RunningServices) -> Result<Ex
         let ranges = node_ranges(&joined)?;
         match run_as(&named, process, joined, ranges, Role::Agent, &mut stop).await? {
             Exit::Stopped(code) => return Ok(code),
-            Exit::Removed(why) => forget_removed(settings, &why)?,
+            Exit::Removed(why) => forget_removed(settings, &why).inspect_err(|_| backoff.refused())?,
         }
     }
 }
@@ -127,14 +133,18 @@ async fn run_as(
     let machine = Machine::new(settings, &joined)?;
     let mut config = machine.config(settings, &joined);
     config.local_port = (role == Role::Agent).then_some(settings.local_port);
+    let pause = data_plan::start_pause(&process.meter);
+    (config.retries, config.first_pause) = (process.meter.retries().clone(), pause);
     let agent = Agent::start(config).await.with_context(|| "the agent cannot start".to_owned())?;
     local_kubeconfig(settings, &agent)?;
     process.health.set_link(agent.link());
     let mut components = Components::default();
     process.supervisor.start_components(&mut components, process.health.liveness());
     if role == Role::Agent {
+        data_plan::attach(&process.meter, &machine.endpoint, agent.link());
+        data_plan::record_start(&mut components, &process.meter, pause);
         machine.follow_clocks(&mut components, &joined, agent.link());
-        machine.renew(&mut components, joined, agent.link());
+        machine.renew(&mut components, joined, agent.link(), pause);
     }
     let api = node::Api::remote(&agent);
     let router = agent.router().clone();
@@ -159,6 +169,9 @@ async fn run_as(
         }
         Err(error) => Err(error),
     };
+    if matches!(ended, Ok(Exit::Stopped(code)) if code == ExitCode::SUCCESS) {
+        data_plan::record_stop(&process.meter);
+    }
     process.supervisor.stopping();
     let ending = async {
         components.stop().await;
@@ -267,8 +280,15 @@ impl Machine {
         components.start("servers' clocks", STOP_TIMEOUT, follow);
     }
 
-    /// Renews the machine's certificate: servers issue it after a proof of the machine's key.
-    fn renew(&self, components: &mut Components, joined: Joined, link: watch::Receiver<LinkState>) {
+    /// Renews the machine's certificate: servers issue it after a proof of the machine's key. The first check
+    /// follows `pause`.
+    fn renew(
+        &self,
+        components: &mut Components,
+        joined: Joined,
+        link: watch::Receiver<LinkState>,
+        pause: Duration,
+    ) {
         let (asked, learned) = (Arc::clone(&self.servers), Arc::clone(&self.servers));
         let identity = self.identity.clone();
         let clock = Arc::clone(&self.clock);
@@ -294,12 +314,18 @@ impl Machine {
             },
         );
         let renewer = if self.endpoint.is_metered() { renewer.metered() } else { renewer };
-        components.start("machine certificate", STOP_TIMEOUT, |shutdown| renewer.run(shutdown));
+        components.start("machine certificate", STOP_TIMEOUT, |shutdown| async move {
+            if shutdown.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+                Box::pin(renewer.run(shutdown)).await;
+            }
+        });
     }
 
     /// Waits until the cluster confirms that this machine was removed, and returns the server's message. A refusal by
     /// one server is not enough: its copy of the database may be older than that of the majority.
     async fn removed(&self, settings: &AgentSettings, mut link: watch::Receiver<LinkState>) -> String {
+        let longest = Duration::from_secs(if self.endpoint.is_metered() { 3600 } else { 60 });
+        let mut backoff = Backoff::new(REMOVAL_CHECK_INTERVAL, longest);
         loop {
             if link.wait_for(|state| state.turned_away.is_some()).await.is_err() {
                 return std::future::pending().await;
@@ -311,7 +337,7 @@ impl Machine {
             {
                 return why;
             }
-            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

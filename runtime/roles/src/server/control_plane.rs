@@ -101,7 +101,7 @@ impl ControlPlane {
         start_leader_tasks(components, settings, &api, setup, service, &leading);
         manifests(components, settings, &api);
         sampan_process::diagnosis::start_events(components, &api, &leading);
-        super::releases::start(components, &settings.node, &api, leading.clone());
+        super::releases::start(components, &settings.node, &process.meter, &api, leading.clone());
         super::plans::start(
             components,
             settings,

@@ -102,7 +102,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
         None => settings.port,
     };
     data_dir::prepare(&settings.node.data_dir)?;
-    sampan_process::diagnosis::start(&settings.node, &process.supervisor);
+    process.start(&settings.node);
     let _control =
         sampan_process::health::ControlSocket::start(&settings.node, &process.health, &process.supervisor);
     let mut node = OwnNode::start(settings, process, port)?;

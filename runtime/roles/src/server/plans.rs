@@ -47,7 +47,8 @@ pub(crate) fn start(
     leading: &watch::Receiver<bool>,
 ) {
     // A node sets its own client.
-    let content = (!settings.agent).then(|| sampan_node::content::client(&settings.node, router));
+    let content = (!settings.agent)
+        .then(|| sampan_node::content::client(&settings.node, router, &sampan_meter::Meter::default()));
     match &content {
         Some(Ok(content)) => executor.set_client(content),
         Some(Err(error)) => {

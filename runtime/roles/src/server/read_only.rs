@@ -57,7 +57,7 @@ impl StandIn {
         process: &RunningServices,
         stop: &mut Stop,
     ) -> Result<ExitCode, CommandError> {
-        sampan_process::diagnosis::start(&settings.node, &process.supervisor);
+        process.start(&settings.node);
         let _control = sampan_process::health::ControlSocket::start(
             &settings.node,
             &process.health,

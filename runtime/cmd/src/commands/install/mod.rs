@@ -1,6 +1,7 @@
 //! `sampan install` and `sampan uninstall`: install this program as a service, on this machine or in a folder that is
 //! the root file system of another machine.
 
+mod kept;
 mod options;
 mod plan;
 mod purge;
@@ -16,6 +17,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use sampan_util::file::{AtomicFile, Durability, Mode};
 
+use self::kept::Installed;
 use self::options::ServiceOptions;
 use self::plan::{Init, Step};
 use sampan_base::error::{CommandError, WithContext};
@@ -25,13 +27,24 @@ use sampan_config::settings::{AgentSettings, Settings};
 pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     sampan_base::system::require_linux("'sampan install'")?;
     take_own_options(&mut args)?;
-    let mut options = options::read(args.role, &args.options)?;
+    // Mistakes in the options are reported first, also to a user who may not install.
+    options::read(args.role, &args.options, &Installed::default())?;
+    let machine = Machine::new(args.root)?;
+    let installed = Installed(machine.read(units::VARIABLES));
+    let restored = installed.restore(args.role, &args.options, |option| {
+        let file = installed.value("SAMPAN_CONFIG_FILE");
+        let given = options::read(args.role, &args.options, &installed).ok();
+        let file = given.as_ref().and_then(|given| given.value("config")).or(file);
+        machine.configured(file.unwrap_or(units::CONFIG_FILE), option).is_some()
+    });
+    args.options.extend(restored.iter().map(|kept| OsString::from(&kept.argument)));
+    let mut options = options::read(args.role, &args.options, &installed)?;
     if let Some(name) = args.user {
         user::validate(&name)?;
         options.run_as(name, args.role);
     }
-    let machine = Machine::new(args.root)?;
-    options.variables.extend(super::proxy_variables::for_service(&machine.read(units::VARIABLES)));
+    let proxies = super::proxy_variables::for_service(&installed.0);
+    options.variables.extend(proxies.into_iter().map(|(name, value)| (name.to_owned(), value)));
     if machine.is_this() {
         // This includes the options of the configuration file, so that errors are reported before anything is
         // changed.
@@ -43,10 +56,12 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         // A service of another user cannot record this itself.
         sampan_process::mounts::record_mount(data_dir);
     }
+    installed.keep(args.role, &restored, &mut options);
     let program = machine.own_program()?;
     for step in plan::install(machine.init, program.as_deref(), &options, !args.no_start) {
         machine.apply(&step)?;
     }
+    super::print(&installed.removed(&Installed(units::variables(&options))));
     super::print(&machine.next_steps(args.role, &options, args.no_start));
     Ok(ExitCode::SUCCESS)
 }
@@ -104,10 +119,7 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
 
 /// Fails if `sampan server` or `sampan agent` would refuse these options at its start.
 fn check(role: ServiceRole, given: &[OsString]) -> Result<(), CommandError> {
-    let name = match role {
-        ServiceRole::Server => "server",
-        ServiceRole::Agent => "agent",
-    };
+    let name = options::role_name(role);
     let words = [OsString::from("sampan"), name.into()].into_iter().chain(given.iter().cloned());
     match args::parse(words.collect())?.command {
         args::Command::Server(args) => Settings::server(args).map(drop),
@@ -196,10 +208,15 @@ impl Machine {
 
     /// An absolute path that an option has in a configuration file.
     fn configured_path(&self, file: &str, option: &str) -> Option<PathBuf> {
+        self.configured(file, option).map(PathBuf::from).filter(|path| path.is_absolute())
+    }
+
+    /// The value of an option in a configuration file, if it is a string.
+    fn configured(&self, file: &str, option: &str) -> Option<String> {
         let text = self.read(file);
         let options: serde_json::Value =
             serde_saphyr::from_str(&sampan_manifests::without_empty_documents(&text)).ok()?;
-        Some(PathBuf::from(options.get(option)?.as_str()?)).filter(|path| path.is_absolute())
+        options.get(option)?.as_str().map(str::to_owned)
     }
 
     /// The path of the running program on the target machine, if a package or `install` put it there.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, ValueHint};
 
+use super::kept::Installed;
 use sampan_base::error::CommandError;
 use sampan_config::args::{self, ServiceRole};
 
@@ -29,7 +30,9 @@ pub(super) struct ServiceOptions {
     /// `server` or `agent`, then its options.
     pub(super) arguments: Vec<String>,
     /// Environment variables; they may contain secrets.
-    pub(super) variables: Vec<(&'static str, String)>,
+    pub(super) variables: Vec<(String, String)>,
+    /// The other lines of the environment file, from an earlier installation.
+    pub(super) kept_lines: Vec<String>,
     pub(super) data_dir: PathBuf,
     /// The directories whose file systems must be mounted before the service starts.
     pub(super) mounts: Vec<PathBuf>,
@@ -61,15 +64,24 @@ impl ServiceOptions {
     }
 }
 
+/// The command of a role.
+pub(super) fn role_name(role: ServiceRole) -> &'static str {
+    match role {
+        ServiceRole::Server => "server",
+        ServiceRole::Agent => "agent",
+    }
+}
+
 /// Reads the options as `sampan server` or `sampan agent` would.
 ///
 /// # Errors
 /// The errors that those commands would report.
-pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptions, CommandError> {
-    let name = match role {
-        ServiceRole::Server => "server",
-        ServiceRole::Agent => "agent",
-    };
+pub(super) fn read(
+    role: ServiceRole,
+    given: &[OsString],
+    installed: &Installed,
+) -> Result<ServiceOptions, CommandError> {
+    let name = role_name(role);
     let command = args::command();
     let words = [OsString::from("sampan"), name.into()].into_iter().chain(given.iter().cloned());
     let matches = args::matches(command.clone(), words.collect())?;
@@ -80,6 +92,7 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
     let mut options = ServiceOptions {
         arguments: vec![name.to_owned()],
         variables: Vec::new(),
+        kept_lines: Vec::new(),
         user: None,
         mounts: Vec::new(),
         data_dir: PathBuf::from(DATA_DIR),
@@ -92,8 +105,14 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
             if long == "data-dir" {
                 options.data_dir = PathBuf::from(value.unwrap_or_default());
             } else if let Some((_, variable)) = SECRETS.iter().find(|(secret, _)| *secret == long) {
-                options.variables.push((variable, value.unwrap_or_default()));
+                options.variables.push(((*variable).to_owned(), value.unwrap_or_default()));
             } else {
+                // The variable lets the next installation keep it.
+                let is_variable =
+                    matches.value_source(argument.get_id().as_str()) == Some(ValueSource::EnvVariable);
+                let variable =
+                    argument.get_env().filter(|_| is_variable).map(|name| name.display().to_string());
+                options.variables.extend(variable.zip(value.clone()));
                 options.arguments.push(match value {
                     Some(value) => format!("--{long}={value}"),
                     None => format!("--{long}"),
@@ -101,10 +120,12 @@ pub(super) fn read(role: ServiceRole, given: &[OsString]) -> Result<ServiceOptio
             }
         }
     }
-    let otlp = sampan_telemetry::Config::variables_to_keep(&|name| std::env::var(name).ok());
-    options.variables.extend(otlp.map_err(|error| CommandError::caused("invalid OTLP settings", error))?);
+    let variable = |name: &str| std::env::var(name).ok().or_else(|| installed.value(name).map(str::to_owned));
+    let otlp = sampan_telemetry::Config::variables_to_keep(&variable)
+        .map_err(|error| CommandError::caused("invalid OTLP settings", error))?;
+    options.variables.extend(otlp.into_iter().map(|(name, value)| (name.to_owned(), value)));
     let data_dir = options.data_dir.display().to_string();
-    options.variables.push(("SAMPAN_DATA_DIR", data_dir));
+    options.variables.push(("SAMPAN_DATA_DIR".to_owned(), data_dir));
     match options
         .arguments
         .iter()
@@ -148,7 +169,7 @@ mod tests {
 
     fn options(line: &str) -> Result<ServiceOptions, String> {
         let given: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        read(ServiceRole::Server, &given).map_err(|error| error.to_string())
+        read(ServiceRole::Server, &given, &Installed::default()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -164,7 +185,7 @@ mod tests {
         assert!(!read.arguments.iter().any(|argument| argument.contains("K1")), "{read:?}");
         assert_eq!(
             read.variables,
-            [("SAMPAN_TOKEN", "K1.x".into()), ("SAMPAN_DATA_DIR", here.display().to_string())]
+            [("SAMPAN_TOKEN".into(), "K1.x".into()), ("SAMPAN_DATA_DIR".into(), here.display().to_string())]
         );
         assert_eq!(read.stop_timeout, Duration::from_secs(90));
         let slow = options("--shutdown-grace-period 5m").unwrap();

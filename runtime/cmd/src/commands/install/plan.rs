@@ -123,6 +123,7 @@ mod tests {
         ServiceOptions {
             arguments: vec!["server".into()],
             variables: Vec::new(),
+            kept_lines: Vec::new(),
             data_dir: "/srv/sampan".into(),
             user: None,
             mounts: Vec::new(),

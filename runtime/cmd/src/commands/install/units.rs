@@ -6,6 +6,8 @@ use super::options::ServiceOptions;
 
 /// The file with the service's environment variables, for both init systems.
 pub(super) const VARIABLES: &str = "/etc/sampan/sampan.env";
+/// How its first line begins.
+pub(super) const VARIABLES_HEAD: &str = "# Written by 'sampan install'";
 /// The default configuration file.
 pub(super) const CONFIG_FILE: &str = "/etc/sampan/config.yaml";
 /// The service's log with OpenRC.
@@ -122,11 +124,12 @@ depend() {{
 /// The environment file, one variable a line, in a syntax that systemd and shells can read. No value contains a
 /// single quote.
 pub(super) fn variables(options: &ServiceOptions) -> String {
-    let mut text = String::from("# Written by 'sampan install', which replaces it.\n");
+    let mut text = format!("{VARIABLES_HEAD}, which keeps each variable until it is set again.\n");
     for (name, value) in &options.variables {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{name}='{value}'");
     }
+    text.extend(options.kept_lines.iter().flat_map(|line| [line.as_str(), "\n"]));
     text
 }
 
@@ -146,7 +149,8 @@ mod tests {
             arguments: ["server", "--node-label=a=b c", "--audit-log-path=/$HOME/100%\\\""]
                 .map(String::from)
                 .into(),
-            variables: vec![("SAMPAN_DATA_DIR", "/srv/my data".into())],
+            variables: vec![("SAMPAN_DATA_DIR".into(), "/srv/my data".into())],
+            kept_lines: Vec::new(),
             data_dir: "/srv/my data".into(),
             user: None,
             mounts: vec!["/srv/my data".into(), "/mnt/ssd".into(), "/$a/5%".into()],

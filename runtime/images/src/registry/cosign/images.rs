@@ -151,7 +151,7 @@ impl ImageService for SignedImages {
             let found = self.inner.pull(reference, credentials).await?;
             return check_alias(&settings, reference, found);
         };
-        let http = Arc::new(Http::new(settings, self.registry.timeouts, Access::default()));
+        let http = Arc::new(Http::new(settings, &self.registry, Access::default()));
         let (found, proof) = match check(&http, &image, credentials).await {
             Ok(proof) => {
                 let mut found = self.inner.pull(reference, credentials).await?;

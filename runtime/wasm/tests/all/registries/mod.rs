@@ -310,6 +310,28 @@ async fn a_registry_that_cannot_go_on_is_asked_from_the_start() {
 }
 
 #[tokio::test]
+async fn a_node_with_a_data_cap_gives_a_download_that_always_breaks_a_rest_and_stops_at_the_cap() {
+    use sampan_meter::{Cap, Meter, Plan, Use};
+
+    let (layout, whole) = (Layout::new(), large_module());
+    layout.artifact(&whole);
+    let mock = Mock::start(&layout, move |_, reply| match reply.body.len() {
+        ..0x10_0000 => reply,
+        _ => Reply { status: 200, headers: vec![], body: whole.clone(), cut: Some(1 << 20), hang: false },
+    })
+    .await;
+    for (cap, why, most) in [(100_000_000, "were discarded", 2_400_000), (300_000, "data cap", 900_000)] {
+        let (mut node, meter) = (Node::new(""), Meter::default());
+        meter.set_annotated(Plan { cap: Some(Cap::Bytes(cap)), reset_day: None });
+        let client = Registry::new(Arc::new(|| Registries::parse(""))).with_meter(meter.clone());
+        node.store = node.store.with_registry(client);
+        let refusal = node.refusal(&mock.image("app")).await;
+        let used = meter.used().of(Use::Downloads);
+        assert!(refusal.contains(why) && (300_000..most).contains(&used), "{used}: {refusal}");
+    }
+}
+
+#[tokio::test]
 async fn a_silent_download_times_out_and_a_pull_ends_with_its_last_waiting_task() {
     let layout = Layout::new();
     layout.artifact(&large_module());

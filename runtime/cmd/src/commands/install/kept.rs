@@ -1,0 +1,112 @@
+//! The variables that a second `sampan install` keeps: all of the service's environment file, also those added by hand.
+//! A variable changes only if it is set again, if it is set to nothing, or if an option takes its place.
+
+use std::ffi::OsString;
+
+use clap::parser::ValueSource;
+
+use super::options::{ServiceOptions, role_name};
+use super::units;
+use sampan_config::args::{self, ServiceRole};
+
+const TOKEN: &str = "SAMPAN_TOKEN";
+
+/// The environment file of an earlier installation; empty if there is none.
+#[derive(Default)]
+pub(super) struct Installed(pub(super) String);
+
+/// An option that has a variable.
+pub(super) struct Restored {
+    variable: String,
+    /// `--OPTION=VALUE`.
+    pub(super) argument: String,
+}
+
+/// The variable that a line sets, and its value.
+fn assignment(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.trim().split_once('=')?;
+    let unquoted = ['\'', '"'].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    is_name.then_some((name, unquoted.unwrap_or(value)))
+}
+
+/// The options of a role that have a variable: its name, and the option's ID and long name.
+fn options_with_variables(role: ServiceRole) -> Vec<(String, String, String)> {
+    let command = args::command();
+    let arguments =
+        command.find_subcommand(role_name(role)).into_iter().flat_map(clap::Command::get_arguments);
+    let names = |argument: &clap::Arg| {
+        Some((
+            argument.get_env()?.to_str()?.to_owned(),
+            argument.get_id().to_string(),
+            argument.get_long()?.to_owned(),
+        ))
+    };
+    arguments.filter_map(names).collect()
+}
+
+impl Installed {
+    pub(super) fn value(&self, name: &str) -> Option<&str> {
+        self.0.lines().rev().filter_map(assignment).find(|(held, _)| *held == name).map(|(_, value)| value)
+    }
+
+    /// The options that the file's variables set, unless `given` or the environment has them, or they conflict with those.
+    /// A token stays only with a server, which the configuration file may name (`is_configured`).
+    pub(super) fn restore(
+        &self,
+        role: ServiceRole,
+        given: &[OsString],
+        is_configured: impl Fn(&str) -> bool,
+    ) -> Vec<Restored> {
+        let mut words: Vec<OsString> = ["sampan", role_name(role)].map(OsString::from).into();
+        words.extend_from_slice(given);
+        // Whether an option is set; `None` if the words are invalid.
+        let has = |words: &[OsString], id: &str| {
+            let matches = args::command().try_get_matches_from(words).ok()?;
+            let source = matches.subcommand()?.1.value_source(id);
+            Some(matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable)))
+        };
+        let mut restored = Vec::new();
+        for (variable, id, long) in options_with_variables(role) {
+            let Some(value) = self.value(&variable).filter(|_| has(&words, &id) == Some(false)) else {
+                continue;
+            };
+            let argument = format!("--{long}={value}");
+            words.push(argument.clone().into());
+            let has_server = || has(&words, "server") == Some(true) || is_configured("server");
+            if has(&words, &id).is_some() && (variable != TOKEN || has_server()) {
+                restored.push(Restored { variable, argument });
+            } else {
+                words.pop();
+            }
+        }
+        restored
+    }
+
+    /// Completes options that were read with the `restored` arguments. Those stay variables, so that the configuration file
+    /// still takes precedence.
+    pub(super) fn keep(&self, role: ServiceRole, restored: &[Restored], options: &mut ServiceOptions) {
+        options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
+        let of_options = options_with_variables(role);
+        let is_replaced = |name: &str| {
+            let is_emptied = |name: String| std::env::var(name).is_ok_and(|value| value.trim().is_empty());
+            options.variables.iter().any(|(set, _)| set == name)
+                || [name.to_owned(), name.to_ascii_lowercase()].into_iter().any(is_emptied)
+                || (of_options.iter().any(|(variable, ..)| variable == name)
+                    && restored.iter().all(|kept| kept.variable != name))
+        };
+        let lines = self.0.lines().filter(|line| !line.starts_with(units::VARIABLES_HEAD));
+        let kept = lines.filter(|line| assignment(line).is_none_or(|(name, _)| !is_replaced(name)));
+        options.kept_lines = kept.map(str::to_owned).collect();
+    }
+
+    /// A sentence that names the variables which the `new` file lacks, if there are any.
+    pub(super) fn removed(&self, new: &Self) -> String {
+        let names = self.0.lines().filter_map(assignment).map(|(name, _)| name);
+        let names: Vec<&str> = names.filter(|name| new.value(name).is_none()).collect();
+        if names.is_empty() {
+            return String::new();
+        }
+        format!("The service no longer has {}; its other variables stay.\n", names.join(", "))
+    }
+}
