@@ -208,7 +208,9 @@ def the_simulator_serves_changing_values_and_takes_writes(lab: Lab) -> None:
 def an_outage_of_the_broker_loses_no_reading_and_repeats_no_command(lab: Lab) -> None:
     since = len(lab.messages)
     lab.client.publish("modbus/tcp/1/set/relay", "true", qos=1, retain=True)
-    assert lab.expect("tcp/1/result", since=since)["status"] == "written"
+    assert "retained" in lab.expect("tcp/1/result", since=since)["error"]
+    assert lab.command("tcp/1", "relay", True)["status"] == "written"
+    since = len(lab.messages)
     lab.stop("mosquitto")
     wait_ready(lab, False)
     last = count_on(lab, 3)

@@ -148,11 +148,15 @@ impl App {
             let Some(message) = broker.start(now) else { return };
             let (topic, fields) = (message.topic.clone(), Plain::message(message));
             let matches = |filter: &&String| topic::matches(filter, &topic) && !broker.is_dead_letter(&topic);
-            let filters = Plain::Texts(self.exports.filters.iter().filter(matches).cloned().collect());
+            let filters: Vec<_> = self.exports.filters.iter().filter(matches).cloned().collect();
+            if filters.is_empty() {
+                broker.end(&topic, Outcome::Unselected, now);
+                continue;
+            }
             self.call(
                 Call::Message { topic, is_unsafe: false },
                 "message",
-                [filters].into_iter().chain(fields).collect(),
+                [Plain::Texts(filters)].into_iter().chain(fields).collect(),
             );
             // Slow handlers must not keep the loop from the broker's pings and from clients.
             if now.elapsed() > self.limits.busy_timeout / 4 {

@@ -54,6 +54,8 @@ impl Connection {
         client.use_clean_sessions();
         // Only a broker of MQTT 5 says that its access rules forbid a message.
         client.negotiate_version();
+        // A bridge that replays a retained command publishes it anew, so only the flag shows what it is.
+        client.retain_as_published();
         Ok(Self { client, purpose, is_connected: false, subscribed: 0, error: None })
     }
 

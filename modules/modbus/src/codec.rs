@@ -122,11 +122,13 @@ impl Codec {
     }
 
     fn integer(&self, raw: i128) -> Result<Value, String> {
-        let scaled = raw as f64 * self.scale;
+        let (scaled, divisor) = (raw as f64 * self.scale, (1.0 / self.scale).round());
         let whole = if self.scale == 1.0 { raw } else { scaled as i128 };
         let (signed, unsigned) =
             (i64::try_from(whole).map(Value::from), u64::try_from(whole).map(Value::from));
         let value = match self.output {
+            // A division is exact to the last digit, where 2306 * 0.1 is 230.60000000000002.
+            Output::Float if 1.0 / divisor == self.scale => return finite(raw as f64 / divisor),
             Output::Float => return finite(scaled),
             Output::Bool => Ok((raw != 0).into()),
             Output::Native => signed.or(unsigned),
@@ -269,6 +271,9 @@ mod tests {
             (codec(UINT64, 2.0, Output::Unsigned), &[0xffff; 4], None),
             (codec(INT16, 0.1, Output::Native), &[0xffe7], Some("-2")),
             (codec(INT16, 0.5, Output::Float), &[0xffe7], Some("-12.5")),
+            (codec(INT16, 0.1, Output::Float), &[2306], Some("230.6")),
+            (codec(INT16, 0.3, Output::Float), &[10], Some("3.0")),
+            (codec(INT16, 10.0, Output::Float), &[3], Some("30.0")),
             (codec(byte, 1.0, Output::Signed), &[0xfe01], Some("-2")),
             (codec(Kind::Bit(3), 1.0, Output::Native), &[0x0008], Some("1")),
             (codec(Kind::Flag, 1.0, Output::Bool), &[1], Some("true")),

@@ -13,7 +13,9 @@ use std::{fs, mem};
 
 use log::{error, info, warn};
 use sampan_guest::mqtt::wire::topic;
-use sampan_guest::mqtt::{Acknowledge, Client, Delivery, Event, Message, Options, Qos, Receipt, Version};
+use sampan_guest::mqtt::{
+    Acknowledge, Client, Delivery, Event, Message, Options, Qos, Receipt, Version, is_refusal,
+};
 use sampan_guest::net::Pollable;
 
 use crate::inbox::{Inbox, Policy};
@@ -55,6 +57,8 @@ pub struct Settings {
 
 /// How an attempt has ended.
 pub enum Outcome {
+    /// The script has no handler for the topic.
+    Unselected,
     Handled,
     Failed(String),
     /// The outbox did not take what was published meanwhile.
@@ -208,6 +212,11 @@ impl Broker {
         match outcome {
             Outcome::Handled => self.finish(topic, now),
             Outcome::Failed(why) => self.fail(topic, &why, now),
+            // It was acknowledged, and the filter may only be mistyped.
+            Outcome::Unselected if self.inbox.first(topic).is_some_and(|entry| entry.is_set_aside()) => {
+                self.fail(topic, "no filter of the script selects this message, which was set aside", now);
+            }
+            Outcome::Unselected => self.finish(topic, now),
             Outcome::Unsafe => self.inbox.postpone(topic, now + DISK_PAUSE),
         }
     }
@@ -370,7 +379,10 @@ impl Broker {
                     warn!(target: "js", "no connection to {address}: {error}");
                 }
             }
-            Event::Subscribed(filter) => self.set_grant(Grant::Granted, |other| other == filter),
+            Event::Subscribed(filter) => {
+                let granted = self.subscriptions.iter_mut().filter(|(other, _)| **other == filter);
+                granted.for_each(|(_, grant)| *grant = Grant::Granted);
+            }
             Event::Message(message)
                 if message.qos != Qos::AtMostOnce && (self.has_skipped || self.inbox.is_full()) =>
             {
@@ -388,39 +400,19 @@ impl Broker {
             }
             Event::Discarded(what) => {
                 error!(target: "js", "gave up {what}");
-                self.set_grant(Grant::Refused, |filter| {
-                    what.starts_with(&format!("the request for the filter {filter}: "))
-                });
+                let refused =
+                    self.subscriptions.iter_mut().filter(|(filter, _)| self.client.is_filter_refused(filter));
+                refused.for_each(|(_, grant)| *grant = Grant::Refused);
             }
         }
     }
-
-    fn set_grant(&mut self, grant: Grant, selects: impl Fn(&str) -> bool) {
-        self.subscriptions.iter_mut().filter(|(filter, _)| selects(filter)).for_each(|(_, old)| *old = grant);
-    }
-}
-
-/// Whether a connection has failed for its login, for TLS, or for a missing file of TLS, and not for an outage. The
-/// client tells most of these apart only by their text.
-fn is_refusal(error: &io::Error) -> bool {
-    let text = error.to_string();
-    error.kind() == io::ErrorKind::NotFound
-        || text.starts_with("TLS: ")
-        || text
-            .strip_prefix("the broker refuses the connection: ")
-            .is_some_and(|why| why != "server unavailable")
 }
 
 /// The filters that no other one covers. A broker may send a message once for each subscription that matches.
 fn widest(filters: &[String]) -> impl Iterator<Item = &String> {
-    filters.iter().filter(|filter| !filters.iter().any(|other| other != *filter && covers(other, filter)))
-}
-
-fn covers(wide: &str, narrow: &str) -> bool {
-    // As a topic, the narrow filter has wildcards as levels, which only wildcards match; but `+` does not cover `#`.
-    let depth = |filter: &str| filter.split('/').count();
-    let covers_rest = !narrow.ends_with('#') || (wide.ends_with('#') && depth(wide) <= depth(narrow));
-    covers_rest && topic::matches(wide, narrow)
+    filters
+        .iter()
+        .filter(|filter| !filters.iter().any(|other| other != *filter && topic::covers(other, filter)))
 }
 
 /// Replaces a file atomically, unless it has this text.

@@ -38,11 +38,12 @@ fn serve(listener: &TcpListener) {
 }
 
 fn open(listener: &TcpListener, data: &Path) -> Broker {
+    let has_volume = data.join("spool").is_dir();
     Broker::open(Settings {
         options: Options::new(listener.local_addr().unwrap().to_string(), "rules", data.join("outbox")),
         has_session: true,
         filters_file: data.join("filters"),
-        spool_directory: None,
+        spool_directory: has_volume.then(|| data.join("spool")),
         qos: Qos::AtLeastOnce,
         group: None,
         dead_letter_topic: None,
@@ -93,7 +94,7 @@ fn a_script_with_http_is_ready_in_an_outage_but_not_after_a_refusal() {
         broker.handle(Event::Subscribed("a".into()));
         broker.handle(Event::Disconnected(io::ErrorKind::ConnectionRefused.into()));
         assert!(broker.is_ready(true));
-        broker.handle(Event::Disconnected(io::Error::other("TLS: invalid peer certificate")));
+        broker.handle(Event::Disconnected(io::ErrorKind::NotFound.into()));
         assert!(!broker.is_ready(true));
     }
 }
@@ -137,5 +138,20 @@ fn a_filter_that_another_covers_is_not_subscribed() {
     ] {
         let filters: Vec<_> = filters.split(' ').map(str::to_owned).collect();
         assert_eq!(widest(&filters).cloned().collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn a_message_that_was_set_aside_stays_when_no_filter_selects_it() {
+    let (listener, data) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    fs::create_dir(data.path().join("spool")).unwrap();
+    let message = Message::new("a", "kept");
+    open(&listener, data.path()).spool.unwrap().push("a", &[&message]).unwrap();
+    for (outcome, is_left) in
+        [(Outcome::Unselected, true), (Outcome::Handled, true), (Outcome::Handled, false)]
+    {
+        let mut broker = open(&listener, data.path());
+        assert_eq!(broker.start(Instant::now()).is_some(), is_left);
+        broker.end("a", outcome, Instant::now());
     }
 }

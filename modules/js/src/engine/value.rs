@@ -31,7 +31,7 @@ impl Plain {
             Ok(Self::Text(String::from_utf8_lossy(text.as_bytes()).into_owned()))
         } else if let Some(array) = value.as_object().and_then(|object| object.as_typed_array::<u8>()) {
             // SAFETY: no JavaScript runs before the bytes are copied, so the buffer is neither detached nor resized.
-            #[allow(unsafe_code)]
+            #[allow(unsafe_code, reason = "rquickjs has no safe access to the bytes")]
             let bytes = unsafe { array.as_bytes() }.unwrap_or_default();
             check(bytes.len()).map(|()| Self::Bytes(bytes.to_vec()))
         } else if let Some(array) = value.as_array() {

@@ -13,6 +13,8 @@ use crate::map::{Block, Device};
 const LONGEST_REST: Duration = Duration::from_secs(60);
 /// The time after which split requests are joined again, if no field fails.
 const REJOIN: Duration = Duration::from_secs(3600);
+/// The most causes that are reported for one outage.
+const MAX_CAUSES: usize = 8;
 const ILLEGAL_FUNCTION: u8 = 1;
 const BUSY: u8 = 6;
 
@@ -36,6 +38,8 @@ pub struct Health {
 pub struct Job {
     pub device: Device,
     pub health: Option<Health>,
+    /// The causes that were reported since the device became unreachable. They often alternate.
+    causes: Vec<String>,
     requests: Vec<Planned>,
     /// When requests were last split.
     split: Option<Duration>,
@@ -81,6 +85,7 @@ impl Job {
         Self {
             device,
             health: None,
+            causes: Vec::new(),
             requests,
             split: None,
             proven: None,
@@ -188,6 +193,10 @@ impl Job {
 
     pub fn unreachable(&mut self, why: &str, output: &mut Vec<Output>) {
         self.forget_published();
+        if self.causes.len() == MAX_CAUSES || self.causes.iter().any(|cause| cause == why) {
+            return;
+        }
+        self.causes.push(why.to_owned());
         let errors = [(self.device.link.controller().to_owned(), why.to_owned())].into();
         self.set_health(Health { state: State::Unreachable, errors }, output);
     }
@@ -235,6 +244,7 @@ impl Job {
 
     fn finish(&mut self, poll: Poll, now: Duration, output: &mut Vec<Output>) {
         self.schedule(now);
+        self.causes.clear();
         let (mut readings, mut errors) = (BTreeMap::<usize, Map<_, _>>::new(), BTreeMap::new());
         let has_value = poll.results.values().any(Result::is_ok);
         for (index, result) in poll.results {

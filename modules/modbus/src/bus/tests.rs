@@ -229,3 +229,19 @@ fn a_busy_device_is_asked_again_after_the_wait_and_pauses_are_kept() {
     );
     assert_eq!((rig.health(0).0, rig.bus.output.last()), (State::Failed, Some(&Output::Close)));
 }
+
+#[test]
+fn alternating_causes_of_one_outage_are_reported_once_each() {
+    let mut rig = Rig::new("", &[1]);
+    let outage = |rig: &mut Rig| {
+        let mut output = Vec::new();
+        for why in ["refused", "no response"].repeat(5) {
+            rig.bus.jobs[0].unreachable(why, &mut output);
+        }
+        output.len()
+    };
+    assert_eq!(outage(&mut rig), 2);
+    rig.run(1, addresses);
+    assert_eq!(rig.health(0).0, State::Ok);
+    assert_eq!(outage(&mut rig), 2);
+}

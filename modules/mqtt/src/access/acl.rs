@@ -50,11 +50,11 @@ impl Acl {
 
     /// Whether the action is permitted on a topic, or on all topics of a filter.
     pub fn allows_all(&self, who: Identity<'_>, action: Action, filter: &str) -> bool {
-        self.decide(who, action, |rule| covers(rule, filter), |rule| overlaps(rule, filter))
+        self.decide(who, action, |rule| topic::covers(rule, filter), |rule| overlaps(rule, filter))
     }
 
     pub fn allows_some(&self, who: Identity<'_>, filter: &str) -> bool {
-        self.decide(who, Action::Read, |rule| overlaps(rule, filter), |rule| covers(rule, filter))
+        self.decide(who, Action::Read, |rule| overlaps(rule, filter), |rule| topic::covers(rule, filter))
     }
 
     fn decide(
@@ -133,18 +133,6 @@ fn expand<'a>(pattern: &'a str, who: Identity<'_>) -> Expansion<'a> {
 /// A filter that begins with a wildcard selects no topic that begins with `$`.
 fn excludes(filter: &str, other: &str) -> bool {
     filter.starts_with(['+', '#']) && other.starts_with('$')
-}
-
-/// Whether `outer` selects every topic that `inner` selects.
-fn covers(outer: &str, inner: &str) -> bool {
-    let (mut outers, mut inners) = (outer.split('/'), inner.split('/'));
-    loop {
-        match (outers.next(), inners.next()) {
-            (Some("#"), _) | (None, None) => return !excludes(outer, inner),
-            (Some(a), Some(b)) if a == b || (a == "+" && b != "#") => {}
-            _ => return false,
-        }
-    }
 }
 
 /// Whether some topic is selected by both.

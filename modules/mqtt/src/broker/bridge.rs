@@ -63,7 +63,7 @@ pub struct Link {
     avoids_qos_2: bool,
     is_subscribed: bool,
     is_retain_available: bool,
-    opened_at: Duration,
+    pub(super) opened_at: Duration,
     keep_alive: Duration,
     pinged_at: Duration,
     /// The last acknowledgement, or the first message since none was awaited.

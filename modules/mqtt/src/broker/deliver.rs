@@ -291,6 +291,10 @@ impl Broker {
                 return Offer::Blocked;
             }
             let Some(name) = self.outgoing_topic(index, &mut packet) else {
+                if message.has_expired(self.unix_time) {
+                    self.count_loss(Loss::Expired, id, 1);
+                    return Offer::Done;
+                }
                 if self.keeps_unselected(index, &message.topic) {
                     return Offer::Kept(former.unwrap_or_else(|| self.next_packet_id(holder, session)));
                 }

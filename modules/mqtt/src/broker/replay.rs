@@ -1,15 +1,19 @@
 //! Recognises the retained messages that a remote broker sends only because a bridge has subscribed again.
 //!
-//! A newly published message may have the flag RETAIN too. So each subscription accounts for one copy of what is
-//! retained here already, and any further copy is new.
+//! A newly published message may have the flag RETAIN too. So each subscription accounts for the first retained
+//! message of a topic, which is dropped if it is retained here already. Any further one is new, and so is a late one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use sampan_mqtt_wire::server::Publish;
 use sampan_mqtt_wire::topic;
 
 use super::Broker;
 use crate::message::QueueId;
+
+/// For how long after the start of a connection its replays are expected.
+const REPLAY_TIME: Duration = Duration::from_secs(120);
 
 /// How many copies have come, by the hash of their topic.
 pub type Replays = BTreeMap<QueueId, usize>;
@@ -20,17 +24,19 @@ impl Broker {
             return false;
         };
         let retained = &self.state.retained;
-        let is_known = packet.retain
-            && retained.get(local_topic).is_some_and(|known| {
-                known.payload == packet.payload
-                    && known.properties == *packet.properties
-                    && !known.has_expired(self.unix_time)
-            });
+        let is_known = retained.get(local_topic).is_some_and(|known| {
+            known.payload == packet.payload
+                && known.properties == *packet.properties
+                && !known.has_expired(self.unix_time)
+        });
+        let is_late = self.state.now > link.opened_at + REPLAY_TIME;
         // Topics that come and go must not fill the memory.
-        link.replays.take_if(|replays| replays.len() > retained.len());
-        let Some(replays) = link.replays.as_mut().filter(|_| is_known) else { return false };
+        link.replays.take_if(|replays| is_late || replays.len() > retained.len());
+        let Some(replays) = link.replays.as_mut().filter(|_| packet.retain) else { return false };
         let copies = replays.entry(QueueId::of(local_topic)).or_default();
         *copies = copies.saturating_add(1);
-        *copies <= bridge.incoming.iter().filter(|rule| topic::matches(&rule.filter, packet.topic)).count()
+        is_known
+            && *copies
+                <= bridge.incoming.iter().filter(|rule| topic::matches(&rule.filter, packet.topic)).count()
     }
 }

@@ -126,32 +126,12 @@ impl Settings {
 fn without_redundant(filters: Vec<String>) -> Vec<String> {
     let mut kept: Vec<String> = Vec::new();
     for filter in filters {
-        if !kept.iter().any(|other| covers(other, &filter)) {
-            kept.retain(|other| !covers(&filter, other));
+        if !kept.iter().any(|other| topic::covers(other, &filter)) {
+            kept.retain(|other| !topic::covers(&filter, other));
             kept.push(filter);
         }
     }
     kept
-}
-
-/// Whether `wide` selects all that `narrow` does, in the same group.
-fn covers(wide: &str, narrow: &str) -> bool {
-    let mut levels = narrow.split('/');
-    for (index, wanted) in wide.split('/').enumerate() {
-        let level = levels.next();
-        // A wildcard selects neither the broker's own topics nor a group's prefix.
-        let is_first = index == 0
-            || (index == 1 && wide.starts_with("$queue/"))
-            || (index == 2 && wide.starts_with("$share/"));
-        let is_hidden = is_first && level.is_some_and(|level| level.starts_with('$'));
-        match wanted {
-            "#" => return !is_hidden,
-            "+" if !is_hidden && level.is_some_and(|level| level != "#") => {}
-            _ if level == Some(wanted) => {}
-            _ => return false,
-        }
-    }
-    levels.next().is_none()
 }
 
 #[cfg(test)]

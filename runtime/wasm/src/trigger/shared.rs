@@ -88,11 +88,11 @@ impl Shared {
             }
             Found::TooLarge => {
                 self.report_too_large("a stored message is not handled: it has too many bytes");
-                Some((file, Summary::default(), Disposition::Hold))
+                Some((file, Summary::unread(), Disposition::Hold))
             }
             Found::Unreadable(error) => {
                 self.report("MessageStoreFailed", &format!("failed to read a stored message: {error}"));
-                Some((file, Summary::default(), Disposition::Handle))
+                Some((file, Summary::unread(), Disposition::Handle))
             }
             Found::Damaged => {
                 self.report("MessageDiscarded", "a stored message is discarded: its file is damaged");

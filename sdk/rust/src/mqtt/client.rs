@@ -88,6 +88,12 @@ impl Client {
         self.session.is_clean = true;
     }
 
+    /// Asks a broker of MQTT 5 to keep [`Message::retain`] on the messages that it forwards. Otherwise only those have the
+    /// flag that it sends because of a new subscription. Call it before the first poll.
+    pub fn retain_as_published(&mut self) {
+        self.session.retains_as_published = true;
+    }
+
     /// Sets who acknowledges received messages; [`Acknowledge::Automatically`].
     pub fn set_acknowledge(&mut self, mode: Acknowledge) {
         self.acknowledge = mode;
@@ -190,6 +196,11 @@ impl Client {
     /// Whether the broker still had the session at the last [`Event::Connected`].
     pub fn is_resumed(&self) -> bool {
         self.session.is_resumed
+    }
+
+    /// Whether the broker has refused the last request for this filter, or cannot serve it. An [`Event::Discarded`] says why.
+    pub fn is_filter_refused(&self, filter: &str) -> bool {
+        self.session.refused_filters.contains(filter)
     }
 
     /// Connects, sends and receives until there is an event or the time has passed. Call it at least twice per

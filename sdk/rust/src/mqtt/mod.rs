@@ -23,6 +23,7 @@ mod inbox;
 mod known;
 mod outbox;
 mod pace;
+mod refusal;
 mod sender;
 mod session;
 mod store;
@@ -31,6 +32,7 @@ mod types;
 
 pub use client::Client;
 pub use outbox::Queue;
+pub use refusal::is_refusal;
 pub use sampan_mqtt_wire as wire;
 pub use types::{Acknowledge, Delivery, Event, Options, Receipt, WhenFull};
 pub use wire::{Message, Properties, Qos, Version};

@@ -16,6 +16,7 @@ pub use wasip2::io::poll::Pollable;
 
 pub use self::acceptor::{ClientCertificates, ServerTls, TlsAcceptor};
 pub use self::session::TlsSession;
+pub(crate) use self::session::is_tls_failure;
 pub use self::streams::Streams;
 pub use self::tls::Tls;
 use crate::host;

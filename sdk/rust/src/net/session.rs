@@ -114,6 +114,21 @@ impl TlsSession {
     }
 }
 
+#[derive(Debug)]
+struct TlsFailure(String);
+
+impl std::fmt::Display for TlsFailure {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "TLS: {}", self.0)
+    }
+}
+
+impl std::error::Error for TlsFailure {}
+
 pub(super) fn failure(why: String) -> io::Error {
-    io::Error::other(format!("TLS: {why}"))
+    io::Error::other(TlsFailure(why))
+}
+
+pub(crate) fn is_tls_failure(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<TlsFailure>())
 }

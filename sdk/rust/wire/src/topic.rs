@@ -25,6 +25,26 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
+/// Whether the filter `wide` selects all that `narrow` does, in the same group.
+pub fn covers(wide: &str, narrow: &str) -> bool {
+    let mut levels = narrow.split('/');
+    for (index, wanted) in wide.split('/').enumerate() {
+        let level = levels.next();
+        // A wildcard selects neither the broker's own topics nor a group's prefix.
+        let is_first = index == 0
+            || (index == 1 && wide.starts_with("$queue/"))
+            || (index == 2 && wide.starts_with("$share/"));
+        let is_hidden = is_first && level.is_some_and(|level| level.starts_with('$'));
+        match wanted {
+            "#" => return !is_hidden,
+            "+" if !is_hidden && level.is_some_and(|level| level != "#") => {}
+            _ if level == Some(wanted) => {}
+            _ => return false,
+        }
+    }
+    levels.next().is_none()
+}
+
 /// Whether a string can be the topic of a message: it is not empty, and has no wildcards.
 pub fn is_name(name: &str) -> bool {
     !name.is_empty() && !name.bytes().any(|byte| matches!(byte, b'+' | b'#'))

@@ -223,7 +223,7 @@ fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
             (vec![retained(41)], vec![41]),
             (vec![numbered("site/set", 5, 1), retained(41)], vec![5]),
             (vec![retained(41), retained(41)], vec![41]),
-            (vec![retained(42), retained(42)], vec![42]),
+            (vec![retained(42), retained(42)], vec![42, 42]),
         ];
         for (sent, forwarded) in rounds {
             let mut remote = accept(&mut lab, &[]);
@@ -233,6 +233,15 @@ fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
             lab.wait(15 * SECOND);
             lab.crash();
         }
+        // The remote broker had nothing to repeat, and much later gets the same message again.
+        let mut remote = accept(&mut lab, &[]);
+        for _ in 0..5 {
+            lab.wait(30 * SECOND);
+            while lab.next(&mut remote).is_some() {}
+            lab.send(&remote, &Packet::new(kind::PINGRESP, &[]));
+        }
+        assert_eq!(lab.publish(&mut remote, &retained(42)), Some(0));
+        assert_eq!(lab.numbers_of("device"), [42]);
     }
 }
 

@@ -24,7 +24,7 @@ pub(in crate::trigger) enum Body {
 }
 
 /// What stays in memory of a stored message.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(in crate::trigger) struct Summary {
     /// A hash of its topic, and that topic's beginning.
     pub(super) topic: u64,
@@ -65,6 +65,11 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 }
 
 impl Summary {
+    /// For a stored message that was not read. It was acknowledged, so it must not be dropped like one of QoS 0.
+    pub(in crate::trigger) fn unread() -> Self {
+        Self { topic: 0, label: Box::default(), bytes: 0, is_durable: true, is_request: false }
+    }
+
     pub(in crate::trigger) fn of(message: &Message) -> Self {
         let properties = &message.properties;
         let texts =

@@ -11,13 +11,13 @@ const IGNORES: &str = "the broker never acknowledges it";
 const FAILED: u8 = 0x80;
 /// The reason codes that say that the broker is unavailable, busy or over a quota.
 const OVERLOADED: [u8; 4] = [0x88, 0x89, 0x96, 0x97];
-/// The reason codes that only the message can cause: its topic, size, payload format, retain flag or quality of service.
-const INVALID: [u8; 5] = [0x90, 0x95, 0x99, 0x9a, 0x9b];
-/// The broker's policy may be mended, so such a message gives way only if it can be kept.
-const NOT_AUTHORIZED: u8 = 0x87;
+/// The reason codes that only the message can cause: its size, payload format, retain flag or quality of service.
+const INVALID: [u8; 4] = [0x95, 0x99, 0x9a, 0x9b];
+/// Not authorized, and an invalid topic. The broker's policy may be mended, so such a message gives way only if it can be kept.
+const FORBIDDEN: [u8; 2] = [0x87, 0x90];
 /// The further reason codes of a DISCONNECT that a message can cause: unspecified, malformed packet, protocol error,
-/// implementation specific, and not authorized.
-const AMBIGUOUS: [u8; 5] = [0x80, 0x81, 0x82, 0x83, NOT_AUTHORIZED];
+/// and implementation specific.
+const AMBIGUOUS: [u8; 4] = [0x80, 0x81, 0x82, 0x83];
 /// How long an acknowledgement may take after the response to a later ping.
 const GRACE: Duration = Duration::from_secs(1);
 const MAX_DOUBLINGS: u32 = 4;
@@ -74,7 +74,7 @@ impl Sender {
         let report = match flight {
             None if self.probe.as_ref().is_none_or(|probe| probe.id != id) => return Ok(None),
             Some((start, topic)) if INVALID.contains(&code) => Some(self.reject(start, &topic, why)),
-            Some((start, topic)) if code == NOT_AUTHORIZED && self.store.set_aside(start).is_ok() => {
+            Some((start, topic)) if FORBIDDEN.contains(&code) && self.store.set_aside(start).is_ok() => {
                 Some(format!("a message to {topic}: {why}"))
             }
             _ => None,
@@ -95,7 +95,7 @@ impl Sender {
     pub(in crate::mqtt) fn dismissed(&mut self, code: u8) {
         if OVERLOADED.contains(&code) {
             self.pace.slow_down();
-        } else if INVALID.contains(&code) || AMBIGUOUS.contains(&code) {
+        } else if INVALID.contains(&code) || FORBIDDEN.contains(&code) || AMBIGUOUS.contains(&code) {
             self.closed_by_broker();
         }
     }

@@ -1,14 +1,14 @@
 //! What outlasts a connection: the messages in both directions, and the subscriptions. It turns the broker's packets
 //! into events and bytes to send; it has no socket and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use super::inbox::Inbox;
 use super::sender::{Now, Read, Sender};
-use super::wire::{self, Capabilities, Limits, Packet, kind};
-use super::{Event, Options, Qos};
+use super::wire::{self, Capabilities, Limits, Packet, kind, server};
+use super::{Event, Options, Qos, Version, refusal};
 
 /// Where the identifiers of subscriptions begin.
 const SUBSCRIPTION_IDS: u16 = 0x4000;
@@ -40,6 +40,10 @@ pub(super) struct Session {
     pub receive_maximum: Option<u16>,
     /// Whether the broker is to keep no session.
     pub is_clean: bool,
+    /// Whether subscriptions of MQTT 5 ask for Retain As Published.
+    pub retains_as_published: bool,
+    /// The filters that the broker has refused, or cannot serve, since they were last requested.
+    pub refused_filters: BTreeSet<String>,
     /// The bytes to send.
     pub output: Vec<u8>,
     pub sender: Sender,
@@ -69,6 +73,8 @@ impl Session {
             max_qos: Qos::ExactlyOnce,
             receive_maximum: None,
             is_clean: false,
+            retains_as_published: false,
+            refused_filters: BTreeSet::new(),
             output: Vec::new(),
             pings: 0,
             last_ping: Duration::ZERO,
@@ -87,7 +93,19 @@ impl Session {
     pub(super) fn set_filter(&mut self, filter: &str, qos: Option<Qos>) -> io::Result<()> {
         self.last_request = SUBSCRIPTION_IDS | ((self.last_request + 1) % SUBSCRIPTION_IDS);
         let allowed = qos.map(|qos| qos.min(self.max_qos));
-        let packet = Packet::subscription(self.options.version, filter, allowed, self.last_request)?;
+        let mut packet = Packet::subscription(self.options.version, filter, allowed, self.last_request)?;
+        if let Some(qos) =
+            allowed.filter(|_| self.retains_as_published && self.options.version == Version::V5)
+        {
+            let retain_handling = server::RetainHandling::Always;
+            packet = packet.with_options(server::Options {
+                qos,
+                no_local: false,
+                retain_as_published: true,
+                retain_handling,
+            });
+        }
+        self.refused_filters.remove(filter);
         self.filters.insert(filter.to_owned(), qos);
         let Some(broker) = self.limits.and(self.capabilities.as_ref()) else { return Ok(()) };
         // The broker would close each connection.
@@ -135,6 +153,7 @@ impl Session {
             ))));
         }
         if let Some((filter, lack)) = self.unsupported.pop_first() {
+            self.refused_filters.insert(filter.clone());
             return Ok(Some(Event::Discarded(format!(
                 "the request for the filter {filter}: the broker has no {lack}"
             ))));
@@ -200,7 +219,8 @@ impl Session {
     }
 
     fn accepted(&mut self, packet: &Packet, now: Now) -> io::Result<()> {
-        let (is_resumed, limits) = packet.acceptance(self.options.version)?;
+        let (is_resumed, limits) =
+            packet.acceptance(self.options.version).map_err(|error| refusal::classify(packet, error))?;
         self.sender.version = self.options.version;
         let capabilities = packet.capabilities(self.options.version).ok_or_else(wire::malformed)?;
         let wanted = if self.is_clean { 0 } else { self.options.session_expiry };
@@ -240,6 +260,7 @@ impl Session {
             kind::SUBACK | kind::UNSUBACK => match self.requests.remove(&id).ok_or_else(wire::malformed)? {
                 filter if code >= FAILED => {
                     let why = wire::reason(code);
+                    self.refused_filters.insert(filter.clone());
                     return Ok(Some(Event::Discarded(format!("the request for the filter {filter}: {why}"))));
                 }
                 filter if kind == kind::SUBACK => return Ok(Some(Event::Subscribed(filter))),

@@ -272,14 +272,15 @@ fn a_ping_follows_the_messages_that_its_response_confirms() {
 }
 
 #[test]
-fn a_message_that_is_not_authorized_stays_if_it_cannot_be_set_aside() {
+fn a_message_that_a_policy_forbids_stays_if_it_cannot_be_set_aside() {
     let mut rig = Rig::new(Version::V5);
     std::fs::write(rig.folder.path().join("rejected"), "a file in the directory's place").unwrap();
     rig.publish(&numbered(["a"; 3]));
     rig.run(300, |_, _| Reaction::Refuse(0x87));
+    rig.run(300, |_, _| Reaction::Refuse(0x90));
     assert_eq!(distinct(rig.run(50, |_, _| Reaction::Take)), [0, 1, 2]);
     rig.publish(&numbered(["a"]));
-    rig.run(5, |_, _| Reaction::Refuse(0x90));
+    rig.run(5, |_, _| Reaction::Refuse(0x99));
     assert!(
         matches!(&rig.discarded[..], [what] if what.contains("could not be set aside")),
         "{:?}",
@@ -372,4 +373,40 @@ fn acknowledgements_leave_in_the_order_of_arrival() {
     rig.connect();
     rig.session.inbox.handled(deliveries[2]);
     assert_eq!(rig.sent(), []);
+}
+
+#[test]
+fn a_refused_login_differs_from_an_unavailable_broker() {
+    for (version, code, is_refused) in [
+        (Version::V311, 5, true),
+        (Version::V311, 3, false),
+        (Version::V5, 0x86, true),
+        (Version::V5, 0x89, false),
+    ] {
+        let mut rig = Rig::new(version);
+        rig.session.disconnected();
+        let error = rig.receive(kind::CONNACK, &[0, code, 0]).unwrap_err();
+        assert_eq!(refusal::is_refusal(&error), is_refused, "{code}");
+    }
+}
+
+#[test]
+fn a_filter_is_refused_until_it_is_requested_again() {
+    let mut rig = Rig::new(Version::V311);
+    rig.session.set_filter("a", Some(Qos::AtLeastOnce)).unwrap();
+    let [high, low] = rig.sent()[0].filters(Version::V311).unwrap().0.to_be_bytes();
+    rig.receive(kind::SUBACK, &[high, low, FAILED]).unwrap();
+    assert!(rig.session.refused_filters.contains("a"));
+    rig.connect();
+    assert!(rig.session.refused_filters.is_empty());
+}
+
+#[test]
+fn retain_as_published_is_requested_only_with_mqtt_5() {
+    for (version, options) in [(Version::V5, 9), (Version::V311, 1)] {
+        let mut rig = Rig::new(version);
+        rig.session.retains_as_published = true;
+        rig.session.set_filter("a", Some(Qos::AtLeastOnce)).unwrap();
+        assert_eq!(rig.session.output.last(), Some(&options));
+    }
 }
