@@ -99,7 +99,12 @@ const openStore = (name) => ({
   open: openStore,
   get(key) {
     const bytes = host("get", name, String(key));
-    return bytes && JSON.parse(decode(bytes));
+    try {
+      return bytes && JSON.parse(decode(bytes));
+    } catch (error) {
+      if (!(error instanceof SyntaxError)) throw error;
+      throw new TypeError(`the value of "${key}" is not JSON: getBytes(key) reads bytes, and increment(key, 0) a counter`);
+    }
   },
   set: (key, value) => host("set", name, String(key), toJson(value)),
   getBytes: (key) => host("get", name, String(key)),

@@ -134,8 +134,8 @@ fn register_codec(
         }
         "FIXED" | "UFIXED" => return Err(section.about("address", "must have 1, 2 or 4 entries")),
         "FLOAT32" => {
-            let history =
-                "FLOAT32 is read as IEEE 754; in maps for older versions of Telegraf it means UFIXED";
+            let history = "FLOAT32 is read as IEEE 754, but older versions of Telegraf read it as UFIXED: \
+                           write FLOAT32-IEEE or UFIXED";
             if words != 2 {
                 return Err(section.about("data_type", history));
             }
