@@ -59,7 +59,8 @@ data:
       function table([meter, { fields, overload, timestamp }]) {
         const table = document.createElement("table");
         table.classList.toggle("overload", Boolean(overload));
-        table.createCaption().textContent = overload ? `${meter}: overload` : meter;
+        const isOld = Date.now() / 1000 - timestamp > 10;
+        table.createCaption().textContent = meter + (isOld ? ": no recent reading" : overload ? ": overload" : "");
         const rows = Object.entries(fields).map(([name, value]) => [name, `${value.toLocaleString()} ${UNITS[name] ?? ""}`]);
         for (const cells of [...rows, ["read at", new Date(timestamp * 1000).toLocaleString()]]) {
           const row = table.insertRow();
