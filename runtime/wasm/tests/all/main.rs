@@ -32,6 +32,7 @@ mod policies;
 mod programs;
 mod records;
 mod registries;
+mod self_test;
 mod services;
 mod sockets;
 mod spin;
