@@ -134,9 +134,13 @@ impl Overlay {
         nodes.leaves_site(node, &self.0.node) && nodes.leaves_site(&self.0.node, node)
     }
 
-    /// Whether the site of another node lets it open a stream to a port of this node's pods.
+    /// Whether the site of another node lets it open or keep a stream to a port of this node's pods.
     pub fn accepts_stream(&self, from: &str, protocol: Protocol, to: SocketAddr) -> bool {
-        !self.0.nodes.read().leaves_site(from, &self.0.node) || self.shared_endpoints().contains(protocol, to)
+        let nodes = self.nodes();
+        // A site does not see the nodes of other sites, so one that has moved there is no longer known.
+        let is_unseen = nodes.site(&self.0.node).is_some() && nodes.get(from).is_none();
+        let is_foreign = is_unseen || nodes.leaves_site(from, &self.0.node);
+        !is_foreign || self.shared_endpoints().contains(protocol, to)
     }
 
     /// Accepts a packet from another node. It is dropped unless it is from one of that node's pods to one of this
@@ -321,6 +325,17 @@ mod tests {
             assert_eq!(accepts(), [is_free; 2], "{from} to {to}");
             overlay.shared_endpoints().set(vec![(Protocol::Udp, port)]);
             assert_eq!(accepts(), [true; 2], "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn a_site_takes_a_node_that_it_does_not_see_for_one_of_another_site() {
+        for (own, is_free) in [("x1", false), ("central", true)] {
+            let overlay = among_sites(own);
+            let port = SocketAddr::new(pod_of(&overlay, own).parse().unwrap(), 80);
+            assert_eq!(overlay.accepts_stream("moved", Protocol::Tcp, port), is_free, "{own}");
+            overlay.shared_endpoints().set(vec![(Protocol::Tcp, port)]);
+            assert!(overlay.accepts_stream("moved", Protocol::Tcp, port), "{own}");
         }
     }
 
