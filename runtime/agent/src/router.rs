@@ -271,8 +271,8 @@ impl RemotePods for NodeRouter {
     }
 
     async fn connect_from(&self, node: &str, to: SocketAddr, client: IpAddr) -> io::Result<BoxedStream> {
-        // A node of another site does not know this node's pod addresses.
-        if self.packets().is_some_and(|packets| packets.overlay().is_at_another_site(node)) {
+        // That node's policies would refuse a client that it does not know; this node has checked them.
+        if self.packets().is_some_and(|packets| !packets.overlay().shows_pods_to(node)) {
             return RemotePods::connect(self, node, to).await;
         }
         let (node, from) = (node.to_owned(), self.node.clone());

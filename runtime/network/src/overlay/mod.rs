@@ -134,6 +134,11 @@ impl Overlay {
         nodes.leaves_site(node, &self.0.node) && nodes.leaves_site(&self.0.node, node)
     }
 
+    /// Whether another node is told which of this node's pods has an address. A site is not told so of the pods outside it.
+    pub fn shows_pods_to(&self, node: &str) -> bool {
+        !self.0.nodes.read().leaves_site(node, &self.0.node)
+    }
+
     /// Whether the site of another node lets it open or keep a stream to a port of this node's pods.
     pub fn accepts_stream(&self, from: &str, protocol: Protocol, to: SocketAddr) -> bool {
         let nodes = self.nodes();
@@ -336,6 +341,15 @@ mod tests {
             assert_eq!(overlay.accepts_stream("moved", Protocol::Tcp, port), is_free, "{own}");
             overlay.shared_endpoints().set(vec![(Protocol::Tcp, port)]);
             assert!(overlay.accepts_stream("moved", Protocol::Tcp, port), "{own}");
+        }
+    }
+
+    #[test]
+    fn a_site_is_not_shown_the_pods_outside_it() {
+        for (own, to, is_shown) in
+            [("x1", "x2", true), ("x1", "central", true), ("x1", "y1", false), ("central", "x1", false)]
+        {
+            assert_eq!(among_sites(own).shows_pods_to(to), is_shown, "{own} to {to}");
         }
     }
 
