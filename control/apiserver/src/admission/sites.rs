@@ -53,6 +53,23 @@ impl Sites {
         }
     }
 
+    /// A static pod runs wherever its file is, so its mirror is refused only in the namespace of another site. In an unbound
+    /// one, a site's node must not take the names of other pods, such as those of a StatefulSet.
+    async fn check_mirror(&self, review: &Review<'_>, node: &str, name: &str) -> Result<(), Status> {
+        if let Some(bound) = self.site(NAMESPACES, review.namespace) {
+            if self.site(NODES, node).as_ref() == Some(&bound) {
+                return Ok(());
+            }
+            return Err(review.forbid(&sites::Misplaced::OutsideSite(&bound).to_string()));
+        }
+        let suffix = format!("-{node}");
+        if name.ends_with(&suffix) || self.0.access(node).await?.scope.is_none() {
+            return Ok(());
+        }
+        Err(review
+            .forbid(&format!("outside its site's namespaces, a mirror pod's name must end with {suffix:?}")))
+    }
+
     /// A site's node records events in the namespaces that it sees, and those about itself in `default`.
     async fn check_event(&self, review: &Review<'_>, node: &str) -> Result<(), Status> {
         let Some(scope) = self.0.access(node).await?.scope else { return Ok(()) };
@@ -96,13 +113,9 @@ impl Plugin for Sites {
         }
         let (spec, writer) = (member(object, "spec"), review.user.node_name());
         match writer {
-            // A static pod runs wherever its file is, so its mirror is refused only in the namespace of another site.
-            Some(node) if creates_pod(review) => match self.site(NAMESPACES, review.namespace) {
-                Some(bound) if self.site(NODES, node).as_ref() != Some(&bound) => {
-                    Err(review.forbid(&sites::Misplaced::OutsideSite(&bound).to_string()))
-                }
-                _ => Ok(()),
-            },
+            Some(node) if creates_pod(review) => {
+                self.check_mirror(review, node, ObjectMeta::of(object).name()).await
+            }
             Some(node) if review.resource.plural == "events" => self.check_event(review, node).await,
             None if creates_pod(review) => self.check_pod(review, text(spec, "nodeName"), spec).await,
             _ => Ok(()),

@@ -387,7 +387,7 @@ async fn a_node_cannot_attract_what_is_meant_for_others() {
         a.patch(&path, "json-patch", &failing).await.refusal(403, "Forbidden");
     }
 
-    let mut mirror = pod("static");
+    let mut mirror = pod("static-a1");
     mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
     mirror["metadata"]["labels"] = json!({"app": "billing"});
     mirror["spec"]["nodeName"] = "a1".into();
@@ -398,6 +398,12 @@ async fn a_node_cannot_attract_what_is_meant_for_others() {
         "billing"
     );
     assert_eq!(listed(&a, POLICIES).await, "agent till-a");
+    // The refusal is the same for a name that is free and one that is taken.
+    for name in ["database-0", "billing-c"] {
+        mirror["metadata"]["name"] = name.into();
+        let answer = a.post(&within(PODS, "office"), &mirror).await;
+        assert!(answer.refusal(403, "Forbidden").contains("must end with"), "{name}");
+    }
 
     for (namespace, expected) in [("site-a", 201), ("site-b", 403)] {
         let about = json!({"kind": "Pod", "namespace": namespace, "name": "p"});
