@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use sampan_api::sites::site_of;
 use sampan_scheduler::cache::{Cache, NodeInfo};
 use sampan_scheduler::framework::FilterPlugin as _;
-use sampan_scheduler::plugins::{NodeAffinity, tolerates_taint};
+use sampan_scheduler::plugins::{NodeAffinity, SiteRule, tolerates_taint};
 use sampan_scheduler::pod::PodInfo;
 
 use crate::node_lifecycle::plan::is_offline;
@@ -22,6 +22,7 @@ pub(super) fn awaited_node(cron_job: &CronJob, site: Option<&str>, nodes: &[Arc<
     let pod = PodInfo::new(Arc::new(Pod { spec: Some(spec.clone()), ..Pod::default() }.into()));
     let (affinity, nothing) = (NodeAffinity::default(), Cache::default());
     let selects = affinity.prepare(&pod, &nothing).ok()?;
+    let sites = SiteRule::new(site, Some(spec));
     let repels = |taint: &Taint| {
         taint.effect != "PreferNoSchedule"
             && !taint.key.starts_with(STATE_TAINTS)
@@ -30,7 +31,7 @@ pub(super) fn awaited_node(cron_job: &CronJob, site: Option<&str>, nodes: &[Arc<
     let fits = |node: &&Arc<Node>| match spec.node_name.as_ref().filter(|name| !name.is_empty()) {
         Some(name) => node.metadata.name.as_ref() == Some(name),
         None => {
-            site.is_none_or(|site| site_of(node.metadata.labels.as_ref()) == Some(site))
+            sites.check(site_of(node.metadata.labels.as_ref())).is_ok()
                 && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(repels)
                 && selects.as_ref().is_none_or(|selects| selects(&NodeInfo::new(Arc::clone(node))).is_ok())
         }
@@ -61,6 +62,7 @@ mod tests {
             node("a2", "a", "True", "reserved"),
             node("b1", "b", "False", "node.kubernetes.io/not-ready"),
             node("b2", "b", "True", "node.kubernetes.io/disk-pressure"),
+            node("central", "", "Unknown", "node.kubernetes.io/unreachable"),
         ];
         for (site, mut spec, expected) in [
             (None, json!({"nodeName": "a1"}), Some("a1")),
@@ -71,6 +73,8 @@ mod tests {
             (Some("a"), json!({}), Some("a1")),
             (Some("a"), json!({"tolerations": [{"key": "reserved", "operator": "Exists"}]}), None),
             (Some("c"), json!({}), None),
+            (None, json!({}), Some("central")),
+            (None, json!({"tolerations": [{"key": sampan_api::sites::LABEL, "operator": "Exists"}]}), None),
         ] {
             spec["containers"] = json!([]);
             let job = json!({"spec": {"template": {"spec": spec}}});
