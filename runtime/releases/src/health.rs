@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::state::Report;
-use crate::workloads::{images_for, is, items, text};
+use crate::workloads::{Bindings, images_for, is, items, text};
 
 /// How long a new leader waits before it holds pods against a release: they restart with their machine.
 pub(crate) const GRACE: Duration = Duration::from_secs(120);
@@ -98,12 +98,19 @@ pub(crate) fn node_problem(node: &Value) -> Option<String> {
 }
 
 /// Judges a live object that is not ready. `revision` is the hash of a DaemonSet's newest revision.
-pub(crate) fn blame(object: &Value, pods: &[Value], nodes: &[Value], revision: Option<&str>) -> Culprit {
+pub(crate) fn blame(
+    object: &Value,
+    bindings: &Bindings,
+    pods: &[Value],
+    nodes: &[Value],
+    revision: Option<&str>,
+) -> Culprit {
     let kind = text(object, "/kind");
     // Other objects may depend on a pod anywhere.
     let has_pods = kind == "Pod" || pod_selector(object).is_some();
-    let concerns =
-        |node: &&Value| !has_pods || !images_for(std::slice::from_ref(object), node, &|_| true).is_empty();
+    let concerns = |node: &&Value| {
+        !has_pods || !images_for(std::slice::from_ref(object), bindings, node, &|_| true).is_empty()
+    };
     let (disturbed, healthy): (Vec<_>, Vec<_>) =
         nodes.iter().filter(concerns).partition(|node| node_problem(node).is_some());
     // No release can help it that all its nodes are drained.
@@ -369,6 +376,7 @@ mod tests {
             let metadata = json!({"labels": {"controller-revision-hash": revision}});
             json!({"metadata": metadata, "spec": {"nodeName": node}, "status": ready(is)})
         };
+        let unbound = Bindings::new();
         let offline = || Culprit::Node("node b is offline".to_owned());
         for (kind, bound_to, pods, expected) in [
             ("DaemonSet", "", vec![pod("a", "new", false), pod("b", "old", false)], Culprit::Release),
@@ -383,13 +391,13 @@ mod tests {
             let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
             let object = json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec});
             let revision = (kind == "DaemonSet").then_some("new");
-            assert_eq!(blame(&object, &pods, &nodes, revision), expected, "{kind} {pods:?}");
-            assert_eq!(blame(&object, &pods, &nodes[..1], revision), Culprit::Release);
+            assert_eq!(blame(&object, &unbound, &pods, &nodes, revision), expected, "{kind} {pods:?}");
+            assert_eq!(blame(&object, &unbound, &pods, &nodes[..1], revision), Culprit::Release);
             if pods.len() == 1 && kind == "StatefulSet" {
                 let mut drained = nodes[0].clone();
                 drained["spec"] = json!({"unschedulable": true});
                 assert_eq!(
-                    blame(&object, &pods, &[drained], None),
+                    blame(&object, &unbound, &pods, &[drained], None),
                     Culprit::Node("node a is cordoned".to_owned())
                 );
             }

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::state::UNVERSIONED;
-use crate::workloads::{always_pulls, has_linux, images_for, text, visit_containers};
+use crate::workloads::{Bindings, always_pulls, has_linux, images_for, site_of, text, visit_containers};
 
 /// The number of digits of an image's ID in its pinned name.
 const ID_DIGITS: usize = 12;
@@ -83,6 +83,8 @@ pub(crate) struct Rendering {
     pub(crate) code: Vec<CodeFile>,
     /// The variables that are empty because the site has no value for them.
     pub(crate) undefined: Vec<String>,
+    /// Those of the objects' namespaces that are bound to a site.
+    pub(crate) bindings: Bindings,
     _lease: Option<Arc<Lease>>,
 }
 
@@ -305,14 +307,25 @@ impl Package {
         objects.iter_mut().for_each(|object| visit_containers(object, &adapt));
         objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
         let (hooks, objects) = objects.into_iter().partition(|object| Hook::of(object).is_some());
-        Ok(Rendering { objects, hooks, images, pinned: pinned.clone(), code, undefined, _lease: lease })
+        let (pinned, bindings) = (pinned.clone(), Bindings::new());
+        Ok(Rendering { objects, hooks, images, pinned, code, undefined, bindings, _lease: lease })
     }
 }
 
 impl Rendering {
     /// The images of the pods that may run on a node, those of hooks too. `runs` says whether it has a runtime for an image.
     pub(crate) fn images_for(&self, node: &Value, runs: &dyn Fn(&str) -> bool) -> BTreeSet<String> {
-        [&self.objects, &self.hooks].into_iter().flat_map(|objects| images_for(objects, node, runs)).collect()
+        [&self.objects, &self.hooks]
+            .into_iter()
+            .flat_map(|objects| images_for(objects, &self.bindings, node, runs))
+            .collect()
+    }
+
+    /// Whether a node is central, or at a site that gets any of the objects or their pods.
+    pub(crate) fn reaches(&self, node: &Value) -> bool {
+        site_of(node).is_none_or(|site| {
+            self.bindings.values().any(|bound| bound == site) || !self.images_for(node, &|_| true).is_empty()
+        })
     }
 
     /// The bundle's image with a name, plain or pinned.

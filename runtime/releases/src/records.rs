@@ -243,9 +243,9 @@ impl Release {
             Err(error) if variables.is_none() => {
                 let blank =
                     self.package(&revision.bundle).await?.render(Some(&Variables::new()), &revision.pinned);
-                blank.map_err(|_| ReleaseError::Render(error))
+                Box::pin(self.place(blank.map_err(|_| ReleaseError::Render(error))?)).await
             }
-            rendered => self.place(rendered.map_err(ReleaseError::Render)?),
+            rendered => Box::pin(self.place(rendered.map_err(ReleaseError::Render)?)).await,
         }
     }
 
@@ -264,7 +264,7 @@ impl Release {
     pub(crate) async fn render_new(&self, revision: &Revision) -> Result<Rendering, ReleaseError> {
         let variables = self.recorded_variables(revision).await?;
         let rendered = self.package(&revision.bundle).await?.render(variables.as_ref(), &revision.pinned);
-        self.place(rendered.map_err(ReleaseError::Render)?)
+        Box::pin(self.place(rendered.map_err(ReleaseError::Render)?)).await
     }
 
     /// Deletes the records that the status does not refer to.

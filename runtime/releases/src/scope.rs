@@ -1,6 +1,7 @@
 //! What a SiteRelease does differently from a Release: it sees only its site's nodes, has its site's time zone, and puts
 //! its objects into its site's namespace.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use http::Method;
@@ -15,7 +16,7 @@ use crate::error::ReleaseError;
 use crate::package::Rendering;
 use crate::state::Assignment;
 use crate::steps::describe;
-use crate::workloads::{site_of, text};
+use crate::workloads::{Bindings, namespace_of, site_of, text};
 
 /// How many sites work at a time in each lane. Each may hold its parsed manifests meanwhile.
 const CONCURRENT_SITES: usize = 16;
@@ -92,18 +93,58 @@ impl Release {
         Ok(nodes)
     }
 
+    /// The same without the sites that a rendering does not reach. These get no calls, and cannot delay it.
+    pub(crate) async fn nodes_for(&self, rendering: &Rendering) -> Result<Vec<Value>, ReleaseError> {
+        let mut nodes = self.nodes().await?;
+        nodes.retain(|node| self.site.is_some() || rendering.reaches(node));
+        Ok(nodes)
+    }
+
+    /// The sites to which the namespaces of these objects are bound, or will be once the objects are applied.
+    pub(crate) async fn bindings(&self, objects: &[Value]) -> Result<Bindings, ReleaseError> {
+        if let Some(site) = &self.site {
+            return Ok(Bindings::from([(site.namespace.clone(), site.name.clone())]));
+        }
+        let (names, mut bindings) = (namespaces(objects), declared_bindings(objects));
+        for name in names {
+            let path = format!("/api/v1/namespaces/{}", escape(&name));
+            let live = optional(self.applier.request(Method::GET, &path, None).await)?;
+            if let Some(site) = live.as_ref().and_then(site_of) {
+                bindings.entry(name).or_insert_with(|| site.to_owned());
+            }
+        }
+        Ok(bindings)
+    }
+
     pub(crate) fn window(&self) -> Window {
         let assignment = self.site.as_ref().map(|site| site.assignment());
         self.spec.window.in_zone(assignment.as_ref().and_then(|assignment| assignment.time_zone.as_deref()))
     }
 
-    /// Puts the objects of a SiteRelease into its namespace.
-    pub(crate) fn place(&self, mut rendering: Rendering) -> Result<Rendering, ReleaseError> {
+    /// Puts the objects of a SiteRelease into its namespace, and records the sites of the objects' namespaces.
+    pub(crate) async fn place(&self, mut rendering: Rendering) -> Result<Rendering, ReleaseError> {
         if let Some(site) = &self.site {
             relocate(&mut rendering, &site.namespace)?;
         }
+        let of_hooks = self.bindings(&rendering.hooks).await?;
+        let of_objects = self.bindings(&rendering.objects).await?;
+        rendering.bindings = of_hooks.into_iter().chain(of_objects).collect();
         Ok(rendering)
     }
+}
+
+/// The namespaces of objects. The dry run reports those that cannot exist.
+fn namespaces(objects: &[Value]) -> BTreeSet<String> {
+    let is_valid = |name: &&str| sampan_api::names::is_dns1123_label(name).is_empty();
+    objects.iter().map(namespace_of).filter(is_valid).map(str::to_owned).collect()
+}
+
+/// The bindings of the Namespaces among objects.
+fn declared_bindings(objects: &[Value]) -> Bindings {
+    let defined = objects.iter().filter(|object| is_core(object, "Namespace"));
+    defined
+        .filter_map(|one| Some((text(one, "/metadata/name").to_owned(), site_of(one)?.to_owned())))
+        .collect()
 }
 
 fn is_core(object: &Value, kind: &str) -> bool {
@@ -181,6 +222,19 @@ mod tests {
                 (&["site-a", "site-a", expected, "kube-system"][..], kept)
             );
         }
+    }
+
+    #[test]
+    fn a_release_reaches_central_nodes_and_the_sites_of_its_namespaces() {
+        let mut bound = object("Namespace", "till", None);
+        bound["metadata"]["labels"] = json!({sites::LABEL: "a"});
+        let mut rendering = Rendering::default();
+        rendering.objects =
+            vec![bound, object("Secret", "s", Some("till")), object("Secret", "s", Some("a/b"))];
+        assert_eq!(Vec::from_iter(namespaces(&rendering.objects)), ["default", "till"]);
+        rendering.bindings = declared_bindings(&rendering.objects);
+        let reaches = |site: &str| rendering.reaches(&json!({"metadata": {"labels": {sites::LABEL: site}}}));
+        assert_eq!(["", "a", "b"].map(reaches), [true, true, false]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The pod templates in manifests: their images, and the nodes on which they can run. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use sampan_api::selector::LabelSelector;
@@ -13,6 +13,9 @@ const CONTAINERS: [&str; 2] = ["containers", "initContainers"];
 /// The prefix of the taints that Kubernetes sets for a node's passing states.
 const STATE_TAINTS: &str = "node.kubernetes.io/";
 const CORDONED: &str = "node.kubernetes.io/unschedulable";
+
+/// The sites of the namespaces that are bound to one.
+pub(crate) type Bindings = BTreeMap<String, String>;
 
 /// The string at a JSON pointer; empty if there is none.
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
@@ -37,6 +40,11 @@ pub(crate) fn is(object: &Value, kind: &str) -> bool {
 /// The site that the labels of a Node or a Namespace name.
 pub(crate) fn site_of(object: &Value) -> Option<&str> {
     object.pointer("/metadata/labels")?.get(sites::LABEL)?.as_str().filter(|site| !site.is_empty())
+}
+
+/// The namespace that an object goes to, if its kind has namespaces.
+pub(crate) fn namespace_of(object: &Value) -> &str {
+    Some(text(object, "/metadata/namespace")).filter(|own| !own.is_empty()).unwrap_or("default")
 }
 
 /// Whether a node has a runtime for Linux containers.
@@ -83,11 +91,19 @@ fn pod_specs<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
 }
 
 /// The images of the pods that may run on a node. `runs` says whether the node has a runtime for an image.
-pub(crate) fn images_for(objects: &[Value], node: &Value, runs: &dyn Fn(&str) -> bool) -> BTreeSet<String> {
+pub(crate) fn images_for(
+    objects: &[Value],
+    bindings: &Bindings,
+    node: &Value,
+    runs: &dyn Fn(&str) -> bool,
+) -> BTreeSet<String> {
     let mut images = BTreeSet::new();
     for object in objects {
         let mut specs = Vec::new();
         pod_specs(object, &mut specs);
+        let bound = bindings.get(namespace_of(object)).map(String::as_str);
+        specs
+            .retain(|spec| sites::check_placement(bound, site_of(node), &sites::Selection::of(spec)).is_ok());
         for spec in specs.into_iter().filter(|spec| fits(text(object, "/kind"), spec, node)) {
             let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
             let names: Vec<&str> = containers
@@ -170,8 +186,30 @@ mod tests {
             pod["containers"] = json!([{"image": "app"}]);
             let object = json!({"kind": kind, "spec": {"template": {"spec": pod}}});
             let node = json!({"metadata": {"name": "n", "labels": {"site": "a"}}, "spec": node});
-            let images = images_for(std::slice::from_ref(&object), &node, &|image| image != "linux");
+            let images =
+                images_for(std::slice::from_ref(&object), &Bindings::new(), &node, &|image| image != "linux");
             assert_eq!(images.contains("app"), needed, "{object} on {node}");
+        }
+    }
+
+    #[test]
+    fn a_sites_node_needs_only_the_images_of_its_namespaces_and_of_pods_that_ask_for_it() {
+        let bindings = Bindings::from([("site-a".to_owned(), "a".to_owned())]);
+        let everywhere = json!({"tolerations": [{"key": sites::LABEL, "operator": "Exists"}]});
+        // On a central node, at the site a, at the site b.
+        for (namespace, mut pod, expected) in [
+            ("office", json!({}), [true, false, false]),
+            ("office", everywhere.clone(), [true, true, true]),
+            ("site-a", everywhere, [false, true, false]),
+            ("site-a", json!({}), [false, true, false]),
+        ] {
+            pod["containers"] = json!([{"image": "app"}]);
+            let objects = [json!({"kind": "Pod", "metadata": {"namespace": namespace}, "spec": pod})];
+            let needs = |site: &str| {
+                let node = json!({"metadata": {"name": "n", "labels": {sites::LABEL: site}}});
+                images_for(&objects, &bindings, &node, &|_| true).contains("app")
+            };
+            assert_eq!(["", "a", "b"].map(needs), expected, "{objects:?}");
         }
     }
 

@@ -10,7 +10,8 @@ use crate::api::{Release, escape};
 use crate::error::ReleaseError;
 use crate::installer::HOLDS;
 use crate::node_call::{self, CallError};
-use crate::workloads::{is, items, text};
+use crate::state::Revision;
+use crate::workloads::{is, items, site_of, text};
 
 /// The annotation of a pod that holds updates.
 const ANNOTATION: &str = "/metadata/annotations/sampan.dev~1hold-updates";
@@ -54,12 +55,24 @@ impl Release {
         }
     }
 
-    /// Who holds updates, for a message; `None` if nobody does.
-    pub(super) async fn holders(&self) -> Result<Option<String>, ReleaseError> {
+    /// Who holds the update to a revision, for a message; `None` if nobody does. Sites that it does not reach have no say.
+    pub(super) async fn holders(&self, revision: &Revision) -> Result<Option<String>, ReleaseError> {
+        let (mut nodes, mut foreign) = (self.nodes().await?, BTreeSet::<String>::new());
+        if self.site.is_none() && nodes.iter().any(|node| site_of(node).is_some()) {
+            let rendering = Box::pin(self.render(revision)).await?;
+            let unreached = nodes.iter().filter(|node| !rendering.reaches(node));
+            foreign.extend(unreached.map(|node| text(node, "/metadata/name").to_owned()));
+            nodes.retain(|node| !foreign.contains(text(node, "/metadata/name")));
+        }
         let mut holders = BTreeSet::<String>::new();
-        self.visit_pods(&mut |pod| holders.extend(annotated(pod))).await?;
+        self.visit_pods(&mut |pod| {
+            if !foreign.contains(text(pod, "/spec/nodeName")) {
+                holders.extend(annotated(pod));
+            }
+        })
+        .await?;
         let mut calls = Vec::new();
-        for node in self.nodes().await? {
+        for node in nodes {
             if is(&node, "Ready") {
                 calls
                     .push(query_node_holders(&self.client, text(&node, "/metadata/name").to_owned()).boxed());

@@ -55,7 +55,7 @@ impl Release {
         rendering: &Rendering,
     ) -> Result<Option<String>, Report> {
         let begun = if status.failed.is_empty() { Vec::new() } else { self.created_since().await? };
-        for node in self.nodes().await? {
+        for node in self.nodes_for(rendering).await? {
             if !is(&node, "Ready") {
                 continue;
             }

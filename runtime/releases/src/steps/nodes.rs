@@ -75,7 +75,7 @@ impl Release {
         completed: &mut CompletedOrders,
     ) -> Result<NodeResponses, ReleaseError> {
         let (mut supply, mut calls) = (NodeResponses::default(), Vec::new());
-        for node in self.nodes().await? {
+        for node in self.nodes_for(rendering).await? {
             let name = text(&node, "/metadata/name").to_owned();
             let order = Order::new(&self.name, rendering, &node, task.clone());
             if order.is_empty() && !matches!(task, Task::Settle { .. }) {

@@ -75,8 +75,10 @@ impl Release {
                     Some(nodes) => nodes,
                     None => nodes.insert(self.nodes().await?),
                 };
+                let bindings = Box::pin(self.bindings(std::slice::from_ref(&live))).await?;
                 match health::blame(
                     &live,
+                    &bindings,
                     &pods,
                     nodes,
                     self.newest_revision(target, &live).await?.as_deref(),

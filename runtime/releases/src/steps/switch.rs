@@ -33,7 +33,7 @@ impl Worker<'_> {
             };
             return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
         }
-        let holders = release.holders().await?;
+        let holders = Box::pin(release.holders(&next.revision)).await?;
         let held_for = next.held_since.map(|since| elapsed(since, now)).unwrap_or_default();
         let left = release.spec.hold_timeout().saturating_sub(held_for);
         if let Some(holders) = holders.as_ref().filter(|_| !left.is_zero()) {
@@ -46,7 +46,7 @@ impl Worker<'_> {
             None => Rendering::default(),
         };
         if !status.is_direct(&next.revision.bundle) {
-            Box::pin(release.check_pressure(&rendering.objects, &previous.objects)).await?;
+            Box::pin(release.check_pressure(&rendering, &previous.objects)).await?;
         }
         if self.checked.is_none_or(|checked| checked.elapsed() > MAX_CHECK_AGE) {
             return Ok(Report::Stale);
@@ -63,13 +63,14 @@ impl Worker<'_> {
 impl Release {
     /// Waits while a node admits no pods, if the switch would end working ones there and start no others. A release that
     /// removes or repairs the cause goes on.
-    async fn check_pressure(&self, objects: &[Value], previous: &[Value]) -> Result<(), Report> {
+    async fn check_pressure(&self, rendering: &Rendering, previous: &[Value]) -> Result<(), Report> {
+        let (objects, bindings) = (rendering.objects.as_slice(), &rendering.bindings);
         let mut nodes = self.nodes().await?;
         nodes.retain(|node| is(node, "Ready") && is(node, "DiskPressure"));
         let unchanged = if nodes.is_empty() { return Ok(()) } else { unchanged_objects(objects, previous) };
         for object in objects {
             let alone = std::slice::from_ref(object);
-            let node = nodes.iter().find(|node| !images_for(alone, node, &|_| true).is_empty());
+            let node = nodes.iter().find(|node| !images_for(alone, bindings, node, &|_| true).is_empty());
             let Some(node) = node.filter(|_| !unchanged.contains(&object)) else { continue };
             for target in targets(&self.applier, alone).await? {
                 if !self.is_broken(&target).await? {
