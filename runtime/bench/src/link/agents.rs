@@ -149,8 +149,9 @@ impl Agent {
         let agent = Self::connect(&joined, site.address(), directory, kind, stop).await?;
         let (api, is_delegated) = (&agent.api, agent.router.lease_delegate());
         let ready = json!({"type": "Ready", "status": "True"});
-        create(api, "/api/v1/nodes", json!({"metadata": {"name": name}, "status": {"conditions": [ready]}}))
-            .await?;
+        let capacity = json!({"cpu": "1", "memory": "256Mi", "pods": "110"});
+        let status = json!({"conditions": [ready], "capacity": capacity});
+        create(api, "/api/v1/nodes", json!({"metadata": {"name": name}, "status": status})).await?;
         let lease =
             json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
         let renewing = api.clone();
