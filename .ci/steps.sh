@@ -18,12 +18,13 @@ check() {
     head -n 30 <<<"$output" | sed 's/^/        | /'
   fi
 }
-# within SECONDS TEXT PATTERN COMMAND...: a step that is repeated for up to that time.
+# within SECONDS TEXT PATTERN COMMAND...: a step that is repeated until it passes, for up to that time.
 within() {
   local end=$((SECONDS + $1)) output
   shift
   while [ $SECONDS -lt $end ]; do
-    output=$("${@:3}" 2>&1 </dev/null) && grep -qE -- "$2" <<<"$output" && break
+    output=$("${@:3}" 2>&1 </dev/null) && grep -qE -- "$2" <<<"$output" &&
+      { passed=$((passed + 1)); echo "ok      $1"; return; }
     sleep 1
   done
   step "$@"
