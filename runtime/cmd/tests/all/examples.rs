@@ -15,8 +15,11 @@ use sampan_linux::testing::Containerd;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use crate::agents::{joining, node_ready};
 use crate::cluster::{Cluster, TEST_TIMEOUT, free_port, is_ready};
+use crate::machine::first;
 use crate::privileges::Privileges;
+use crate::releases::{Site, Vendor};
 use crate::request::Request;
 
 fn documents(file: &str) -> Vec<serde_json::Value> {
@@ -314,6 +317,41 @@ async fn shop_database() {
     cluster.stop();
 }
 
+/// Lisbon has no gateway here. `.ci/fleet-scenario` goes on with updates, and with requests at each site.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fleet() {
+    let (vendor, server) = (Vendor::new(), first(&[]).await);
+    let api = Site(server.client().await);
+    let mut agents = ["graz", "oslo"].map(|name| joining(name, &server));
+    agents.iter_mut().for_each(|agent| agent.spawn());
+    for object in documents("fleet/sites.yaml") {
+        let path = match object["metadata"]["namespace"].as_str() {
+            Some(namespace) => format!("/api/v1/namespaces/{namespace}/configmaps"),
+            None => "/api/v1/namespaces".to_owned(),
+        };
+        api.send("POST", &path, &object).await.unwrap();
+    }
+    for agent in &agents {
+        node_ready(&api.0, agent, "True").await;
+        let site = json!({"metadata": {"labels": {"sampan.dev/site": agent.name}}});
+        api.send("PATCH", &format!("/api/v1/nodes/{}", agent.name), &site).await.unwrap();
+    }
+    let mut spec = documents("fleet/release.yaml")[0]["spec"].take();
+    spec["minReady"] = json!("0s");
+    api.configure(spec).await;
+    let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/fleet/shop");
+    vendor.ok(&["make", "shop.bundle", shop, "--version=1", "--key=key.pem"]);
+    assert_eq!(vendor.apply("shop.bundle", &server.data_dir(), &["--wait"]), None);
+    api.reaches("Ready", "version 1 runs at 2 of 3 sites, 1 offline").await;
+    for (site, greeting) in [("graz", "Servus in graz, version 1,"), ("oslo", "Hei in oslo, version 1,")] {
+        let pods = api.get(&format!("/api/v1/namespaces/site-{site}/pods")).await;
+        let pod = &pods["items"][0]["spec"];
+        assert_eq!(pod["nodeName"], site);
+        assert_eq!(pod["containers"][0]["env"][0]["value"], greeting);
+    }
+    agents.iter_mut().for_each(|agent| agent.stop());
+}
+
 #[test]
 fn every_example_has_a_test() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
@@ -324,7 +362,7 @@ fn every_example_has_a_test() {
     names.sort();
     assert_eq!(
         names,
-        ["blue-green", "gateway", "hello", "meter", "operator", "prune", "shop", "shop-database"],
+        ["blue-green", "fleet", "gateway", "hello", "meter", "operator", "prune", "shop", "shop-database"],
         "a new example needs a test here"
     );
 }
