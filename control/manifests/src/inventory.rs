@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sampan_api::sites;
 use serde_json::{Value, json};
 
 use super::apply::ApplyError;
@@ -39,12 +40,10 @@ impl Inventory {
         let (mut own, mut others) = (Applied::new(), BTreeSet::new());
         let mut maps = applier.list(NAMESPACE, "configmaps", "labelSelector", LABEL).await?;
         if let Some(namespace) = &applier.namespace {
-            let selector = format!("{CONFINED_LABEL}={namespace}");
-            maps.extend(applier.list(NAMESPACE, "configmaps", "labelSelector", &selector).await?);
+            maps.extend(confined_records(applier, namespace).await?);
         }
         for map in maps {
-            let text = map.pointer(&format!("/data/{KEY}")).and_then(Value::as_str).unwrap_or_default();
-            let applied: Applied = serde_json::from_str(text).unwrap_or_default();
+            let applied = recorded_in(&map);
             if map.pointer("/metadata/name").and_then(Value::as_str) == Some(&self.name) {
                 own = applied;
             } else {
@@ -97,6 +96,39 @@ impl Inventory {
     }
 }
 
+fn recorded_in(map: &Value) -> Applied {
+    let text = map.pointer(&format!("/data/{KEY}")).and_then(Value::as_str).unwrap_or_default();
+    serde_json::from_str(text).unwrap_or_default()
+}
+
+async fn confined_records(applier: &Applier, namespace: &str) -> Result<Vec<Value>, ApplyError> {
+    applier.list(NAMESPACE, "configmaps", "labelSelector", &format!("{CONFINED_LABEL}={namespace}")).await
+}
+
+/// The sites' own namespaces that are among these objects, or contain one of them.
+fn site_namespaces(targets: &[Target]) -> BTreeSet<String> {
+    let namespace = |target: &Target| {
+        if target.is("", "Namespace") { Some(target.name.clone()) } else { target.namespace.clone() }
+    };
+    targets.iter().filter_map(namespace).filter(|name| name.starts_with(sites::NAMESPACE_PREFIX)).collect()
+}
+
+/// What confined appliers have recorded in the namespaces of these objects, if [`Inventory::read`] leaves that out.
+pub(crate) async fn recorded_at_sites(
+    applier: &Applier,
+    targets: &[Target],
+) -> Result<Vec<Target>, ApplyError> {
+    let mut found = Vec::new();
+    if applier.namespace.is_none() {
+        for namespace in site_namespaces(targets) {
+            for map in confined_records(applier, &namespace).await? {
+                found.extend(recorded_in(&map).into_values().flatten());
+            }
+        }
+    }
+    Ok(found)
+}
+
 /// The union of two records.
 pub fn union(a: &Applied, b: &Applied) -> Applied {
     let mut both = a.clone();
@@ -131,6 +163,13 @@ mod tests {
             namespace: None,
             name,
         }
+    }
+
+    #[test]
+    fn the_records_of_a_site_are_read_before_its_namespace_or_an_object_in_it_is_pruned() {
+        let pod = |namespace: &str| Target { namespace: Some(namespace.to_owned()), ..target("Pod", "p") };
+        let targets = [pod("site-a"), pod("office"), target("Namespace", "site-b"), target("Node", "site-c")];
+        assert_eq!(Vec::from_iter(site_namespaces(&targets)), ["site-a", "site-b"]);
     }
 
     #[test]

@@ -60,9 +60,11 @@ impl Inventory {
     ) -> Result<Vec<(Target, Pruned)>, ApplyError> {
         let ((own, mut others), was_kept) = (self.read(applier).await?, self.kept(applier).await?);
         others.extend(spared.iter().cloned());
-        let dropped = superfluous(&own, wanted, &others);
         let mut recorded = own.clone();
         recorded.entry(KEPT.to_owned()).or_default().extend(was_kept.iter().cloned());
+        let unwanted = superfluous(&recorded, wanted, &others);
+        others.extend(Box::pin(crate::inventory::recorded_at_sites(applier, &unwanted)).await?);
+        let dropped = superfluous(&own, wanted, &others);
         let mut candidates = Vec::new();
         for target in superfluous(&recorded, wanted, &others) {
             let live = applier.get(&target).await?;
