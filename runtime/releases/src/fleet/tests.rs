@@ -57,10 +57,14 @@ impl Cluster {
             vec![SiteNode { is_ready, ..SiteNode::default() }];
     }
 
-    fn release(&mut self, version: &str) -> Vec<String> {
+    fn offer(&mut self, version: &str) {
         let (version, digest) = (version.to_owned(), format!("digest of {version}"));
         let bundle = Bundle { version, record: digest.clone(), digest, origin: Origin::Url, refusal: None };
         self.status.offer(bundle, Permission::Newer).unwrap();
+    }
+
+    fn release(&mut self, version: &str) -> Vec<String> {
+        self.offer(version);
         self.settle()
     }
 
@@ -159,6 +163,22 @@ fn a_site_with_a_bad_setting_goes_back_alone_and_tries_again_when_that_is_correc
     cluster.says("Stopped", "wave 2 of 3");
     cluster.site("b").variables.clear();
     assert_eq!((cluster.settle(), cluster.versions()), (vec!["b".into(), "d".into()], "2222".into()));
+}
+
+#[test]
+fn a_first_release_has_not_succeeded_when_a_change_of_the_variables_ends_its_trial() {
+    let mut cluster = Cluster::new("a", json!({"siteSelector": {}}));
+    cluster.offer("1");
+    assert!((0..10).any(|_| {
+        cluster.round();
+        cluster.statuses["a"].next.as_ref().is_some_and(|next| next.step == Step::Verifying)
+    }));
+    cluster.site("a").variables.insert("NEW".into(), String::new());
+    cluster.round();
+    cluster.round();
+    cluster.says("RollingOut", "0 of 1 updated");
+    assert_eq!(cluster.settle(), ["a"]);
+    cluster.says("Ready", "1 of 1");
 }
 
 #[test]

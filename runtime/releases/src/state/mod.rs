@@ -84,6 +84,9 @@ pub(crate) struct Status {
     /// Why the site does not follow its Release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restriction: Option<String>,
+    /// Whether `current` is a site's first release, whose trial another update has ended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unproven: bool,
     /// Whether the spec has any field; `bundle apply` sees only the status.
     pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
@@ -417,6 +420,7 @@ impl Status {
         self.rejected.retain(|rejected| rejected.digest != revision.bundle.digest);
         self.make_current(revision);
         (self.next, self.owed_hooks, self.last_update_failed) = (None, None, false);
+        self.is_unproven = false;
     }
 
     fn fail(&mut self, update: &Update, why: &str, now: Timestamp) -> Vec<PendingEvent> {

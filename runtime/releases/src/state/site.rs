@@ -44,7 +44,7 @@ pub(crate) struct Assignment {
 /// What a Release needs of a site's status. It changes only a few times in an update.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SiteSummary {
-    /// The revision that runs, unless it has failed and stayed because there was no other.
+    /// The revision that runs, unless it has failed or was never ready, and has stayed because there was no other.
     pub(crate) running: Option<RevisionKey>,
     /// The version of that or of the failed one.
     pub(crate) version: Option<String>,
@@ -73,7 +73,8 @@ impl Revision {
 impl Status {
     fn running(&self) -> Option<RevisionKey> {
         let has_failed = |current: &&Revision| self.failed.iter().any(|failure| failure.concerns(current));
-        self.current.as_ref().filter(|current| !has_failed(current)).map(Revision::key)
+        let is_in_doubt = self.is_unproven && (self.next.is_some() || self.unready.is_some());
+        self.current.as_ref().filter(|current| !is_in_doubt && !has_failed(current)).map(Revision::key)
     }
 
     /// [`Self::plan`] for a site. `own` is the key of its own variables.
@@ -103,7 +104,10 @@ impl Status {
             is_configured: true,
             variables: Ok(variables),
         };
-        self.plan(&desired, now)
+        let is_first = self.current.is_none();
+        let events = self.plan(&desired, now);
+        self.is_unproven |= is_first && self.current.is_some();
+        events
     }
 
     pub(crate) fn site_summary(&self) -> SiteSummary {
