@@ -49,6 +49,7 @@ pub(crate) struct Machine {
     pub(crate) is_online: bool,
     /// Whether it has a node that is ready, on which pods may hold its restart.
     pub(crate) has_pods: bool,
+    pub(crate) is_at_data_cap: bool,
     pub(crate) member: Option<Member>,
     pub(crate) site: Option<Site>,
 }
@@ -66,6 +67,7 @@ impl Machine {
             identity: crc32fast::hash(identity.as_bytes()),
             is_online: is_ready,
             has_pods: is_ready,
+            is_at_data_cap: sampan_releases::sites::is_at_data_cap(node),
             member: None,
             site: None,
         }

@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::api;
 use crate::mirror::{Mirrored, mirror};
+use crate::workloads::{condition, text};
 
 /// The annotation of a site's namespace that holds all its updates, with any value but `false`.
 const HOLD: &str = "sampan.dev/hold-updates";
@@ -57,6 +58,12 @@ impl Site {
             variables: Variables::new(),
         })
     }
+}
+
+/// Whether a node reports that it has reached its data cap, so that its downloads wait.
+#[must_use]
+pub fn is_at_data_cap(node: &DynamicObject) -> bool {
+    condition(&node.data, "DataCap").is_some_and(|condition| text(condition, "/reason") == "DataCapReached")
 }
 
 fn variables_of(map: &DynamicObject) -> Option<Variables> {
@@ -111,6 +118,22 @@ impl SiteWatch {
             Ok(()) = self.namespaces.changed() => {}
             Ok(()) = self.variables.changed() => {}
             else => std::future::pending().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_near_its_data_cap_still_downloads() {
+        for (reason, expected) in [("DataCapNear", false), ("DataCapReached", true)] {
+            let conditions = json!([{"type": "DataCap", "status": "True", "reason": reason}]);
+            let node = json!({"metadata": {"name": "n"}, "status": {"conditions": conditions}});
+            assert_eq!(is_at_data_cap(&serde_json::from_value(node).unwrap()), expected);
         }
     }
 }

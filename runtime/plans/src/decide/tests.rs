@@ -458,3 +458,16 @@ fn a_site_holds_its_machines_and_gives_the_window_its_time_zone() {
     assert_eq!(cluster.finish(), ["a2"]);
     cluster.says("Waiting", "a4: the variable TZ of its site");
 }
+
+#[test]
+fn an_agent_at_its_data_cap_gives_up_its_turn_and_is_not_polled() {
+    let mut cluster = Cluster::new(&["s1", "a", "b"], &json!({"concurrency": 1}));
+    cluster.report("s1").version = "3.0.0".to_owned();
+    cluster.stage = Progress::Working("getting the binary".to_owned());
+    cluster.settle();
+    assert_eq!((cluster.step("a"), cluster.step("b")), (Step::Staging, Step::Pending));
+    cluster.machines.get_mut("a").unwrap().is_at_data_cap = true;
+    cluster.settle();
+    assert_eq!((cluster.step("a"), cluster.step("b")), (Step::Pending, Step::Staging));
+    assert!(!cluster.polls.iter().any(|poll| matches!(poll, Poll::Call(name, _) if name == "a")));
+}

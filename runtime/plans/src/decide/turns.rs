@@ -17,6 +17,8 @@ pub(super) enum Obstacle {
     Window(Timestamp),
     #[error("its site is held")]
     Held,
+    #[error("it has reached its data cap")]
+    DataCap,
     #[error("the variable TZ of its site: {0}")]
     TimeZone(WindowError),
 }
@@ -32,10 +34,13 @@ pub(super) fn obstacles(status: &Status, observed: &Observed<'_>) -> Obstacles {
     // Reading a time zone takes longer than all else that is done for a machine.
     let mut openings = BTreeMap::new();
     let mut obstacle = |entry: &Entry| {
-        let site = observed.machines.get(&entry.name)?.site.as_ref();
+        let machine = observed.machines.get(&entry.name)?;
+        let site = machine.site.as_ref();
+        let must_download = !entry.server && matches!(entry.step, Step::Pending | Step::Staging);
         let zone = site.and_then(|site| site.time_zone());
         match openings.entry(zone).or_insert_with(|| observed.spec.next_opening(zone, observed.now)) {
             _ if site.is_some_and(|site| site.is_held) => Some(Obstacle::Held),
+            _ if must_download && machine.is_at_data_cap => Some(Obstacle::DataCap),
             Ok(opening) => opening.map(Obstacle::Window),
             Err(error) => Some(Obstacle::TimeZone(error.clone())),
         }
@@ -57,7 +62,7 @@ pub(super) fn first_opening(
     let openings =
         status.machines.iter().filter(is_due).filter_map(|entry| match obstacles.get(&entry.name) {
             Some(Obstacle::Window(opens)) => Some(Some(*opens)),
-            Some(Obstacle::Held | Obstacle::TimeZone(_)) => None,
+            Some(Obstacle::Held | Obstacle::DataCap | Obstacle::TimeZone(_)) => None,
             None => Some(None),
         });
     openings.min().flatten()
@@ -128,9 +133,8 @@ fn progress(entry: &Entry, obstacle: Option<&Obstacle>, version: &Version) -> Pr
         _ if entry.confirmed => Progress::Succeeded,
         (Step::Done, _) if !is_newer() => Progress::Succeeded,
         (Step::Upgrading, _) | (Step::Staging | Step::Staged, None) => Progress::Working,
-        (Step::Done | Step::Unsupported, _) | (_, Some(Obstacle::Held | Obstacle::TimeZone(_))) => {
-            Progress::Excluded
-        }
+        (Step::Done | Step::Unsupported, _)
+        | (_, Some(Obstacle::Held | Obstacle::DataCap | Obstacle::TimeZone(_))) => Progress::Excluded,
         _ => Progress::Pending,
     }
 }
