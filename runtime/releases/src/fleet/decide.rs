@@ -44,6 +44,7 @@ pub(super) struct SiteNode {
     pub(super) site: String,
     pub(super) is_ready: bool,
     pub(super) is_cordoned: bool,
+    pub(super) is_at_data_cap: bool,
     /// See [`crate::mirror::node_state`].
     pub(super) state: u64,
 }
@@ -97,11 +98,16 @@ impl<'a> Observed<'a> {
         now: Timestamp,
     ) -> Member<'a> {
         let opening = self.spec.window.in_zone(state.site.time_zone()).next_opening(now);
-        let (is_online, is_window_open) = (state.is_online(), opening == Ok(None));
+        let is_window_open = opening == Ok(None);
         let none = SiteSummary::default();
         let summary = state.summary.as_ref().unwrap_or(&none);
         let failure = summary.failures.iter().find(|(key, _)| key == target).map(|(_, why)| why.clone());
         let step = summary.next.as_ref().filter(|(key, _)| key == target).map(|(_, step)| *step);
+        // A site whose downloads wait for the next month must neither hold up its wave nor miss its time limit.
+        let has_images =
+            summary.running.as_ref() == Some(target) || step.is_some_and(|step| step >= Step::Waiting);
+        let is_capped = state.nodes.iter().any(|node| node.is_at_data_cap && !node.is_cordoned);
+        let is_online = state.is_online() && (has_images || !is_capped);
         let progress =
             match (failure.or(opening.err().filter(|_| is_online).map(|error| error.to_string())), step) {
                 _ if summary.running.as_ref() == Some(target) => Progress::Succeeded,

@@ -64,6 +64,7 @@ fn site_node(node: &DynamicObject) -> Option<SiteNode> {
         name: node.name_any(),
         is_ready: is(&node.data, "Ready"),
         is_cordoned: node.data.pointer("/spec/unschedulable") == Some(&Value::Bool(true)),
+        is_at_data_cap: crate::sites::is_at_data_cap(node),
         state: node_state(node),
     })
 }

@@ -131,6 +131,13 @@ impl Cluster {
 }
 
 #[test]
+fn no_wave_waits_for_a_site_at_its_data_cap() {
+    let mut cluster = Cluster::running("abcde");
+    cluster.sites.get_mut("a").unwrap().nodes[0].is_at_data_cap = true;
+    assert_eq!(cluster.release("2"), ["b", "cd", "e", "a"]);
+}
+
+#[test]
 fn offline_and_new_sites_get_the_newest_good_version_and_not_one_that_has_stopped() {
     let mut cluster = Cluster::running("abcde");
     cluster.plug("b", false);
