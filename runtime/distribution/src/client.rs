@@ -113,6 +113,15 @@ impl Client {
         self
     }
 
+    /// Checks that the node's data plan allows downloads.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] at the cap.
+    pub fn check_allowance(&self) -> Result<(), Error> {
+        self.downloads.meter.allowance()?;
+        Ok(())
+    }
+
     /// Downloads a file that a server grants to this node (see [`crate::Grants`]). `output` is replaced atomically, after
     /// the digest was checked. If a server has the file `base` too, only the difference is sent. A later call continues
     /// an incomplete download, also after a restart.

@@ -252,11 +252,19 @@ impl Installer {
     async fn compile(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
         for name in &order.others {
             let is_absent = self.images.status(name).await.map_err(image_outcome)?.is_none();
+            if !is_absent || sampan_api::images::stand_in(name).is_some() {
+                continue;
+            }
+            // At the data cap its pods could not get it either, and the version would count as failed.
+            let check_cap = || {
+                self.servers
+                    .check_allowance()
+                    .map_err(|wait| Outcome::Working(format!("image {name}: {wait}")))
+            };
+            check_cap()?;
             // Its pods may have credentials, or get it from a server; if they fail too, the release does not get ready.
-            if is_absent
-                && sampan_api::images::stand_in(name).is_none()
-                && let Err(error) = self.images.pull(name, &[]).await
-            {
+            if let Err(error) = self.images.pull(name, &[]).await {
+                check_cap()?;
                 tracing::info!(release = order.release, %error, "failed to pull an image ahead of its pods");
             }
         }
