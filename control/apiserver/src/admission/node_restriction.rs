@@ -189,8 +189,13 @@ fn check(review: &Review<'_>, node: &str, object: &Value) -> Result<(), Violatio
     }
 }
 
-/// A node may not change its own taints, or whether pods are scheduled to it.
+/// A node may not change its own taints, whether pods are scheduled to it, or its mark as cloned: the clone has its key.
 fn check_node(object: &Value, old: &Value) -> Result<(), Violation> {
+    for mark in ["sampan.dev/cloned", "sampan.dev/cloned-until"] {
+        if ObjectMeta::of(object).annotation(mark) != ObjectMeta::of(old).annotation(mark) {
+            return Err(Violation::NodeField(mark));
+        }
+    }
     let given = |of: &Value, field: &str| {
         let value = of.get("spec").and_then(|spec| spec.get(field)).cloned().unwrap_or_default();
         let nothing = value == false || value.as_array().is_some_and(Vec::is_empty);

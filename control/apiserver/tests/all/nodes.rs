@@ -114,6 +114,21 @@ async fn a_node_does_not_decide_which_pods_it_gets() {
 }
 
 #[tokio::test]
+async fn a_node_cannot_hide_its_clone() {
+    let (c, n1, _) = two_nodes().await;
+    let annotated = |name: &str, value: Value| json!({"metadata": {"annotations": {name: value}}});
+    for mark in ["sampan.dev/cloned", "sampan.dev/cloned-until"] {
+        c.patch("/api/v1/nodes/n1", "merge-patch", &annotated(mark, json!("x"))).await.expect(200);
+        n1.patch("/api/v1/nodes/n1", "merge-patch", &annotated(mark, Value::Null))
+            .await
+            .refusal(403, "Forbidden");
+    }
+    n1.patch("/api/v1/nodes/n1", "merge-patch", &annotated("sampan.dev/month-bytes", json!("1")))
+        .await
+        .expect(200);
+}
+
+#[tokio::test]
 async fn a_node_gets_tokens_for_its_own_pods_alone() {
     let (c, n1, n2) = two_nodes().await;
     let uid = c.get(&format!("{PODS}/p1")).await.expect(200)["metadata"]["uid"].clone();
