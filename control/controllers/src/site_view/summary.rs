@@ -154,7 +154,10 @@ fn sampan_version(node: &Node) -> Option<&str> {
 /// A node's bytes and the end of their month, unless that has passed, as it may while the node is offline.
 fn month(node: &Node, now: Timestamp) -> Option<(u64, Timestamp)> {
     let begins: Date = node.annotations().get(MONTH_BEGINS)?.parse().ok()?;
-    let end = begins.checked_add(1.month()).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp();
+    let next = begins.checked_add(1.month()).ok()?;
+    // A month that is too short for the reset day begins on its last day, and the next one may be longer.
+    let next = if begins == begins.last_of_month() { next.last_of_month() } else { next };
+    let end = next.to_zoned(TimeZone::UTC).ok()?.timestamp();
     Some((node.annotations().get(MONTH_BYTES)?.parse().ok()?, end)).filter(|_| end > now)
 }
 
@@ -219,7 +222,7 @@ fn updates<'a>(observed: &Observed<'a>) -> impl Iterator<Item = String> + use<'a
     let annotations = observed.namespace.into_iter().flat_map(|namespace| namespace.annotations());
     let restrictions = annotations.filter_map(|(name, value)| match name.strip_prefix(PIN_PREFIX) {
         Some(release) => Some(format!("{release}:{value} Pinned")),
-        None => (name == HOLD && value == "true").then(|| "Held".to_owned()),
+        None => (name == HOLD && value != "false").then(|| "Held".to_owned()),
     });
     observed.releases.iter().filter_map(of_release).chain(restrictions)
 }

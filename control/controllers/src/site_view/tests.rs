@@ -76,6 +76,15 @@ fn bytes_count_until_the_month_of_their_node_ends() {
 }
 
 #[test]
+fn a_month_that_begins_at_the_end_of_february_may_last_until_the_end_of_march() {
+    let annotations = json!({"sampan.dev/month-bytes": "7", "sampan.dev/month-begins": "2026-02-28"});
+    let (nodes, now) = ([node("True", "0.5.0", annotations)], "2026-03-30T00:00:00Z".parse().unwrap());
+    let summary = summarize(&Observed { now, ..observed(&nodes) });
+    assert_eq!(summary.status["monthBytes"], 7);
+    assert_eq!(summary.valid_for, Some(Duration::from_secs(86_400)));
+}
+
+#[test]
 fn a_cap_is_shown_with_the_bytes() {
     let annotations = json!({"sampan.dev/month-bytes": "50100000", "sampan.dev/month-begins": "2026-03-01",
         "sampan.dev/month-cap": "50000000"});
@@ -106,7 +115,7 @@ fn releases_show_what_runs_what_comes_and_what_has_failed() {
     ];
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {
         "labels": {"region": "north", "kubernetes.io/metadata.name": "site-x"},
-        "annotations": {"sampan.dev/hold-updates": "true", "pin.sampan.dev/a": "3"},
+        "annotations": {"sampan.dev/hold-updates": "stocktaking", "pin.sampan.dev/a": "3"},
     }}))
     .unwrap();
     let summary = summarize(&Observed { releases: &releases, namespace: Some(&namespace), ..observed(&[]) });
