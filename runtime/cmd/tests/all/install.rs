@@ -125,6 +125,10 @@ fn a_second_installation_keeps_the_variables_of_the_first() {
         third.contains("SAMPAN_URL=") && third.contains("/srv/sampan") && third.contains("collector"),
         "{third}"
     );
+
+    assert!(install(&[("SAMPAN_DATA_CAP", "500M")], &[]).0.contains("SAMPAN_DATA_CAP="));
+    let (last, said) = install(&[("SAMPAN_DATA_CAP", "")], &[]);
+    assert!(!last.contains("SAMPAN_DATA_CAP") && said.contains("SAMPAN_DATA_CAP"), "{last}{said}");
 }
 
 #[test]

@@ -10,6 +10,8 @@ use super::units;
 use sampan_config::args::{self, ServiceRole};
 
 const TOKEN: &str = "SAMPAN_TOKEN";
+/// The service always has this variable, so it cannot be removed.
+const DATA_DIR: &str = "SAMPAN_DATA_DIR";
 
 /// The environment file of an earlier installation; empty if there is none.
 #[derive(Default)]
@@ -28,6 +30,21 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     let unquoted = ['\'', '"'].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     is_name.then_some((name, unquoted.unwrap_or(value)))
+}
+
+/// Whether this process has a variable that is set to nothing. Those of proxies may be in lower case.
+fn is_emptied(name: &str) -> bool {
+    let is_empty = |name: String| std::env::var(name).is_ok_and(|value| value.trim().is_empty());
+    name != DATA_DIR && [name.to_owned(), name.to_ascii_lowercase()].into_iter().any(is_empty)
+}
+
+/// The command line, in which a role's options ignore the variables that are set to nothing.
+pub(super) fn command(role: ServiceRole) -> clap::Command {
+    let without_emptied = |argument: clap::Arg| {
+        let is_removed = argument.get_env().and_then(|name| name.to_str()).is_some_and(is_emptied);
+        if is_removed { argument.env(None::<&'static str>) } else { argument }
+    };
+    args::command().mut_subcommand(role_name(role), |command| command.mut_args(without_emptied))
 }
 
 /// The options of a role that have a variable: its name, and the option's ID and long name.
@@ -62,13 +79,14 @@ impl Installed {
         words.extend_from_slice(given);
         // Whether an option is set; `None` if the words are invalid.
         let has = |words: &[OsString], id: &str| {
-            let matches = args::command().try_get_matches_from(words).ok()?;
+            let matches = command(role).try_get_matches_from(words).ok()?;
             let source = matches.subcommand()?.1.value_source(id);
             Some(matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable)))
         };
         let mut restored = Vec::new();
         for (variable, id, long) in options_with_variables(role) {
-            let Some(value) = self.value(&variable).filter(|_| has(&words, &id) == Some(false)) else {
+            let value = self.value(&variable).filter(|_| !is_emptied(&variable));
+            let Some(value) = value.filter(|_| has(&words, &id) == Some(false)) else {
                 continue;
             };
             let argument = format!("--{long}={value}");
@@ -89,9 +107,8 @@ impl Installed {
         options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
         let of_options = options_with_variables(role);
         let is_replaced = |name: &str| {
-            let is_emptied = |name: String| std::env::var(name).is_ok_and(|value| value.trim().is_empty());
             options.variables.iter().any(|(set, _)| set == name)
-                || [name.to_owned(), name.to_ascii_lowercase()].into_iter().any(is_emptied)
+                || is_emptied(name)
                 || (of_options.iter().any(|(variable, ..)| variable == name)
                     && restored.iter().all(|kept| kept.variable != name))
         };

@@ -121,7 +121,7 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
 fn check(role: ServiceRole, given: &[OsString]) -> Result<(), CommandError> {
     let name = options::role_name(role);
     let words = [OsString::from("sampan"), name.into()].into_iter().chain(given.iter().cloned());
-    match args::parse(words.collect())?.command {
+    match args::parse_with(kept::command(role), words.collect())?.command {
         args::Command::Server(args) => Settings::server(args).map(drop),
         args::Command::Agent(args) => AgentSettings::new(args).map(drop),
         _ => Ok(()),

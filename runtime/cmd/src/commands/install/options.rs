@@ -82,7 +82,7 @@ pub(super) fn read(
     installed: &Installed,
 ) -> Result<ServiceOptions, CommandError> {
     let name = role_name(role);
-    let command = args::command();
+    let command = super::kept::command(role);
     let words = [OsString::from("sampan"), name.into()].into_iter().chain(given.iter().cloned());
     let matches = args::matches(command.clone(), words.collect())?;
     let (Some(matches), Some(command)) = (matches.subcommand_matches(name), command.find_subcommand(name))
