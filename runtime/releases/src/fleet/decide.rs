@@ -105,7 +105,7 @@ impl<'a> Observed<'a> {
         let step = summary.next.as_ref().filter(|(key, _)| key == target).map(|(_, step)| *step);
         // A site whose downloads wait for the next month must neither hold up its wave nor miss its time limit.
         let has_images =
-            summary.running.as_ref() == Some(target) || step.is_some_and(|step| step >= Step::Waiting);
+            summary.running.as_ref() == Some(target) || step.is_some_and(|step| step > Step::Preparing);
         let is_capped = state.nodes.iter().any(|node| node.is_at_data_cap && !node.is_cordoned);
         let is_online = state.is_online() && (has_images || !is_capped);
         let progress =
