@@ -32,9 +32,18 @@ impl Table {
     /// The part that the nodes of a site get.
     #[must_use]
     pub fn at_site(&self, site: &str) -> Self {
-        let rules: Vec<Rule> =
-            self.rules.iter().filter(|rule| rule.audience.includes(site)).cloned().collect();
-        let certificates = self.certificates.iter().filter(|one| one.audience.includes(site));
+        self.part(|audience| audience.includes(site))
+    }
+
+    /// The part that central nodes get: all but what is for one site alone.
+    #[must_use]
+    pub fn at_central_nodes(&self) -> Self {
+        self.part(|audience| !matches!(audience, Audience::Site(_)))
+    }
+
+    fn part(&self, is_wanted: impl Fn(&Audience) -> bool) -> Self {
+        let rules: Vec<Rule> = self.rules.iter().filter(|rule| is_wanted(&rule.audience)).cloned().collect();
+        let certificates = self.certificates.iter().filter(|one| is_wanted(&one.audience));
         let backends =
             rules.iter().flat_map(|rule| &rule.backends).filter_map(|backend| backend.tls.as_ref());
         let used = backends.flat_map(|tls| &tls.validation.ca_bundles);
@@ -43,15 +52,15 @@ impl Table {
     }
 }
 
-/// The sites whose nodes get a rule or a certificate. Central nodes get all.
+/// The nodes that get a rule or a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
-    /// No site.
+    /// Central nodes, and no site.
     #[default]
     Central,
     /// One site.
     Site(String),
-    /// Every site.
+    /// Every site, and central nodes.
     All,
 }
 

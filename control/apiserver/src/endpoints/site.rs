@@ -28,18 +28,18 @@ impl<'a> NodeRead<'a> {
         };
         let Some(kind) = kind else { return Ok(None) };
         let access = call.state.caches.access(node).await?;
-        call.state.caches.wait_for(access.since).await?;
+        call.state.caches.wait_for(access.since(kind)).await?;
         Ok(Some(Self { node, call, kind, access }))
     }
 
-    /// `None` for a central node.
+    /// `None` if the node sees all objects of the kind.
     pub(super) fn filter(&self) -> Option<SiteFilter> {
-        self.access.scope.clone().map(|scope| SiteFilter { kind: self.kind, scope })
+        self.access.filter(self.kind)
     }
 
     /// Refuses with 410 to go on from a revision at which the node saw other objects.
     pub(super) fn check_revision(&self, revision: u64) -> Result<(), Status> {
-        let since = self.access.since;
+        let since = self.access.since(self.kind);
         if revision < since {
             return Err(Status::expired(format!("too old resource version: {revision} ({since})")));
         }

@@ -153,7 +153,9 @@ async fn a_site_reads_its_own_objects_and_what_its_pods_need() {
     ];
     for (path, expected) in KINDS.into_iter().zip(expected) {
         assert_eq!(listed(&a, path).await, expected, "{path}");
-        assert_eq!(listed(&central, path).await, listed(&c, path).await, "{path}");
+        let central_part =
+            if path == INGRESSES { "agent billing".to_owned() } else { listed(&c, path).await };
+        assert_eq!(listed(&central, path).await, central_part, "{path}");
         let table = a.get_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
         assert!(!table.to_string().contains("till-b") && !table.to_string().contains("b1"), "{table}");
     }
@@ -283,6 +285,45 @@ async fn a_node_that_gets_another_site_lists_again_also_on_another_server() {
 }
 
 #[tokio::test]
+async fn a_central_node_gets_a_sites_ingress_only_while_it_is_shared_or_its_namespace_is_unbound() {
+    let c = fleet().await;
+    let (central, ingress) = (node(&c, "c"), one(INGRESSES, "site-a", "till-a"));
+    assert_eq!(code(&central, &ingress).await, 404);
+    let mut watch = follow(&central, INGRESSES).await;
+    for (path, key, value, event) in [
+        (ingress.clone(), SHARED, json!("true"), "ADDED"),
+        (ingress.clone(), SHARED, Value::Null, "DELETED"),
+        (format!("{NAMESPACES}/site-a"), SITE, Value::Null, "ADDED"),
+        (format!("{NAMESPACES}/site-a"), SITE, json!("a"), "DELETED"),
+    ] {
+        label(&c, &path, key, value).await;
+        assert_eq!(watch.brief().await, format!("{event} till-a"));
+    }
+    let restarted = node(&cluster_over(c.storage.clone(), None).await, "c");
+    assert_eq!(listed(&restarted, INGRESSES).await, "agent billing");
+}
+
+#[tokio::test]
+async fn a_central_node_lists_ingresses_again_at_the_first_binding_and_after_the_last() {
+    let c = cluster().await;
+    c.post(NODES, &json!({"metadata": {"name": "c"}})).await.expect(201);
+    namespace(&c, "shop", json!({})).await;
+    application(&c, "shop", "till", &["c"]).await;
+    let central = node(&c, "c");
+    assert_eq!(listed(&central, INGRESSES).await, "till");
+    let mut services = follow(&central, SERVICES).await;
+    for (site, expected) in [(json!("a"), ""), (Value::Null, "till")] {
+        let (before, watch) = (version(&c).await, follow(&central, INGRESSES).await);
+        label(&c, &format!("{NAMESPACES}/shop"), SITE, site).await;
+        assert_eq!(watch.all().await, Vec::<Value>::new());
+        assert!(is_expired(&central, INGRESSES, &before).await);
+        assert_eq!(listed(&central, INGRESSES).await, expected);
+    }
+    service(&c, "shop", "later").await;
+    assert_eq!(services.brief().await, "ADDED later", "the watches of other kinds go on");
+}
+
+#[tokio::test]
 async fn the_watch_of_a_key_ends_when_its_ingress_is_no_longer_shared() {
     let c = fleet().await;
     let (ingress, secret) = (one(INGRESSES, "office", "billing"), one(SECRETS, "office", "billing-tls"));
@@ -323,7 +364,7 @@ async fn a_site_gets_its_part_of_the_gateways_table() {
     create(&c, MAPS, "kube-system", "sampan-gateways", table(["a", "b", "s"])).await;
     let (a, path) = (node(&c, "a1"), one(MAPS, "kube-system", "sampan-gateways"));
     assert_eq!(hosts(&a.get(&path).await.expect(200)), "as");
-    assert_eq!(hosts(&node(&c, "c").get(&path).await.expect(200)), "abs");
+    assert_eq!(hosts(&node(&c, "c").get(&path).await.expect(200)), "s");
     assert_eq!(code(&a, &one(SECRETS, "office", "billing")).await, 200);
     assert_eq!(code(&a, &one(SECRETS, "site-b", "till-b")).await, 403);
     let named = format!("{}?fieldSelector=metadata.name%3Dsampan-gateways", within(MAPS, "kube-system"));

@@ -9,9 +9,10 @@ use sampan_api::status::Status;
 use serde_json::Value;
 
 use super::filter::Kind;
-use super::scope::{Scope, Shared};
+use super::scope::{CENTRAL, Scope, Shared};
 use super::{
-    Access, MIRROR_ANNOTATION, NAMESPACES, NODES, PODS, SERVICE_NAME, SERVICES, SLICES, is_shared, site_of,
+    Access, Central, MIRROR_ANNOTATION, NAMESPACES, NODES, PODS, SERVICE_NAME, SERVICES, SLICES, is_shared,
+    site_of,
 };
 use crate::cacher::state::Change;
 use crate::cacher::{Cacher, Caches, Object, Page, Selection};
@@ -23,6 +24,7 @@ pub(in crate::cacher) struct Directory {
     nodes: HashMap<String, String>,
     /// By site, for the sites that have nodes.
     scopes: HashMap<String, Arc<Scope>>,
+    central: Central,
     /// Kept current only while there are scopes.
     shared: Arc<Shared>,
     /// The revision at which a node's site last changed.
@@ -39,11 +41,12 @@ pub(in crate::cacher) struct Outdated {
     nodes: BTreeMap<String, Option<String>>,
     sites: BTreeSet<String>,
     shared: bool,
+    central: bool,
 }
 
 impl Outdated {
     pub(in crate::cacher) fn is_empty(&self) -> bool {
-        self.nodes.is_empty() && self.sites.is_empty() && !self.shared
+        self.nodes.is_empty() && self.sites.is_empty() && !self.shared && !self.central
     }
 }
 
@@ -54,12 +57,13 @@ impl Directory {
         }
         let scope = self.nodes.get(node).and_then(|site| self.scopes.get(site)).cloned();
         let moved = self.moved.get(node).copied().unwrap_or_default();
-        Ok(Access { since: scope.as_ref().map_or(0, |scope| scope.since).max(moved).max(self.loaded), scope })
+        let since = scope.as_ref().map_or(0, |scope| scope.since).max(moved).max(self.loaded);
+        Ok(Access { scope, since, central: self.central.clone() })
     }
 
     /// Refuses the nodes of a cluster with sites until [`Directory::load`].
     pub(in crate::cacher) fn suspend(&mut self) {
-        self.is_loading = !self.scopes.is_empty();
+        self.is_loading = !self.scopes.is_empty() || self.central.scope.is_some();
     }
 
     /// Computes everything from caches that were just filled.
@@ -69,14 +73,14 @@ impl Directory {
         let has_sites =
             !nodes.is_empty() || objects(caches, NAMESPACES, "").iter().any(|one| site_of(one).is_some());
         *self = Self { loaded: if has_sites { revision } else { 0 }, ..Self::default() };
-        self.update(caches, Outdated { nodes, ..Outdated::default() }, revision);
+        self.update(caches, Outdated { nodes, central: has_sites, ..Outdated::default() }, revision);
     }
 
     /// Records what a change makes outdated. The cache must not have the change yet.
     pub(in crate::cacher) fn observe(&self, cacher: &Cacher, change: &Change, outdated: &mut Outdated) {
         let prefix = cacher.storage_prefix();
-        let is_input = [NAMESPACES, PODS, SERVICES, SLICES].contains(&prefix) && !self.scopes.is_empty();
-        if prefix != NODES && !is_input {
+        let is_input = [PODS, SERVICES, SLICES].contains(&prefix) && !self.scopes.is_empty();
+        if prefix != NODES && prefix != NAMESPACES && !is_input {
             return;
         }
         let (key, now) = match change {
@@ -87,6 +91,7 @@ impl Directory {
         let before = before.as_deref();
         let mut states = before.into_iter().chain(now);
         let (old_site, new_site) = (before.and_then(site_of), now.and_then(site_of));
+        outdated.central |= prefix == NAMESPACES && old_site.is_some() != new_site.is_some();
         match prefix {
             NODES if old_site != new_site => {
                 drop(outdated.nodes.insert(key.to_owned(), new_site.map(Into::into)))
@@ -130,7 +135,7 @@ impl Directory {
 
     /// Computes what is outdated, and brings the watchers up to date. The caches must have all changes of the revision.
     pub(in crate::cacher) fn update(&mut self, caches: &Caches, outdated: Outdated, revision: u64) {
-        let Outdated { nodes, mut sites, shared } = outdated;
+        let Outdated { nodes, mut sites, shared, central } = outdated;
         for (node, site) in &nodes {
             let former = match site {
                 Some(site) => self.nodes.insert(node.clone(), site.clone()),
@@ -162,6 +167,28 @@ impl Directory {
             for cacher in Kind::ALL.iter().filter_map(|(_, prefix)| caches.cacher(prefix)) {
                 cacher.rescope(&|node| nodes.contains_key(node), &changed, revision);
             }
+        }
+        if central {
+            self.update_central(caches, revision);
+        }
+    }
+
+    /// Computes the scope of central nodes, and brings their watchers up to date.
+    fn update_central(&mut self, caches: &Caches, revision: u64) {
+        let namespaces = objects(caches, NAMESPACES, "");
+        let bound: BTreeSet<String> =
+            namespaces.iter().filter(|one| site_of(one).is_some()).map(|one| one.name().to_owned()).collect();
+        let scope = (!bound.is_empty()).then(|| {
+            Arc::new(Scope { site: CENTRAL.to_owned(), since: revision, bound, ..Scope::default() })
+        });
+        // A watch cannot gain or lose its filter, so it ends when the first namespace is bound, or the last is unbound.
+        let ends_watches = scope.is_some() != self.central.scope.is_some();
+        let changed: HashMap<String, Arc<Scope>> =
+            scope.iter().map(|scope| (CENTRAL.to_owned(), Arc::clone(scope))).collect();
+        self.central = Central { scope, since: revision };
+        let published = Kind::ALL.into_iter().filter(|(kind, _)| kind.is_published());
+        for cacher in published.filter_map(|(_, prefix)| caches.cacher(prefix)) {
+            cacher.rescope(&|node| ends_watches && !self.nodes.contains_key(node), &changed, revision);
         }
     }
 

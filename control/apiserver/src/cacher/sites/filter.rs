@@ -14,7 +14,7 @@ use super::{NAMESPACES, NODES, PODS, SERVICE_NAME, SERVICES, SLICES, is_shared, 
 use crate::cacher::Object;
 use crate::views::View;
 
-/// The kinds of which a central node may read all objects, and the gateways' table.
+/// The kinds that every node may list, and the gateways' table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Services,
@@ -39,6 +39,11 @@ impl Kind {
         (Self::PodAddresses, PODS),
         (Self::GatewayTable, "core/configmaps"),
     ];
+
+    /// Whether a node publishes what it gets of this kind at its ports. Central nodes get only their part of these too.
+    pub(super) fn is_published(self) -> bool {
+        matches!(self, Self::Ingresses | Self::GatewayTable)
+    }
 
     pub(crate) fn stored_at(storage_prefix: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|(_, prefix)| *prefix == storage_prefix).map(|(kind, _)| kind)
@@ -148,7 +153,12 @@ impl SiteFilter {
         } else {
             let read =
                 || serde_json::from_str(text(member(tree, "data"), gateway::ENTRY)).unwrap_or_default();
-            let table = parsed.table.get_or_init(read).at_site(&self.scope.site);
+            let whole = parsed.table.get_or_init(read);
+            let table = if self.scope.is_central() {
+                whole.at_central_nodes()
+            } else {
+                whole.at_site(&self.scope.site)
+            };
             json!({"metadata": metadata, "data": {gateway::ENTRY: serde_json::to_string(&table).unwrap_or_default()}})
         };
         // Informers notice a change only by the version, and the part also changes with the scope.

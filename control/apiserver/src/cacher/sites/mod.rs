@@ -3,6 +3,8 @@
 //! The feed keeps a [`Scope`] for each site (`directory`), in step with the caches. A [`SiteFilter`] applies it to one kind
 //! (`filter`), as part of a selection. When a scope changes, its watchers get an event for each object that has come into it or
 //! left it. A list or watch from an earlier revision is then refused as expired, so that its client lists again.
+//!
+//! While a namespace is bound, central nodes have a scope too, which keeps the sites' Ingresses and Gateways from them.
 
 mod directory;
 mod filter;
@@ -34,10 +36,37 @@ pub(crate) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// What a node may see.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
-    /// `None` for a central node, which sees everything.
+    /// `None` for a central node.
     pub(crate) scope: Option<Arc<Scope>>,
     /// The revision before which the node may have seen other objects.
-    pub(crate) since: u64,
+    since: u64,
+    central: Central,
+}
+
+/// What central nodes see of the kinds that nodes publish.
+#[derive(Clone, Debug, Default)]
+struct Central {
+    /// `None` while no namespace is bound: they see everything.
+    scope: Option<Arc<Scope>>,
+    /// The revision at which it last changed.
+    since: u64,
+}
+
+impl Access {
+    /// The filter for a kind; `None` if the node sees all of it.
+    pub(crate) fn filter(&self, kind: Kind) -> Option<SiteFilter> {
+        let central = self.central.scope.as_ref().filter(|_| kind.is_published());
+        self.scope.as_ref().or(central).map(|scope| SiteFilter { kind, scope: Arc::clone(scope) })
+    }
+
+    /// The revision before which the node may have seen other objects of a kind.
+    pub(crate) fn since(&self, kind: Kind) -> u64 {
+        if self.scope.is_none() && kind.is_published() {
+            self.since.max(self.central.since)
+        } else {
+            self.since
+        }
+    }
 }
 
 /// The site of a Node or a Namespace.
@@ -67,6 +96,9 @@ impl Caches {
 
     /// Whether a node's access is still the same. If so, it was valid for whatever has been read from the caches meanwhile.
     pub(crate) fn is_current(&self, node: &str, access: &Access) -> bool {
-        self.sites.read().access(node).is_ok_and(|now| now.since == access.since)
+        self.sites
+            .read()
+            .access(node)
+            .is_ok_and(|now| (now.since, now.central.since) == (access.since, access.central.since))
     }
 }

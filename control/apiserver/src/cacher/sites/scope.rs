@@ -10,6 +10,9 @@ use crate::cacher::Object;
 /// The Services, by namespace and name, that every pod expects.
 const ESSENTIAL: [(&str, &str); 2] = [("default", "kubernetes"), ("kube-system", "kube-dns")];
 
+/// The `site` of the central nodes' scope. No label can have this value.
+pub(super) const CENTRAL: &str = "*";
+
 /// What one site sees, as of a revision. The default is for a machine that has no Node yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Scope {
@@ -17,7 +20,7 @@ pub(crate) struct Scope {
     /// The revision at which it last changed.
     pub(super) since: u64,
     pub(super) nodes: BTreeSet<String>,
-    /// The namespaces that are bound to the site.
+    /// The namespaces that are bound to the site; for central nodes, those that are bound to any site.
     pub(super) bound: BTreeSet<String>,
     /// The unbound namespaces with pods at the site, each with the Services that select such a pod.
     pub(super) fleet: BTreeMap<String, BTreeSet<String>>,
@@ -50,6 +53,11 @@ pub(super) fn is_essential(namespace: &str, service: &str) -> bool {
 }
 
 impl Scope {
+    /// Whether it is that of central nodes, which applies only to Ingresses and the gateways' table.
+    pub(super) fn is_central(&self) -> bool {
+        self.site == CENTRAL
+    }
+
     /// Whether a namespace is bound to the site.
     pub(crate) fn owns(&self, namespace: &str) -> bool {
         self.bound.contains(namespace)
@@ -67,7 +75,9 @@ impl Scope {
 
     /// Whether the site's nodes serve an Ingress.
     pub(crate) fn sees_ingress(&self, ingress: &Object) -> bool {
-        self.owns(ingress.namespace()) || super::is_shared(ingress)
+        let is_bound = self.bound.contains(ingress.namespace());
+        let is_own = if self.is_central() { !is_bound } else { is_bound };
+        is_own || super::is_shared(ingress)
     }
 
     /// Whether a Service of an unbound namespace selects a pod at the site.
