@@ -22,8 +22,6 @@ use sampan_process::components::Components;
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before the address is tried again if another program uses it.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// The ConfigMap with the users' additions to the cluster's DNS; k3s uses the same name.
-const CUSTOM: &str = "coredns-custom";
 
 /// The resolver of a node with these ranges, and its address for pods.
 pub(crate) fn new(
@@ -47,15 +45,16 @@ pub(crate) fn new(
 
 /// Watches the ConfigMap with the users' additions to the cluster's DNS, and applies them.
 pub(crate) fn follow(components: &mut Components, client: kube::Client, resolver: Arc<Resolver>) {
-    let only = &format!("metadata.name={CUSTOM}");
-    let mut entries = Informer::<ConfigMap>::new(Api::namespaced(client, "kube-system"), only);
+    let (namespace, name) = dns::custom::CONFIG_MAP;
+    let only = &format!("metadata.name={name}");
+    let mut entries = Informer::<ConfigMap>::new(Api::namespaced(client, namespace), only);
     entries.on_change(move |change| {
         let data = match change {
             Change::Added(map) | Change::Updated { new: map, .. } => map.data.clone(),
             Change::Deleted(_) => None,
         };
         let custom = Custom::parse(&data.unwrap_or_default());
-        custom.complaints.iter().for_each(|what| tracing::warn!("ConfigMap kube-system/{CUSTOM}: {what}"));
+        custom.complaints.iter().for_each(|what| tracing::warn!("ConfigMap {namespace}/{name}: {what}"));
         resolver.customise(custom);
     });
     components.start("additions to DNS", STOP_TIMEOUT, |shutdown| entries.run(shutdown));

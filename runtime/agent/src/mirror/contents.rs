@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sampan_api::gateway;
 use sampan_api::meta::ObjectMeta;
 use sampan_api::refs::{self, Reference};
+use sampan_network::dns;
 use sampan_network::overlay::POD_CIDRS;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -147,9 +148,11 @@ impl Contents {
         found.extend(volumes.into_iter().map(|name| ("persistentvolumes", String::new(), name)));
         found.extend(self.certificates());
         found.extend(self.gateways());
-        // Without this list, a node that starts offline would not route to its neighbours in other ranges.
-        let (namespace, name) = POD_CIDRS;
-        found.insert(("configmaps", namespace.to_owned(), name.to_owned()));
+        // Without these, a node that starts offline would not route to its neighbours in other ranges, nor resolve the
+        // names that users have added.
+        for (namespace, name) in [POD_CIDRS, dns::custom::CONFIG_MAP] {
+            found.insert(("configmaps", namespace.to_owned(), name.to_owned()));
+        }
         found
     }
 
@@ -291,9 +294,10 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_pod_ranges_is_kept() {
+    fn the_list_of_pod_ranges_and_the_additions_to_dns_are_kept() {
         let mut contents = contents(&[
             ("configmaps/kube-system/sampan-pod-cidrs", json!({})),
+            ("configmaps/kube-system/coredns-custom", json!({})),
             ("configmaps/kube-system/other", json!({})),
         ]);
         assert_eq!(contents.forget_unused(), ["/registry/core/configmaps/kube-system/other"]);

@@ -10,6 +10,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::PORT;
 
+/// Namespace and name of the ConfigMap.
+pub const CONFIG_MAP: (&str, &str) = ("kube-system", "coredns-custom");
+
 /// Directives of CoreDNS that are accepted and ignored: a node does the same anyway, or has no use for it.
 const IGNORED_DIRECTIVES: &[&str] =
     &["errors", "log", "cache", "loop", "reload", "loadbalance", "ready", "health", "prometheus", "bind"];
