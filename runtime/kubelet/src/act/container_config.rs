@@ -46,6 +46,9 @@ pub enum ConfigError {
     /// The container does not get its devices.
     #[error(transparent)]
     Device(#[from] DeviceError),
+    /// The data cap holds back another image of the pod, on whose kind the pod's network depends.
+    #[error("waiting for the image of another container")]
+    OtherImage(#[from] sampan_meter::Wait),
 }
 
 /// What the configuration of one container is built from.
@@ -128,7 +131,7 @@ pub async fn build(
             beside: request.target_container.cloned(),
             relabelled,
             huge_pages: limits::huge_pages_of_container(pod, container, &context.allocatable),
-            with_linux: mixed::runs_with_linux(context, pod, container, image).await,
+            with_linux: mixed::runs_with_linux(context, pod, container, image).await?,
             ..linux::container(pod, container, memory)
         },
     };
