@@ -189,6 +189,25 @@ fn a_first_release_has_not_succeeded_when_a_change_of_the_variables_ends_its_tri
 }
 
 #[test]
+fn a_first_release_is_tried_again_when_the_variables_are_changed_back() {
+    for (broken, failures) in [("", 0), ("1", 1)] {
+        let mut cluster = Cluster::new("a", json!({"siteSelector": {}}));
+        cluster.offer("1");
+        assert!((0..10).any(|_| {
+            cluster.round();
+            cluster.statuses["a"].next.as_ref().is_some_and(|next| next.step == Step::Verifying)
+        }));
+        cluster.site("a").variables.insert("NEW".into(), String::new());
+        cluster.round();
+        cluster.site("a").variables.clear();
+        cluster.broken = broken;
+        assert_eq!(cluster.settle(), ["a"]);
+        let summary = cluster.statuses["a"].site_summary();
+        assert_eq!((summary.failures.len(), summary.running.is_some()), (failures, failures == 0));
+    }
+}
+
+#[test]
 fn sites_keep_a_withdrawn_version_unless_downgrades_are_allowed() {
     let mut cluster = Cluster::running("abc");
     cluster.site("b").variables.insert("BROKEN".into(), String::new());

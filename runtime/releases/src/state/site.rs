@@ -94,8 +94,10 @@ impl Status {
             .map(|wanted| Revision { variables: with_own(wanted), ..wanted.clone() })
             .filter(|wanted| !self.is_refused(wanted));
         let variables = wanted.as_ref().or(self.current.as_ref()).map(with_own).unwrap_or_default();
+        // A first release whose trial was cut short is tried again, also if the variables are changed back.
+        let needs_trial = self.is_unproven && !assignment.is_suspended;
         let is_new = |bundle: &Bundle| {
-            self.current.as_ref().is_none_or(|current| current.bundle.digest != bundle.digest)
+            needs_trial || self.current.as_ref().is_none_or(|current| current.bundle.digest != bundle.digest)
         };
         self.available = wanted.map(|wanted| wanted.bundle).filter(is_new);
         let desired = Desired {
