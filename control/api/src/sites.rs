@@ -14,6 +14,10 @@ pub const SHARED_LABEL: &str = "sampan.dev/shared";
 pub const NAMESPACE_PREFIX: &str = "site-";
 /// The ConfigMap in a site's own namespace that holds the site's variables.
 pub const VARIABLES: &str = "site";
+/// The annotation of a site's own namespace that holds all its updates, with any value but `false`.
+pub const HOLD: &str = "sampan.dev/hold-updates";
+/// What precedes a Release's name in the annotation of that namespace that pins the site to a version.
+pub const PIN_PREFIX: &str = "pin.sampan.dev/";
 
 /// The site that the labels of a Node or a Namespace name.
 pub fn site_of(labels: Option<&BTreeMap<String, String>>) -> Option<&str> {

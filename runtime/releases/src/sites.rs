@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
-use sampan_api::sites;
+use sampan_api::sites::{self, HOLD, PIN_PREFIX};
 use sampan_bundle::Variables;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -14,11 +14,6 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::api;
 use crate::mirror::{Mirrored, mirror};
 use crate::workloads::{condition, text};
-
-/// The annotation of a site's namespace that holds all its updates, with any value but `false`.
-const HOLD: &str = "sampan.dev/hold-updates";
-/// What precedes a Release's name in the annotation that pins a site to a version.
-const PIN_PREFIX: &str = "pin.sampan.dev/";
 
 /// A site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

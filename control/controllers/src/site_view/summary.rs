@@ -12,6 +12,7 @@ use jiff::{Timestamp, ToSpan as _};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
+use sampan_api::sites::{HOLD, PIN_PREFIX};
 use sampan_api::time::format_seconds;
 use sampan_readiness::Readiness;
 use serde_json::{Map, Value, json};
@@ -23,8 +24,6 @@ use crate::node_lifecycle::plan::{lost_since, readiness};
 const MONTH_BYTES: &str = "sampan.dev/month-bytes";
 const MONTH_BEGINS: &str = "sampan.dev/month-begins";
 const MONTH_CAP: &str = "sampan.dev/month-cap";
-const HOLD: &str = "sampan.dev/hold-updates";
-const PIN_PREFIX: &str = "pin.sampan.dev/";
 /// The label that every namespace has, which says nothing about its site.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 /// The longest message, in characters.
