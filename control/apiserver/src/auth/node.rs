@@ -27,6 +27,9 @@ const DNS: (&str, &str) = ("kube-system", "coredns-custom");
 /// The same for the ConfigMap with the ranges of pod addresses.
 const POD_CIDRS: (&str, &str) = ("kube-system", "sampan-pod-cidrs");
 
+/// The end of a refusal that will pass, for example when the watch cache has been reloaded.
+pub(crate) const SITE_UNKNOWN: &str = "its site cannot be determined at the moment";
+
 /// Where pods are kept.
 const PODS: &str = "core/pods";
 
@@ -159,7 +162,7 @@ impl NodeAuthorizer {
     /// The scope of a node's site; `None` for a central node.
     async fn scope(&self, node: &str) -> Result<Option<Arc<Scope>>, &'static str> {
         let access = self.caches.access(node).await;
-        access.map(|access| access.scope).map_err(|_| "its site cannot be determined at the moment")
+        access.map(|access| access.scope).map_err(|_| SITE_UNKNOWN)
     }
 
     /// Refuses a site's node a write to another Node or to another node's pod. Admission would refuse it too, but a patch

@@ -3,7 +3,7 @@
 use sampan_api::field::go_quote;
 use sampan_api::status::{Status, StatusDetails};
 
-use crate::auth::{Attributes, Decision, UserInfo};
+use crate::auth::{Attributes, Decision, SITE_UNKNOWN, UserInfo};
 use crate::call::Call;
 use crate::request::RequestInfo;
 
@@ -26,12 +26,18 @@ pub(crate) async fn may(call: &Call, info: &RequestInfo) -> Result<(), Status> {
     match call.state.authorizer.authorize(&call.user, &attributes).await {
         Decision::Allow(_) => Ok(()),
         Decision::NoOpinion => Err(forbidden(&call.user, info)),
-        Decision::Deny(why) => {
-            let mut status = forbidden(&call.user, info);
-            status.message = format!("{}: {why}", status.message);
-            Err(status)
-        }
+        Decision::Deny(why) => Err(denied(&call.user, info, &why)),
     }
+}
+
+/// 403 with an authorizer's reason; 503 for a node that may be allowed in a moment, so that it tries again.
+fn denied(user: &UserInfo, info: &RequestInfo, why: &str) -> Status {
+    if why.ends_with(SITE_UNKNOWN) {
+        return Status::unavailable(why);
+    }
+    let mut status = forbidden(user, info);
+    status.message = format!("{}: {why}", status.message);
+    status
 }
 
 /// 403 in Kubernetes' words.
@@ -72,6 +78,14 @@ mod tests {
 
     use super::*;
     use crate::request::Query;
+
+    #[test]
+    fn a_node_whose_site_is_unknown_for_a_moment_is_not_forbidden() {
+        let info = RequestInfo::parse(&Method::GET, "/api/v1/namespaces/a/secrets/b", &Query::default());
+        for (why, code) in [(SITE_UNKNOWN, 503), ("no pod of this node refers to this object", 403)] {
+            assert_eq!(denied(&UserInfo::node("n1"), &info, &format!("node \"n1\": {why}")).code, code);
+        }
+    }
 
     #[test]
     fn refusals_read_as_kubernetes_writes_them() {
