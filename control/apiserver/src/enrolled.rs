@@ -11,6 +11,10 @@ use crate::errors::storage_status;
 
 /// The prefix in the store below which enrolment records, for a node's name, a machine's `key` and its `labels`.
 pub const ASSIGNED_LABELS: &str = "/sampan/node-labels/";
+/// The prefix below which enrolment records, for each allocated part of the pod addresses, the `name` of its node.
+pub const NODE_PARTS: &str = "/sampan/node-indexes/";
+/// The key of the cluster's address ranges, among them `cluster-cidr` and `node-cidr-mask-size`.
+pub const CLUSTER_FACTS: &str = "/sampan/cluster-facts";
 /// The prefix of the records with the `key` that owns a node's name.
 const OWNERS: &str = "/sampan/identities/node/";
 

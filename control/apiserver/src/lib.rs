@@ -52,7 +52,7 @@ pub use auth::{
 };
 pub use body::Body;
 pub use encryption::{EncryptionError, EncryptionSettings};
-pub use enrolled::ASSIGNED_LABELS;
+pub use enrolled::{ASSIGNED_LABELS, CLUSTER_FACTS, NODE_PARTS};
 pub use filters::take_websocket_token;
 pub use nodes::{NodeConnector, NodeError};
 pub use oidc::OidcSettings;

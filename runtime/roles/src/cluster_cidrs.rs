@@ -14,7 +14,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 
 /// The key in the store, outside the API's range.
-const KEY: &[u8] = b"/sampan/cluster-facts";
+const KEY: &[u8] = sampan_apiserver::CLUSTER_FACTS.as_bytes();
 /// The second octets of a new cluster's extra ranges, 10.44.0.0/16 and so on: with the first range, they hold 4,096 nodes.
 const DEFAULT_EXTRA: RangeInclusive<u8> = 44..=58;
 

@@ -18,6 +18,7 @@ mod node_restriction;
 mod node_taint;
 mod owner_references;
 mod parsed;
+mod pod_cidrs;
 mod pod_security;
 mod policies;
 mod priority;
@@ -189,6 +190,7 @@ impl Admission {
                 Box::new(node_restriction::NodeRestriction::new(objects.clone())),
                 Box::new(assigned_labels::AssignedLabels(Arc::clone(storage))),
                 Box::new(sites::Sites(objects.clone())),
+                Box::new(pod_cidrs::OwnPodCidrs { objects: objects.clone(), storage: Arc::clone(storage) }),
                 Box::new(certificate_request::CertificateRequest::new(Arc::clone(roles))),
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
                 Box::new(shared_processes::SharedProcesses(is_wasm)),

@@ -477,3 +477,34 @@ async fn a_machine_is_at_its_site_before_it_has_a_node_and_after_that_is_deleted
         assert_eq!(listed(&machine, SERVICES).await, format!("agent till-{site}"));
     }
 }
+
+#[tokio::test]
+async fn a_sites_node_gets_only_the_pod_cidr_that_was_allocated_to_it() {
+    let c = fleet().await;
+    let records = [
+        ("/sampan/cluster-facts", json!({"cluster-cidr": "10.42.0.0/16", "node-cidr-mask-size": "24"})),
+        ("/sampan/identities/node/a2", json!({"key": "k"})),
+        ("/sampan/node-labels/a2", json!({"key": "k", "labels": {SITE: "a"}})),
+        ("/sampan/node-indexes/1", json!({"name": "a1", "since": 0})),
+        ("/sampan/node-indexes/2", json!({"name": "c", "since": 0})),
+        ("/sampan/node-indexes/0@10.44.0.0/16", json!({"name": "a2", "since": 0})),
+    ];
+    let success =
+        records.map(|(key, value)| Op::Put { key: key.into(), value: value.to_string().into() }).into();
+    c.storage.txn(Txn { success, ..Txn::default() }).await.unwrap();
+    let with = |name: &str, cidr: &str| json!({"metadata": {"name": name}, "spec": {"podCIDR": cidr, "podCIDRs": [cidr]}});
+    let refused = node(&c, "a2").post(NODES, &with("a2", "10.42.0.0/24")).await;
+    assert!(refused.refusal(403, "Forbidden").contains("10.42.0.0/24 was not allocated"));
+    node(&c, "a2").post(NODES, &with("a2", "10.44.0.0/24")).await.expect(201);
+    for (name, cidr, expected) in [
+        ("a1", "10.42.9.0/24", 403),
+        ("a1", "10.42.0.0/16", 403),
+        ("a1", "10.42.1.0/24", 200),
+        ("c", "10.42.9.0/24", 200),
+    ] {
+        node(&c, name)
+            .patch(&format!("{NODES}/{name}"), "merge-patch", &with(name, cidr))
+            .await
+            .expect(expected);
+    }
+}

@@ -19,7 +19,7 @@ use crate::JoinError;
 /// The key of the record with the extra ranges, a list of [`ExtraRange`] in JSON.
 pub const EXTRA_RANGES_KEY: &str = "/sampan/extra-pod-ranges";
 /// Below it are the keys `INDEX` for the first range and `INDEX@RANGE` for the others, which version 0.4 skips.
-const PREFIX: &str = "/sampan/node-indexes/";
+const PREFIX: &str = sampan_apiserver::NODE_PARTS;
 const NODES: &str = "/registry/core/nodes/";
 /// A node that has just got its part has no Node object yet.
 const REGISTRATION: SignedDuration = SignedDuration::from_mins(10);
