@@ -379,8 +379,7 @@ pub(crate) fn start(
         shutdown.run_until_cancelled(network.end_forbidden()).await;
     });
     components.start("load balancers", STOP_TIMEOUT, |shutdown| announcer.run(shutdown));
-    let policies = around.network.policies.clone();
-    let client = around.client.clone();
+    let (policies, client) = (around.network.policies.clone(), around.client.clone());
     components.start("policies", STOP_TIMEOUT, |shutdown| policies.follow(client, informers, shutdown));
     let (carrying, families) = (proxy.clone(), families(around.pods));
     components.start("services", STOP_TIMEOUT, |shutdown| async move {

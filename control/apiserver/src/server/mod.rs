@@ -250,18 +250,12 @@ impl ApiServer {
             let authorizer: Arc<dyn Authorizer> =
                 Arc::new(NodeAuthorizer::new(Arc::clone(&caches), authorizer));
             let webhooks = WebhookClient::new(objects.clone(), nodes.clone());
+            let admission =
+                Admission::new(&objects, &storage, &roles, &authorizer, &webhooks, &ranges, config.is_wasm);
             let state = Arc::new(ServerState {
                 catalog: RwLock::new(Arc::new(Catalog::built_in(&encrypted, &caches, strategies, &webhooks))),
                 defined: watch::channel(u64::MAX).0,
-                admission: Admission::new(
-                    &objects,
-                    &storage,
-                    &roles,
-                    &authorizer,
-                    &webhooks,
-                    &ranges,
-                    config.is_wasm,
-                ),
+                admission,
                 storage: encrypted,
                 flows: Flows::new(Arc::clone(&caches)),
                 caches,

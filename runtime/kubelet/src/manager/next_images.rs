@@ -82,8 +82,9 @@ impl Manager {
     /// Pulls and compiles all images, and keeps them from being collected. The error is the message for the user.
     async fn pull_next_images(&self, slot: &Slot, request: &NextImages) -> Result<(), String> {
         let (context, pod) = (&self.context, successor(&slot.pod(), request));
-        let keep =
-            |id: String| drop(context.next_images.lock().entry(slot.uid.clone()).or_default().insert(id));
+        let keep = |id: String| {
+            context.next_images.lock().entry(slot.uid.clone()).or_default().insert(id);
+        };
         for container in spec::main_containers(&pod) {
             let pulled = stand_in::ensure(context, &pod, container).await;
             let image = container.image.as_deref().unwrap_or_default();
