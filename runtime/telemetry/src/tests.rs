@@ -186,9 +186,10 @@ async fn a_refused_batch_is_counted_and_does_not_block_the_next() {
 #[tokio::test]
 async fn an_expired_token_keeps_the_backlog() {
     let node = Node::new();
+    let (worker, _) = node.start(401);
     node.write("job", "0.log", 0..3000);
     node.delete("job");
-    finish(node.start(401).0).await;
+    finish(worker).await;
     finish(node.start(403).0).await;
     finish(node.start(200).0).await;
     assert_eq!((node.numbers("job"), node.dropped("pod-logs")), (Vec::from_iter(0..3000), 0));

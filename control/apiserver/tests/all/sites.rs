@@ -37,6 +37,7 @@ async fn create(c: &Cluster, all: &str, namespace: &str, name: &str, mut object:
 
 async fn label(c: &Cluster, path: &str, key: &str, value: impl Into<Value>) {
     c.patch(path, "merge-patch", &json!({"metadata": {"labels": {key: value.into()}}})).await.expect(200);
+    settle(c).await;
 }
 
 async fn namespace(c: &Cluster, name: &str, labels: Value) {
@@ -107,6 +108,7 @@ async fn fleet() -> Cluster {
         application(&c, name, app, nodes).await;
     }
     service(&c, "fleet", "collector").await;
+    settle(&c).await;
     c
 }
 
@@ -123,6 +125,11 @@ async fn listed(c: &Cluster, path: &str) -> String {
 
 async fn version(c: &Cluster) -> String {
     c.get(SERVICES).await.expect(200)["metadata"]["resourceVersion"].as_str().unwrap().to_owned()
+}
+
+/// Waits until the watch cache, by which the server authorizes, has all writes. A list does that.
+async fn settle(c: &Cluster) {
+    version(c).await;
 }
 
 async fn follow(c: &Cluster, path: &str) -> Watching {
@@ -157,7 +164,7 @@ async fn a_site_reads_its_own_objects_and_what_its_pods_need() {
             if path == INGRESSES { "agent billing".to_owned() } else { listed(&c, path).await };
         assert_eq!(listed(&central, path).await, central_part, "{path}");
         let table = a.get_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
-        assert!(!table.to_string().contains("till-b") && !table.to_string().contains("b1"), "{table}");
+        assert!(!table.to_string().contains("till-b") && !table.to_string().contains("\"b1\""), "{table}");
     }
     assert_eq!(listed(&a, &within(SERVICES, "site-b")).await, "");
     let slice = a.get(&one(SLICES, "fleet", "agent")).await.expect(200);

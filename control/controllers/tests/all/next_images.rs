@@ -49,6 +49,13 @@ async fn the_old_pod_runs_until_the_image_is_there(kind: &str, mut spec: Value) 
     };
     apply("app:1").await;
     let first = only_pod(&cluster, "app:1", None).await;
+    // A pod that the controller has not seen running is replaced at once.
+    until("the workload is ready", async || {
+        let workload = workloads.get("w").await.ok()?;
+        let status = workload.data.get("status")?;
+        (status.get("numberReady").or(status.get("readyReplicas"))? == 1).then_some(())
+    })
+    .await;
 
     // An image that never comes costs nothing, and the update can be undone.
     apply("app:typo").await;

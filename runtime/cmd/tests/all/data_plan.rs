@@ -98,7 +98,8 @@ async fn a_refused_token_is_not_tried_again_at_the_next_start_but_another_is() {
     until("the pause", &agent, || async { agent.errors().contains("the next begins in").then_some(()) })
         .await;
     agent.stop();
-    agent.set_arguments(&arguments(good.as_str()));
+    agent.set_arguments(&["agent", "--local-listen-port", "0"]);
+    agent.add_arguments(&arguments(good.as_str()));
     agent.spawn();
     node_ready(&server.client().await, &agent, "True").await;
 }
