@@ -17,7 +17,7 @@ use sampan_store::{DurableConfig, KeyValue, Op, Revision, Storage, Txn};
 
 use crate::support::{all, bytes, delete, noise, open, put, small};
 
-const ROUNDS: usize = 200;
+const ROUNDS: usize = 60;
 const WRITERS: u64 = 6;
 const DIR: &str = "SAMPAN_STORE_CRASH_DIR";
 

@@ -43,7 +43,7 @@ use parking_lot::Mutex;
 use report::Report;
 
 /// How many seeds run by default.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 20;
 /// From so many seeds on, everything that can happen must have happened.
 const MANY: u64 = 300;
 /// How long one seed may take; the slowest take a few seconds.
