@@ -47,6 +47,8 @@ pub struct Context {
     pub status_unknown: Notify,
     /// Notified when the node's object says that the node is not ready, whoever has written that.
     pub status_unready: Notify,
+    /// Notified when the object of a site's node was deleted.
+    pub site_node_deleted: Notify,
     /// Notified when the node's status must be written again.
     pub report: Notify,
     /// The node's data plan in the API.

@@ -113,6 +113,7 @@ impl Kubelet {
             allocatable,
             status_unknown: Notify::new(),
             status_unready: Notify::new(),
+            site_node_deleted: Notify::new(),
             report: Notify::new(),
             data_plan: Mutex::default(),
             ledger: Mutex::default(),
@@ -228,7 +229,9 @@ impl Kubelet {
             drop(manager.all());
             delegate.as_ref().is_some_and(|delegate| delegate(period))
         };
-        sampan_util::spawn(lease::run(client, node.clone(), period, is_delegated, background.clone()));
+        let shared = context.clone();
+        let uid = move || shared.node.read().uid.clone();
+        sampan_util::spawn(lease::run(client, node.clone(), uid, period, is_delegated, background.clone()));
         sampan_util::spawn(self.node_informer().run(background.clone()));
         sampan_util::spawn(background.clone().run_until_cancelled_owned(data_plan::run(context.clone())));
         if let Some(link) = config.link.clone() {
@@ -255,8 +258,12 @@ impl Kubelet {
         let only = &format!("metadata.name={}", context.config.node_name);
         let mut informer = Informer::new(Api::all(context.config.client.clone()), only);
         informer.on_change(move |change| {
+            let node = change.object();
             if !matches!(change, Change::Deleted(_)) {
-                update_node_view(&context, change.object());
+                update_node_view(&context, node);
+            } else if sampan_api::sites::site_of(node.metadata.labels.as_ref()).is_some() {
+                // Nobody may be at a site to restart it. A central node stays away, as scripts that retire machines expect.
+                context.site_node_deleted.notify_one();
             }
         });
         informer

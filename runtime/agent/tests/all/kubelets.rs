@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use sampan_agent::Agent;
 use sampan_kubelet::{Config, Kubelet};
 use sampan_network::{Addressing, PodNetwork, RangeConfig};
@@ -45,6 +46,7 @@ impl TestNode {
         config.link = Some(agent.api_link());
         config.clock_skew = Some(agent.clock_skew());
         config.periods.node_check = Duration::from_millis(500);
+        config.periods.lease = Duration::from_secs(1);
         let kubelet = Kubelet::new(config).await.unwrap();
         agent.router().connect(kubelet.server());
         let stop = CancellationToken::new();
@@ -216,6 +218,46 @@ async fn a_node_whose_object_was_deleted_meanwhile_registers_again() {
     })
     .await;
     assert_ne!(first.metadata.uid, again.metadata.uid);
+    node.stop.cancel();
+    node.kubelet.await.unwrap();
+    node.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sites_node_registers_again_while_it_stays_connected() {
+    let authority = Authority::new();
+    let [one] = servers(&authority, ["one"]).await;
+    set_servers(&[&one], Some(&one));
+    let nodes: Api<Node> = Api::all(one.admin());
+    let first: Node = from(json!({"metadata": {"name": "n1", "labels": {"sampan.dev/site": "a"}}}));
+    let first = nodes.create(&PostParams::default(), &first).await.unwrap();
+    let dir = DataDir(tempfile::tempdir().unwrap());
+    let node = TestNode::start(&authority, dir.0.path(), vec![one.address()], FakeRuntime::new()).await;
+    let is_ready = |node: &Node| {
+        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    };
+    let ready = || async { nodes.get("n1").await.ok().filter(is_ready) };
+    eventually("it reports", ready).await;
+    // Its response shows that the kubelet watches its Node.
+    let unknown = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    nodes.patch_status("n1", &PatchParams::default(), &Patch::Merge(unknown)).await.unwrap();
+    eventually("it contradicts", ready).await;
+
+    nodes.delete("n1", &DeleteParams::default()).await.unwrap();
+    let again = eventually("it registers again", ready).await;
+    assert_ne!(first.metadata.uid, again.metadata.uid);
+    let leases: Api<Lease> = Api::namespaced(one.admin(), "kube-node-lease");
+    eventually("the new Node owns the lease", || async {
+        let owner = leases.get("n1").await.ok()?.metadata.owner_references?.pop()?;
+        if Some(&owner.uid) == again.metadata.uid.as_ref() {
+            return Some(());
+        }
+        // As the garbage collector does.
+        leases.delete("n1", &DeleteParams::default()).await.unwrap();
+        None
+    })
+    .await;
     node.stop.cancel();
     node.kubelet.await.unwrap();
     node.agent.stop().await;

@@ -206,13 +206,22 @@ impl NodeController {
                     }
                 }
                 () = self.context.report.notified() => {}
-                () = reconnected(&mut link) => {
-                    // The servers may have an old object of the node, or none.
+                () = self.registration_due(&mut link) => {
                     if let Some(node) = self.register(&shutdown).await {
                         held = node.status.as_ref().map(to_json).unwrap_or(Value::Null);
                     }
                     (written, retry) = (None, RETRY);
                 }
+            }
+        }
+    }
+
+    /// Waits until the servers may have an old object of the node, or none.
+    async fn registration_due(&self, link: &mut Option<watch::Receiver<ApiLink>>) {
+        tokio::select! {
+            () = reconnected(link) => {}
+            () = self.context.site_node_deleted.notified() => {
+                tracing::warn!("the Node of this site's machine was deleted; registering it again");
             }
         }
     }

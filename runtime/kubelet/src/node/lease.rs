@@ -17,17 +17,20 @@ const SECONDS: i32 = 40;
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Renews the lease of `node` every `period` until `shutdown`, except while `is_delegated` returns that a server does.
+/// `uid` returns the UID of the node's present object: a lease that a deleted one owns is collected as garbage.
 pub async fn run(
     client: kube::Client,
-    node: Node,
+    mut node: Node,
+    uid: impl Fn() -> String + Send,
     period: Duration,
     is_delegated: impl Fn() -> bool + Send,
     shutdown: CancellationToken,
 ) {
     let leases: Api<Lease> = Api::namespaced(client, NAMESPACE);
-    let mut held = None;
+    let mut held: Option<Lease> = None;
     loop {
-        let known = held.take();
+        node.metadata.uid = Some(uid()).filter(|uid| !uid.is_empty());
+        let known = held.take().filter(|lease| !has_other_owner(lease, &node));
         let renewed = if is_delegated() { Ok(None) } else { renew(&leases, &node, known).await.map(Some) };
         let pause = match renewed {
             Ok(lease) => {
@@ -44,6 +47,12 @@ pub async fn run(
             () = tokio::time::sleep(pause) => {}
         }
     }
+}
+
+/// Whether a lease belongs to an earlier object of the node. Writing it unread might bring it back after its deletion.
+fn has_other_owner(lease: &Lease, node: &Node) -> bool {
+    let mut owners = lease.metadata.owner_references.iter().flatten();
+    owners.any(|owner| Some(&owner.uid) != node.metadata.uid.as_ref())
 }
 
 /// Renews a known lease; otherwise reads it, or creates it.
