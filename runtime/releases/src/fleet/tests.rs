@@ -92,10 +92,14 @@ impl Cluster {
                 assert!(self.status.bundles().any(|kept| *kept == next.revision.bundle));
                 let is_broken = next.revision.bundle.version == self.broken
                     || state.site.variables.contains_key("BROKEN");
+                // The variable `INVALID` lists the versions that a site rejects.
+                let invalid = state.site.variables.get("INVALID");
+                let is_invalid = invalid.is_some_and(|all| all.contains(&next.revision.bundle.version));
                 let window = self.spec.window.in_zone(assignment.time_zone.as_deref());
                 let report = match next.step {
                     Step::Preparing if next.has_leftovers => Report::LeftoversRemoved,
                     Step::Preparing => Report::Prepared(Naming::Pinned, BTreeSet::new()),
+                    Step::Checking if is_invalid => Report::Failed("it is invalid".into()),
                     Step::Waiting if window.next_opening(NOW) != Ok(None) => Report::Pending(String::new()),
                     Step::Waiting => Report::Cleared(Switch::default()),
                     Step::Verifying if is_broken => Report::Failed("it broke".into()),
@@ -276,4 +280,32 @@ fn a_version_that_breaks_during_the_probation_is_not_good_any_more() {
     cluster.plug("d", true);
     cluster.settle();
     assert_eq!(cluster.versions(), "1211");
+}
+
+#[test]
+fn a_rejection_ends_when_the_sites_variables_are_corrected() {
+    for versions in [&[][..], &["2"][..]] {
+        let mut cluster = Cluster::running("a");
+        cluster.site("a").variables.insert("INVALID".into(), "12".into());
+        cluster.settle();
+        for version in versions {
+            cluster.release(version);
+        }
+        assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("1", "Rejected"));
+        cluster.site("a").variables.clear();
+        cluster.settle();
+        let expected = (versions.last().copied().unwrap_or("1"), "Ready");
+        assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), expected);
+    }
+}
+
+#[test]
+fn a_rejection_ends_when_the_site_gets_another_version() {
+    let mut cluster = Cluster::running("a");
+    cluster.site("a").variables.insert("INVALID".into(), "2".into());
+    cluster.settle();
+    cluster.release("2");
+    assert_eq!(cluster.statuses["a"].phase, "Rejected");
+    cluster.release("3");
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("3", "Ready"));
 }

@@ -287,6 +287,15 @@ impl Status {
 
     /// Begins, replaces or drops the update, as far as it has not touched anything.
     pub(crate) fn plan(&mut self, desired: &Desired, now: Timestamp) -> Vec<PendingEvent> {
+        if let Ok(variables) = &desired.variables {
+            // A rejection with other variables says nothing about these.
+            self.rejected.retain(|rejected| rejected.variables.as_ref().is_none_or(|then| then == variables));
+        }
+        self.plan_update(desired, now)
+    }
+
+    /// The part of [`Self::plan`] that sites share. They have their own rule for which rejections are outdated.
+    fn plan_update(&mut self, desired: &Desired, now: Timestamp) -> Vec<PendingEvent> {
         self.expire_rejections(desired.generation, now);
         self.configured = desired.is_configured;
         self.variables_error = desired.variables.as_ref().err().map(|error| chain(error));

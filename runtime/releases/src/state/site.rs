@@ -77,6 +77,17 @@ impl Status {
         self.current.as_ref().filter(|current| !is_in_doubt && !has_failed(current)).map(Revision::key)
     }
 
+    /// Forgets the rejections with other variables of the site, and those of revisions that it is no longer to run.
+    fn drop_outdated_rejections(&mut self, assignment: &Assignment, own: &str) {
+        let revisions = self.current.iter().chain(&assignment.wanted);
+        let keys: Vec<_> = revisions.map(Revision::key).chain(assignment.ahead.iter().cloned()).collect();
+        self.rejected.retain(|rejected| {
+            let variables = rejected.variables.as_deref().unwrap_or_default();
+            let key = RevisionKey::new(&rejected.digest, variables);
+            split_variables(variables).1 == own && (assignment.wanted.is_none() || keys.contains(&key))
+        });
+    }
+
     /// [`Self::plan`] for a site. `own` is the key of its own variables.
     pub(crate) fn follow(
         &mut self,
@@ -86,6 +97,7 @@ impl Status {
         now: Timestamp,
     ) -> Vec<PendingEvent> {
         self.expire_rejections(generation, now);
+        self.drop_outdated_rejections(assignment, own);
         self.restriction.clone_from(&assignment.restriction);
         let with_own =
             |revision: &Revision| format!("{}{SEPARATOR}{own}", split_variables(&revision.variables).0);
@@ -107,7 +119,7 @@ impl Status {
             variables: Ok(variables),
         };
         let is_first = self.current.is_none();
-        let events = self.plan(&desired, now);
+        let events = self.plan_update(&desired, now);
         self.is_unproven |= is_first && self.current.is_some();
         events
     }

@@ -125,6 +125,15 @@ fn a_rejected_release_touches_nothing_and_is_checked_again_later() {
 }
 
 #[test]
+fn a_rejection_of_variables_ends_when_they_are_changed_back() {
+    let mut status = running("1");
+    run(&mut status, "bad", Some(Step::Checking));
+    assert_eq!(status.phase, "Rejected");
+    assert!(run(&mut status, "", None).0.is_empty());
+    assert_eq!(status.phase, "Ready");
+}
+
+#[test]
 fn a_first_release_that_is_late_stays_until_it_is_ready_or_replaced() {
     let mut status = Status::default();
     offer(&mut status, "1").unwrap();
