@@ -146,7 +146,7 @@ pub fn run(
     let recount = resource_quota::Recount::new(informers);
     tasks.spawn(resource_quota::run(client.clone(), recount.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(garbage_collector::run(client.clone(), recount, informers, shutdown.clone()).boxed());
-    tasks.spawn(site_view::run(client.clone(), config.nodes.grace, informers, shutdown.clone()).boxed());
+    tasks.spawn(site_view::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(node_lifecycle::run(client.clone(), config.nodes, informers, shutdown.clone()).boxed());
     tasks.spawn(endpoint_slice::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(autoscaler::run(client.clone(), informers, shutdown.clone()).boxed());

@@ -198,6 +198,15 @@ impl Connection {
         self.keep_alive().filter(|_| self.is_metered()).map_or(Duration::ZERO, KeepAlive::overdue)
     }
 
+    /// A count that grows only when something arrives. [`Self::traffic`] over TCP also has estimated acknowledgements.
+    #[must_use]
+    pub fn arrivals(&self) -> u64 {
+        match &self.0.link {
+            Link::Quic(connection) => connection.stats().udp_rx.datagrams,
+            Link::Tcp(handle) => handle.reads(),
+        }
+    }
+
     /// The traffic of this connection.
     #[must_use]
     pub fn traffic(&self) -> Traffic {

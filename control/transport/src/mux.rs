@@ -309,6 +309,11 @@ impl Handle {
         *self.0.state.traffic.lock()
     }
 
+    /// How often bytes came in.
+    pub(crate) fn reads(&self) -> u64 {
+        self.0.state.reads.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn keep_alive(&self) -> Option<Arc<KeepAlive>> {
         self.0.keep_alive.clone()
     }

@@ -71,12 +71,17 @@ async fn keep_renewing(
     connection: &Connection,
     api: &LocalService,
 ) -> Option<()> {
-    renew(connection, api).await?;
+    let (mut arrivals, mut heard) = (connection.arrivals(), Timestamp::now());
+    renew(connection, heard, api).await?;
     write.write_u8(0).await.ok()?;
     write.flush().await.ok()?;
     loop {
         due(connection, period).await;
-        renew(connection, api).await?;
+        let count = connection.arrivals();
+        if count != arrivals {
+            (arrivals, heard) = (count, Timestamp::now());
+        }
+        renew(connection, heard, api).await?;
     }
 }
 
@@ -97,15 +102,19 @@ async fn due(connection: &Connection, period: Duration) {
     }
 }
 
-/// Renews the lease, and records the node's traffic in it for the dashboard.
-async fn renew(connection: &Connection, api: &LocalService) -> Option<()> {
+/// Renews the lease, and records the node's traffic in it for the dashboard. A metered node's lease is renewed between its
+/// keep-alives too, so it also gets the time when the node was `heard`, and the renewal for which that holds.
+async fn renew(connection: &Connection, heard: Timestamp, api: &LocalService) -> Option<()> {
+    let now = format!("{:.6}", Timestamp::now());
     let (node, traffic) = (&connection.peer().name, connection.peer_traffic());
     let patch = serde_json::json!({
         "metadata": {"annotations": {
             "sampan.dev/link-sent-bytes": traffic.received.to_string(),
             "sampan.dev/link-received-bytes": traffic.sent.to_string(),
+            "sampan.dev/link-heard-at": format!("{heard:.0}"),
+            "sampan.dev/link-renewed-at": now,
         }},
-        "spec": {"renewTime": format!("{:.6}", Timestamp::now())},
+        "spec": {"renewTime": now},
     });
     let request =
         Request::patch(format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}"))

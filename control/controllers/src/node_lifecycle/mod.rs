@@ -14,6 +14,9 @@ use std::time::Duration;
 use sampan_client::SharedInformers;
 use tokio_util::sync::CancellationToken;
 
+/// The annotation of a site's node with the last contact before its latest outage; absent if that is unknown.
+pub(crate) const LAST_CONTACT: &str = "sampan.dev/last-contact";
+
 /// When a node counts as lost.
 #[derive(Clone, Debug)]
 pub struct NodeLifecycleConfig {

@@ -11,11 +11,14 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, ObjectReference, Taint};
 use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
+use sampan_api::sites::site_of;
+use sampan_api::time::format_seconds;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::LAST_CONTACT;
 use super::heartbeats::Heartbeats;
 use super::plan::{plan, readiness, unready};
 use crate::ControllerError;
@@ -104,6 +107,15 @@ impl NodeMonitor {
         Ok(left.map_or(Next::Wait, Next::After))
     }
 
+    /// The patch of a node's annotations at the beginning of an outage. It also removes the contact of an earlier one.
+    fn contact_annotations(&self, name: &str, node: &Node) -> Option<Value> {
+        let contact = self.heartbeats.lock().last_contact(name, Instant::now(), Timestamp::now());
+        let contact = site_of(node.metadata.labels.as_ref()).and(contact).map(format_seconds);
+        let has_earlier = node.metadata.annotations.iter().any(|held| held.contains_key(LAST_CONTACT));
+        let begins = readiness(node) != Some("Unknown");
+        (begins && (contact.is_some() || has_earlier)).then(|| json!({LAST_CONTACT: contact}))
+    }
+
     async fn write_conditions(
         &self,
         name: &str,
@@ -111,10 +123,15 @@ impl NodeMonitor {
         conditions: &[NodeCondition],
     ) -> Result<(), ControllerError> {
         // The version makes this fail where the node has written since: then it is alive.
-        let patch = json!({
+        let mut patch = json!({
             "metadata": {"uid": node.metadata.uid, "resourceVersion": node.metadata.resource_version},
             "status": {"conditions": conditions},
         });
+        if let Some(annotations) = self.contact_annotations(name, node)
+            && let Some(metadata) = patch.get_mut("metadata").and_then(Value::as_object_mut)
+        {
+            metadata.insert("annotations".to_owned(), annotations);
+        }
         let api = Api::<Node>::all(self.client.clone());
         let written = api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)).await;
         ignore_stale(written).map_err(ControllerError::api(format!("writing the conditions of node {name}")))

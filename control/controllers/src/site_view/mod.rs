@@ -90,10 +90,9 @@ impl Triggers {
     }
 }
 
-/// Adds the controller's handlers; the future is the controller. A node is lost `grace` after its last sign of life.
+/// Adds the controller's handlers; the future is the controller.
 pub(crate) fn run(
     client: kube::Client,
-    grace: Duration,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static + use<> {
@@ -124,7 +123,7 @@ pub(crate) fn run(
         if !(is_synced && sites.synced().await && releases.synced().await) {
             return;
         }
-        let view = Arc::new(SiteView { api, grace, sites, releases, nodes, namespaces, workloads });
+        let view = Arc::new(SiteView { api, sites, releases, nodes, namespaces, workloads });
         run_workers("site-view", queue, WORKERS, stop, move |site: String| {
             let view = view.clone();
             async move { view.reconcile(&site).await }
@@ -169,7 +168,6 @@ fn watch_releases(
 
 struct SiteView {
     api: Api<DynamicObject>,
-    grace: Duration,
     sites: Reader<DynamicObject>,
     releases: Reader<DynamicObject>,
     nodes: Reader<Node>,
@@ -210,10 +208,9 @@ impl SiteView {
         } else {
             Vec::new()
         };
-        let (now, grace) = (Timestamp::now(), self.grace);
+        let now = Timestamp::now();
         let before = held.as_ref().and_then(|held| held.data.get("status")).unwrap_or(&Value::Null);
-        let observed =
-            Observed { nodes: &nodes, namespace, releases: &releases, problems, before, grace, now };
+        let observed = Observed { nodes: &nodes, namespace, releases: &releases, problems, before, now };
         let summary = summarize(&observed);
         let mut wanted =
             held.as_deref().cloned().unwrap_or_else(|| DynamicObject::new(site, &resource("Site", "sites")));

@@ -18,6 +18,7 @@ use sampan_readiness::Readiness;
 use serde_json::{Map, Value, json};
 
 use super::health::Problem;
+use crate::node_lifecycle::LAST_CONTACT;
 use crate::node_lifecycle::clones::clone_warning;
 use crate::node_lifecycle::plan::{lost_since, readiness};
 
@@ -39,8 +40,6 @@ pub(super) struct Observed<'a> {
     pub(super) problems: Vec<Problem>,
     /// The Site's status so far.
     pub(super) before: &'a Value,
-    /// The time from a node's last sign of life until it is lost.
-    pub(super) grace: Duration,
     pub(super) now: Timestamp,
 }
 
@@ -85,7 +84,7 @@ pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
     let running = |one: &Arc<DynamicObject>| Some(format!("{}:{}", one.name_any(), running_version(one)?));
     let status = [
         ("state", json!(state)),
-        ("lastSeen", json!(last_seen(observed).filter(|_| online == 0).map(format_seconds))),
+        ("lastSeen", json!(last_seen(nodes).filter(|_| online == 0).map(format_seconds))),
         ("nodes", json!(format!("{online}/{}", nodes.len()))),
         ("health", json!(health)),
         ("message", joined(message, "; ")),
@@ -138,11 +137,10 @@ fn conditions(health: &str, cause: Option<&str>, observed: &Observed<'_>) -> Val
     }
 }
 
-/// By the servers' clock: a node's own may be wrong, and its lease does not survive a restart of the servers.
-fn last_seen(observed: &Observed<'_>) -> Option<Timestamp> {
-    let has_reported = |node: &&Arc<Node>| sampan_version(node).is_some();
-    let lost = observed.nodes.iter().filter(has_reported).filter_map(|node| lost_since(node)).max()?;
-    lost.checked_sub(observed.grace).ok()
+/// The last contact with the node that was lost last, if it is known.
+fn last_seen(nodes: &[Arc<Node>]) -> Option<Timestamp> {
+    let reported = nodes.iter().filter(|node| sampan_version(node).is_some());
+    reported.max_by_key(|node| lost_since(node))?.annotations().get(LAST_CONTACT)?.parse().ok()
 }
 
 fn sampan_version(node: &Node) -> Option<&str> {

@@ -20,19 +20,22 @@ fn node(ready: &str, version: &str, annotations: Value) -> Arc<Node> {
 }
 
 fn observed(nodes: &[Arc<Node>]) -> Observed<'_> {
-    let (grace, now) = (Duration::from_secs(40), "2026-03-14T00:00:00Z".parse().unwrap());
-    Observed { nodes, namespace: None, releases: &[], problems: Vec::new(), before: &Value::Null, grace, now }
+    let now = "2026-03-14T00:00:00Z".parse().unwrap();
+    Observed { nodes, namespace: None, releases: &[], problems: Vec::new(), before: &Value::Null, now }
 }
 
 #[test]
 fn the_state_follows_the_nodes() {
     let plain = |ready| node(ready, "0.5.0", json!({}));
     let cloned = |ready| node(ready, "0.5.0", json!({"sampan.dev/cloned": "192.0.2.1,192.0.2.2"}));
+    let heard = |ready| node(ready, "0.5.0", json!({"sampan.dev/last-contact": "2026-03-10T11:58:00Z"}));
     for (nodes, expected) in [
         (vec![], json!(["Empty", "0/0", "Unknown", null])),
         (vec![plain("True"), plain("False")], json!(["Online", "2/2", "Ready", null])),
         (vec![plain("True"), plain("Unknown")], json!(["Partial", "1/2", "Ready", null])),
-        (vec![plain("Unknown")], json!(["Offline", "0/1", "Unknown", "2026-03-10T12:00:00Z"])),
+        (vec![heard("True")], json!(["Online", "1/1", "Ready", null])),
+        (vec![heard("Unknown")], json!(["Offline", "0/1", "Unknown", "2026-03-10T11:58:00Z"])),
+        (vec![plain("Unknown")], json!(["Offline", "0/1", "Unknown", null])),
         (vec![Arc::default()], json!(["Offline", "0/1", "Unknown", null])),
         (vec![cloned("True")], json!(["Cloned", "1/1", "Ready", null])),
     ] {

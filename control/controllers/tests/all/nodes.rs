@@ -198,3 +198,26 @@ async fn a_new_pod_of_an_unreachable_node_gets_its_own_time() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sites_node_that_is_lost_gets_the_last_contact_that_its_server_had() {
+    let cluster = cluster_with_grace(GRACE).await;
+    let nodes = Api::<Node>::all(cluster.client.clone());
+    let node = json!({"metadata": {"name": "a", "labels": {"sampan.dev/site": "a"}}});
+    nodes.create(&PostParams::default(), &serde_json::from_value(node).unwrap()).await.unwrap();
+    beat(&cluster, "a").await;
+    let leases = Api::<Lease>::namespaced(cluster.client.clone(), "kube-node-lease");
+    let heard = "2020-01-01T00:00:00Z";
+    for _ in 0..5 {
+        let now = format!("{:.6}", Timestamp::now());
+        let annotations = json!({"sampan.dev/link-heard-at": heard, "sampan.dev/link-renewed-at": now});
+        let patch = json!({"metadata": {"annotations": annotations}, "spec": {"renewTime": now}});
+        leases.patch("a", &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
+        tokio::time::sleep(GRACE / 20).await;
+    }
+    let contact = until("it is lost", async || {
+        nodes.get("a").await.unwrap().annotations().get("sampan.dev/last-contact").cloned()
+    })
+    .await;
+    assert_eq!(contact, heard);
+}

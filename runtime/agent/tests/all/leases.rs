@@ -40,7 +40,11 @@ async fn the_connection_stands_for_the_lease_until_the_kubelet_hangs() {
         let time = eventually("the server renews the lease", reporting).await;
         last = Some(time);
     }
-    let annotations = leases.get("n1").await.unwrap().metadata.annotations.unwrap();
+    let lease = leases.get("n1").await.unwrap();
+    let (annotations, renewal) =
+        (lease.metadata.annotations.unwrap(), lease.spec.unwrap().renew_time.unwrap().0);
+    assert_eq!(annotations["sampan.dev/link-renewed-at"], format!("{renewal:.6}"));
+    assert!(annotations["sampan.dev/link-heard-at"][..19] <= annotations["sampan.dev/link-renewed-at"][..19]);
     assert!(annotations["sampan.dev/link-sent-bytes"].parse::<u64>().unwrap() > 1200);
     eventually("the renewals end without reports", || async {
         let before = renewed().await;
