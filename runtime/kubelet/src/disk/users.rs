@@ -49,11 +49,15 @@ impl Users {
     }
 
     /// Keeps the node's summary of the largest users current, and records an event when others become the largest.
-    pub(crate) async fn update(&mut self, manager: &Manager) {
+    /// The pressure lasts for a while after the disk `is_full`; meanwhile the summary goes on naming those that filled it.
+    pub(crate) async fn update(&mut self, manager: &Manager, is_full: bool) {
         let context = manager.context();
         if !context.node.read().pressures.disk {
             *self = Self::default();
             context.node.write().disk_users = None;
+            return;
+        }
+        if !is_full {
             return;
         }
         let (disk, begun) = (machine::disk(&context.config.data_dir), Instant::now());

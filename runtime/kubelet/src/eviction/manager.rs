@@ -85,7 +85,8 @@ impl EvictionManager {
                     let shortage = self.measure();
                     // Before an eviction, which would remove the evidence; but a lack of memory cannot wait for a walk of the disk.
                     if shortage.as_ref().is_none_or(|shortage| shortage.signal != Signal::MemoryAvailable) {
-                        self.users.update(&self.manager).await;
+                        let is_full = self.state.lacks_disk(&self.manager.context().config.eviction);
+                        self.users.update(&self.manager, is_full).await;
                     }
                     let Some(shortage) = shortage else { break };
                     if !reclaim(&self.manager, &shortage, self.users.largest_excess()).await {

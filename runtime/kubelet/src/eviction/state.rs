@@ -82,6 +82,12 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Whether a disk was past a threshold at the last measurement. The pressure lasts longer.
+    pub(crate) fn lacks_disk(&self, eviction: &Eviction) -> bool {
+        let mut exceeded = self.since.keys().filter_map(|index| eviction.thresholds.get(*index));
+        exceeded.any(|threshold| resource(threshold.signal) == Resource::Disk)
+    }
+
     /// Evaluates a measurement.
     pub(crate) fn evaluate(
         &mut self,
@@ -219,6 +225,18 @@ mod tests {
                 (4, 120, true, None),
             ],
         );
+    }
+
+    #[test]
+    fn a_disk_that_was_freed_is_not_lacking_while_its_pressure_lasts() {
+        let (mut state, eviction) = (State::default(), Eviction::default());
+        for (time, available_bytes, lacks) in [(0, 1, true), (10, 99, false)] {
+            let pods = Disk { capacity_bytes: 100, available_bytes, inodes: 100, inodes_free: 50 };
+            let memory = Memory { total: 8 << 30, available: 4 << 30 };
+            let measured = Observation { memory, pods, images: Disk::default(), pids: (1000, 100) };
+            let (pressures, _) = state.evaluate(&measured, &eviction, at(time));
+            assert_eq!((pressures.disk, state.lacks_disk(&eviction)), (true, lacks));
+        }
     }
 
     #[test]
