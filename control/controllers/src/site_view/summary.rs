@@ -76,8 +76,10 @@ pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
     let data_cap =
         nodes.iter().filter(|node| month(node, now).is_some()).filter_map(|node| data_cap(node)).max();
     let failure = observed.releases.iter().find_map(|release| failure(release));
-    let message =
-        [clone, cause.clone(), failure, data_cap.map(|(_, text)| text.to_owned())].into_iter().flatten();
+    let pressure = nodes.iter().find_map(|node| pressure(node));
+    let message = [clone, cause.clone(), failure, pressure, data_cap.map(|(_, text)| text.to_owned())]
+        .into_iter()
+        .flatten();
     let months: Vec<(u64, Timestamp)> = nodes.iter().filter_map(|node| month(node, now)).collect();
     let bytes = months.iter().map(|(bytes, _)| *bytes).reduce(u64::saturating_add);
     let versions: BTreeSet<&str> = nodes.iter().filter_map(|node| sampan_version(node)).collect();
@@ -164,6 +166,13 @@ fn describe_month(bytes: u64, nodes: &[Arc<Node>]) -> String {
     let cap =
         nodes.iter().map(cap).sum::<Option<f64>>().map(|cap| format!("/{}", (cap / 1e5).round() / 10.0));
     format!("{:.1}{}MB", bytes as f64 / 1e6, cap.unwrap_or_default())
+}
+
+/// What a node is short of. It may be ready all the same.
+fn pressure(node: &Node) -> Option<String> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    let condition = conditions.find(|one| one.type_.ends_with("Pressure") && one.status == "True")?;
+    Some(format!("node {} has {}", node.name_any(), condition.type_))
 }
 
 /// How close a node is to its cap, as a word and as a message. The closer one sorts last.

@@ -127,3 +127,13 @@ fn releases_show_what_runs_what_comes_and_what_has_failed() {
     assert_eq!(summary.status["message"], "it has no node; c:2 failed: it crashed");
     assert_eq!(json!(summary.labels), json!({"region": "north"}));
 }
+
+#[test]
+fn the_message_names_a_nodes_pressure() {
+    for (status, expected) in [("True", json!("node n has DiskPressure")), ("False", Value::Null)] {
+        let mut full = Arc::unwrap_or_clone(node("True", "0.5.0", json!({})));
+        let conditions = full.status.as_mut().unwrap().conditions.as_mut().unwrap();
+        conditions.push(serde_json::from_value(json!({"type": "DiskPressure", "status": status})).unwrap());
+        assert_eq!(summarize(&observed(&[Arc::new(full)])).status["message"], expected);
+    }
+}
