@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use sampan_api::cause::Cause;
 use sampan_api::custom::Definition;
+use sampan_api::quantity::Quantity;
 use sampan_manifests::{Applier, ApplyError};
 use serde_json::Value;
 
@@ -59,10 +60,37 @@ pub(super) async fn check(applier: &Applier, objects: &[Value], is_patient: bool
             if is_patient && (error.is_unknown_kind() || error.code() == 404) {
                 return Err(Report::Pending(format!("{}: {error}", describe(object))));
             }
-            return Err(object_error(object, error).into());
+            return Err(name_quantity(object_error(object, error).into(), object));
         }
     }
     Ok(())
+}
+
+/// Adds the field and its value to the refusal of a quantity, for which Kubernetes' words name neither.
+fn name_quantity(mut report: Report, object: &Value) -> Report {
+    if let Report::Failed(why) = &mut report
+        && why.contains("quantit")
+        && let Some(mistake) = invalid_quantity(object)
+    {
+        why.push_str("; ");
+        why.push_str(&mistake);
+    }
+    report
+}
+
+/// The first amount of a resource that is no quantity, such as `limits.memory is "lots"`.
+fn invalid_quantity(value: &Value) -> Option<String> {
+    let of_list = |list: &str| {
+        let is_invalid = |amount: &Value| amount.as_str().is_some_and(|text| Quantity::parse(text).is_err());
+        let (name, amount) = value.get(list)?.as_object()?.iter().find(|(_, amount)| is_invalid(amount))?;
+        Some(format!("{list}.{name} is {amount}"))
+    };
+    let own = ["limits", "requests", "hard"].into_iter().find_map(of_list);
+    own.or_else(|| match value {
+        Value::Object(members) => members.values().find_map(invalid_quantity),
+        Value::Array(items) => items.iter().find_map(invalid_quantity),
+        _ => None,
+    })
 }
 
 /// Validates an object against a definition of the release, if one is for its kind; returns the mistakes.
@@ -111,6 +139,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_refusal_of_a_quantity_names_its_field_and_value() {
+        let resources = json!({"requests": {"cpu": 1}, "limits": {"cpu": "1", "memory": "lots"}});
+        let pod = json!({"spec": {"containers": [{"resources": resources}]}});
+        for (why, expected) in [
+            ("quantities must match", r#"quantities must match; limits.memory is "lots""#),
+            ("it is forbidden", "it is forbidden"),
+        ] {
+            assert_eq!(name_quantity(Report::Failed(why.into()), &pod), Report::Failed(expected.into()));
+        }
+    }
 
     #[test]
     fn custom_resources_are_checked_against_the_definitions_of_their_release() {
