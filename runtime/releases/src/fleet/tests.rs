@@ -309,3 +309,12 @@ fn a_rejection_ends_when_the_site_gets_another_version() {
     cluster.release("3");
     assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("3", "Ready"));
 }
+
+#[test]
+fn a_site_that_waits_for_its_first_wave_does_not_miss_a_bundle() {
+    let policy = json!({"deviceSelection": {"sequence": [{"limit": 1}]}});
+    let mut cluster = Cluster::new("ab", json!({"siteSelector": {}, "rolloutPolicy": policy}));
+    cluster.offer("1");
+    cluster.round();
+    assert_eq!(cluster.statuses["b"].message, "nothing is installed yet; the site waits for its wave");
+}

@@ -83,6 +83,7 @@ impl Status {
         let (phase, message) = match (trouble, running) {
             (Some((phase, trouble)), Some(("NotReady", unready))) => (phase, format!("{trouble}; {unready}")),
             (Some(state), _) | (None, Some(state)) => state,
+            (None, None) if self.site.is_some() => ("Pending", "nothing is installed yet".to_owned()),
             (None, None) => ("Pending", "there is no bundle yet".to_owned()),
         };
         let note = self.source_change.as_ref().or(self.restriction.as_ref()).map(|note| format!("; {note}"));
