@@ -84,7 +84,7 @@ async fn the_shutdown_pollable_fires_with_the_request() {
     let id = pod.start(container(&node.image(Flavor::CommandP2, &text::waits_for_shutdown()))).await;
     // Its memory grows after its first call has returned that there is no stop request.
     let asked = async {
-        while node.runtime.container_stats(&id).await.unwrap().memory_bytes == 0 {
+        while node.runtime.container_stats(&id).await.unwrap().memory_bytes < 1 << 20 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

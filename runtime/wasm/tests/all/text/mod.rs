@@ -100,7 +100,7 @@ pub(crate) fn waits_for_shutdown() -> String {
            (memory 0)
            (func (export "run") (result i32)
              (if (call $requested) (then unreachable))
-             (drop (memory.grow (i32.const 1)))
+             (drop (memory.grow (i32.const 16)))
              (call $block (call $subscribe))
              (if (i32.eqz (call $requested)) (then unreachable))
              (i32.const 0))"#,
