@@ -5,10 +5,10 @@ use std::ffi::OsString;
 
 use clap::parser::ValueSource;
 
-use super::options::{ServiceOptions, role_name};
-use super::units;
 use sampan_config::args::{self, ServiceRole};
 
+/// How the first line of the environment file begins.
+pub(super) const VARIABLES_HEAD: &str = "# Written by 'sampan install'";
 const TOKEN: &str = "SAMPAN_TOKEN";
 /// The service always has this variable, so it cannot be removed.
 const DATA_DIR: &str = "SAMPAN_DATA_DIR";
@@ -22,6 +22,14 @@ pub(super) struct Restored {
     variable: String,
     /// `--OPTION=VALUE`.
     pub(super) argument: String,
+}
+
+/// The command of a role.
+pub(super) fn role_name(role: ServiceRole) -> &'static str {
+    match role {
+        ServiceRole::Server => "server",
+        ServiceRole::Agent => "agent",
+    }
 }
 
 /// The variable that a line sets, and its value.
@@ -101,20 +109,23 @@ impl Installed {
         restored
     }
 
-    /// Completes options that were read with the `restored` arguments. Those stay variables, so that the configuration file
-    /// still takes precedence.
-    pub(super) fn keep(&self, role: ServiceRole, restored: &[Restored], options: &mut ServiceOptions) {
-        options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
+    /// The lines that stay beside the new `variables`.
+    pub(super) fn kept_lines(
+        &self,
+        role: ServiceRole,
+        restored: &[Restored],
+        variables: &[(String, String)],
+    ) -> Vec<String> {
         let of_options = options_with_variables(role);
         let is_replaced = |name: &str| {
-            options.variables.iter().any(|(set, _)| set == name)
+            variables.iter().any(|(set, _)| set == name)
                 || is_emptied(name)
                 || (of_options.iter().any(|(variable, ..)| variable == name)
                     && restored.iter().all(|kept| kept.variable != name))
         };
-        let lines = self.0.lines().filter(|line| !line.starts_with(units::VARIABLES_HEAD));
+        let lines = self.0.lines().filter(|line| !line.starts_with(VARIABLES_HEAD));
         let kept = lines.filter(|line| assignment(line).is_none_or(|(name, _)| !is_replaced(name)));
-        options.kept_lines = kept.map(str::to_owned).collect();
+        kept.map(str::to_owned).collect()
     }
 
     /// A sentence that names the variables which the `new` file lacks, if there are any.

@@ -56,7 +56,9 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         // A service of another user cannot record this itself.
         sampan_process::mounts::record_mount(data_dir);
     }
-    installed.keep(args.role, &restored, &mut options);
+    // The restored arguments stay variables, so that the configuration file still takes precedence.
+    options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
+    options.kept_lines = installed.kept_lines(args.role, &restored, &options.variables);
     let program = machine.own_program()?;
     for step in plan::install(machine.init, program.as_deref(), &options, !args.no_start) {
         machine.apply(&step)?;
@@ -119,7 +121,7 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
 
 /// Fails if `sampan server` or `sampan agent` would refuse these options at its start.
 fn check(role: ServiceRole, given: &[OsString]) -> Result<(), CommandError> {
-    let name = options::role_name(role);
+    let name = kept::role_name(role);
     let words = [OsString::from("sampan"), name.into()].into_iter().chain(given.iter().cloned());
     match args::parse_with(kept::command(role), words.collect())?.command {
         args::Command::Server(args) => Settings::server(args).map(drop),

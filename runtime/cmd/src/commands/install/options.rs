@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, ValueHint};
 
-use super::kept::Installed;
+use super::kept::{Installed, role_name};
 use sampan_base::error::CommandError;
 use sampan_config::args::{self, ServiceRole};
 
@@ -61,14 +61,6 @@ impl ServiceOptions {
     pub(super) fn value(&self, option: &str) -> Option<&str> {
         let prefix = format!("--{option}=");
         self.arguments.iter().find_map(|argument| argument.strip_prefix(&prefix))
-    }
-}
-
-/// The command of a role.
-pub(super) fn role_name(role: ServiceRole) -> &'static str {
-    match role {
-        ServiceRole::Server => "server",
-        ServiceRole::Agent => "agent",
     }
 }
 

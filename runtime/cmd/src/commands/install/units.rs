@@ -2,12 +2,11 @@
 
 use std::fmt::Write as _;
 
+use super::kept::VARIABLES_HEAD;
 use super::options::ServiceOptions;
 
 /// The file with the service's environment variables, for both init systems.
 pub(super) const VARIABLES: &str = "/etc/sampan/sampan.env";
-/// How its first line begins.
-pub(super) const VARIABLES_HEAD: &str = "# Written by 'sampan install'";
 /// The default configuration file.
 pub(super) const CONFIG_FILE: &str = "/etc/sampan/config.yaml";
 /// The service's log with OpenRC.
