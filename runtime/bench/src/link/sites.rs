@@ -86,10 +86,10 @@ async fn join(
         let name = format!("shop-{number:04}");
         let stage = if number == 0 { "canary" } else { "production" };
         let labels = json!({"sampan.dev/site": name, "kind": "shop", "stage": stage});
-        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"labels": labels}});
-        namespaces
-            .patch(&format!("site-{name}"), &PatchParams::apply("bench"), &Patch::Apply(namespace))
-            .await?;
+        let own = format!("site-{name}");
+        let metadata = json!({"name": own, "labels": labels});
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        namespaces.patch(&own, &PatchParams::apply("bench"), &Patch::Apply(namespace)).await?;
         let agent = Box::pin(Agent::start(cloud, token.trim(), name, "metered", stop)).await?;
         watches += agent.watch(|path| !path.starts_with("/api/v1/pods"), &watching, stop);
         hollow::start(&agent, number, stop);
