@@ -37,7 +37,9 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 enum Key {
     Service(ObjectKey),
     Ingress(ObjectKey),
-    /// Addresses of nodes, sites, or ingress classes have changed: every status is checked.
+    /// The addresses of a site's nodes, or of the central ones, have changed: the statuses that have them are checked.
+    Site(Option<String>),
+    /// An address has become free, or a namespace's site or an ingress class has changed: every status is checked.
     All,
 }
 
@@ -111,7 +113,10 @@ pub(crate) fn run(
                 match key {
                     Key::Service(key) => readers.service(client, &key).await?,
                     Key::Ingress(key) => readers.ingress(client, &key).await?,
-                    Key::All => readers.all(&again),
+                    Key::Site(site) => {
+                        readers.enqueue(&again, |namespace| readers.site_of(namespace) == site)
+                    }
+                    Key::All => readers.enqueue(&again, |_| true),
                 }
                 Ok::<_, ControllerError>(Next::Wait)
             }
@@ -138,7 +143,10 @@ fn watch(queue: &WorkQueue<Key>, informers: &mut SharedInformers) {
     let sender = queue.clone();
     informers.on_change(move |change: &Change<Node>| {
         if changes_addresses(change) {
-            sender.add(Key::All);
+            let before = if let Change::Updated { old, .. } = change { Some(old) } else { None };
+            for node in before.into_iter().chain([change.object()]) {
+                sender.add(Key::Site(site(&**node).map(str::to_owned)));
+            }
         }
     });
     let sender = queue.clone();
@@ -161,20 +169,23 @@ fn watch(queue: &WorkQueue<Key>, informers: &mut SharedInformers) {
 }
 
 impl Readers {
-    /// The nodes whose addresses the objects of a namespace get.
-    fn nodes_for(&self, namespace: &str) -> Vec<Arc<Node>> {
-        let namespace = self.namespaces.get(&ObjectKey::new("", namespace));
-        let wanted = namespace.as_deref().and_then(site);
-        self.nodes.list_where(|node| site(node) == wanted)
+    fn site_of(&self, namespace: &str) -> Option<String> {
+        site(&*self.namespaces.get(&ObjectKey::new("", namespace))?).map(str::to_owned)
     }
 
-    fn all(&self, queue: &WorkQueue<Key>) {
-        for service in self.services.list_where(plan::is_balanced) {
-            queue.add(Key::Service(ObjectKey::of(&*service)));
-        }
-        for ingress in self.ingresses.list() {
-            queue.add(Key::Ingress(ObjectKey::of(&*ingress)));
-        }
+    /// The nodes whose addresses the objects of a namespace get.
+    fn nodes_for(&self, namespace: &str) -> Vec<Arc<Node>> {
+        let wanted = self.site_of(namespace);
+        self.nodes.list_where(|node| site(node) == wanted.as_deref())
+    }
+
+    /// Queues the objects of the namespaces for which `is_wanted` holds.
+    fn enqueue(&self, queue: &WorkQueue<Key>, is_wanted: impl Fn(&str) -> bool) {
+        let services =
+            self.services.list_where(plan::is_balanced).into_iter().map(|one| ObjectKey::of(&*one));
+        services.filter(|key| is_wanted(&key.namespace)).for_each(|key| queue.add(Key::Service(key)));
+        let ingresses = self.ingresses.list().into_iter().map(|one| ObjectKey::of(&*one));
+        ingresses.filter(|key| is_wanted(&key.namespace)).for_each(|key| queue.add(Key::Ingress(key)));
     }
 
     async fn service(&self, client: kube::Client, key: &ObjectKey) -> Result<(), ControllerError> {
