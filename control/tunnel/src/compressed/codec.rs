@@ -17,6 +17,8 @@ const HISTORY: usize = 32 << 10;
 const MAX_MESSAGE: usize = 32 << 10;
 /// The buffer between the user of the stream and the task that compresses.
 const PIPE: usize = 4 << 10;
+/// After this time without a message, a history is kept compressed: a server has two for each of its mostly idle nodes.
+const PACK_AFTER: Duration = Duration::from_secs(2);
 
 /// The last bytes of one direction.
 #[derive(Default)]
@@ -46,6 +48,18 @@ impl History {
         }
         self.push(&plain);
         Ok(plain)
+    }
+
+    /// Waits for the beginning of the next message. If this is cancelled, the history is lost.
+    async fn wait<T>(&mut self, next: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let mut next = std::pin::pin!(next);
+        if let Ok(result) = timeout_at(Instant::now() + PACK_AFTER, &mut next).await {
+            return result;
+        }
+        let packed: Box<[u8]> = zstd::bulk::compress(&std::mem::take(&mut self.0), 1)?.as_slice().into();
+        let result = next.await;
+        self.0 = zstd::bulk::decompress(&packed, HISTORY)?;
+        result
     }
 
     fn push(&mut self, plain: &[u8]) {
@@ -87,7 +101,7 @@ async fn send(
     loop {
         // An idle stream holds no buffer.
         let mut first = [0_u8];
-        if user.read(&mut first).await? == 0 {
+        if history.wait(user.read(&mut first)).await? == 0 {
             return peer.shutdown().await;
         }
         let (mut plain, deadline) = (first.to_vec(), Instant::now() + linger);
@@ -108,7 +122,7 @@ async fn send(
 async fn receive(mut peer: impl AsyncRead + Unpin, mut user: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut history = History::default();
     loop {
-        let length = peer.read_u16().await?;
+        let length = history.wait(peer.read_u16()).await?;
         let mut frame = vec![0; usize::from(length)];
         peer.read_exact(&mut frame).await?;
         let plain = history.decompress(&frame)?;
@@ -161,5 +175,21 @@ mod tests {
         let ((), read) = tokio::join!(sending, other.read_to_end(&mut received));
         read.unwrap();
         assert!(received == sent);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_history_frees_its_buffer_and_is_whole_at_the_next_message() {
+        for bytes in [Vec::new(), b"0123456789abcdef".repeat(HISTORY / 16)] {
+            let mut history = History(bytes.clone());
+            let late = async {
+                tokio::time::sleep(2 * PACK_AFTER).await;
+                Ok(7)
+            };
+            assert_eq!(history.wait(late).await.unwrap(), 7);
+            assert_eq!(history.0, bytes);
+            let never = history.wait(std::future::pending::<io::Result<()>>());
+            assert!(tokio::time::timeout(2 * PACK_AFTER, never).await.is_err());
+            assert_eq!(history.0.capacity(), 0);
+        }
     }
 }
